@@ -19,18 +19,18 @@ from raftlog.models import ReplicatedModel
 
 
 class ReplicatedRouter:
-    """Routes subclasses of `ReplicatedModel` to `RAFTLOG["DATABASE"]` and keeps all other models out of it.
+    """Routes subclasses of `ReplicatedModel` to `RAFTLOG["DATABASE"]` and keeps other models out of that database.
 
     Attributes:
-        app_labels: The labels of apps whose models are all replicated. Set it in a subclass, for packages whose models
-            you cannot derive from `ReplicatedModel`.
+        app_labels: The labels of apps whose models are all replicated. Set this in a subclass, for packages whose
+            models you cannot derive from `ReplicatedModel`.
     """
 
     app_labels: Collection[str] = ()
 
     def is_replicated(self, model: type[models.Model]) -> bool:
         """Return whether the model belongs in the replicated database. A many-to-many table follows its owner."""
-        owner = getattr(model._meta, "auto_created", False)  # DatabaseCache's imitation of a model lacks it
+        owner = getattr(model._meta, "auto_created", False)  # DatabaseCache's imitation of a model lacks the attribute
         if isinstance(owner, type):
             return self.is_replicated(owner)
         return issubclass(model, ReplicatedModel) or model._meta.app_label in ("raftlog", *self.app_labels)

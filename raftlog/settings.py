@@ -3,7 +3,7 @@
     DJANGO_SETTINGS_MODULE=raftlog.settings
     RAFTLOG_WRAPPED_SETTINGS=the.application.settings
 
-It makes the changes that the README describes. See docs/howto/packaged-applications.md.
+This module makes the changes that the README describes. See docs/howto/packaged-applications.md.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def _wrap(name: str) -> dict[str, Any]:
         )
     module = import_module(name)
     found = {key: getattr(module, key) for key in dir(module) if key.isupper()}
-    globals().update(found)  # a backend may read settings while it is imported
+    globals().update(found)  # a backend may read settings while the backend is imported
     apps = list(found.get("INSTALLED_APPS", []))
     for wanted in _APPS:
         if not any(app == wanted or app.startswith(f"{wanted}.apps.") for app in apps):

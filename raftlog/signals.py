@@ -10,7 +10,7 @@ from django.dispatch import Signal
 from raftlog.utils.log_fields import log_fields
 
 divergence_found = Signal()
-"""Sent once on a node whose database differs from the majority's, by the thread that detected it.
+"""Sent once on a node whose database differs from the majority's, by the thread that detected the difference.
 
 The sender is the node. Argument: `divergence` (a `raftlog.operations.divergence.differences.Divergence`).
 """
@@ -31,10 +31,10 @@ listed, `keys` is empty, and `changes_reset` follows for the model.
 """
 
 changes_reset = Signal()
-"""Sent by the thread that follows the change feed when it cannot name the changed rows. Rebuild what depends on them.
+"""Sent by the thread that follows the change feed when the changed rows are unknown. Rebuild what depends on them.
 
-The sender is a model if too many of its rows changed to be listed, or if its table was altered. It is None if changes
-were missed, so that any row of any model may have changed. Argument: `index`, after which the feed continues.
+The sender is a model if too many of its rows changed to be listed, or if its table was altered. The sender is None if
+changes were missed, so that any row of any model may have changed. Argument: `index`, after which the feed continues.
 """
 
 

@@ -38,7 +38,7 @@ class Comparison:
         # begin() clears these three, and the comparison's thread fills them.
         self.rows: dict[str, str] = {}  # node -> its progress, or why it failed
         self.found: dict[str, Any] | None = None  # the report; None: there is none yet
-        self.error = ""  # why the comparison failed; "": it did not
+        self.error = ""  # why the comparison failed; "": the comparison did not
 
     @property
     def is_running(self) -> bool:

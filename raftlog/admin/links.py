@@ -1,8 +1,8 @@
 """The standalone dashboard: the cluster's pages behind a one-time link, without a login, database or admin.
 
 Logging in writes to the database and so requires a quorum; these read-only pages are for when there is none. A link
-names the node that issued it and can be opened once, within KEY_LIFE. The node that receives the link checks it with
-the issuer and sets a cookie signed with the cluster's secret, which every node accepts for COOKIE_LIFE.
+names the node that issued it and can be opened once, within KEY_LIFE. The node that receives the link checks it
+with the issuer and sets a cookie signed with the cluster's secret, which every node accepts for COOKIE_LIFE.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class LinkedPages:
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
         self._lock = threading.Lock()  # protects _until
-        # Key of an unopened link -> its expiry by clock.monotonic(), oldest first.
+        # Key of an unopened link -> the link's expiry by clock.monotonic(), oldest first.
         self._until: dict[str, float] = {}
         others: list[bytes | str] = [*settings.secret_keys[1:]]
         salt = f"raftlog.page.{settings.cluster}"
@@ -138,7 +138,7 @@ class LinkedPages:
         return response
 
     def _may_open(self, key: str) -> bool:
-        """Check the key with the node that issued it, so that it can be used only once across the cluster."""
+        """Check the key with the node that issued it, so that the key can be used only once across the cluster."""
         made_by = key.rpartition(".")[0]
         if made_by == self._settings.node_id:
             return self.use_key({"key": key})

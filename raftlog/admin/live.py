@@ -136,7 +136,7 @@ def rights_of(user: Any) -> set[str]:
 
 
 async def rights_now(scope: dict[str, Any]) -> set[str]:
-    """Like rights_of(), for the user who is currently logged in to the page's session."""
+    """Like rights_of(), for the user who is currently logged in to the page's Django session."""
     store = import_module(django_settings.SESSION_ENGINE).SessionStore
     user = await get_user({"session": store(scope["session"].session_key)})
     rights: set[str] = await database_sync_to_async(rights_of)(user)

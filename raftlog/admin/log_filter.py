@@ -163,7 +163,7 @@ class LogFilter:
                 is_visible = table in self._tables and self._visible.rows_of(table)
                 if is_visible and any(key in row for row in rows for key in self._stored_keys):
                     return True
-        except (InvalidEntry, IndexError):  # it is described without rows
+        except (InvalidEntry, IndexError):  # the entry is described without rows
             return False
         return False
 

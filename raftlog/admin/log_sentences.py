@@ -40,7 +40,7 @@ MAX_LISTED_KEYS: Final = 3
 
 
 def key_of(change: dict[str, Any]) -> str | None:
-    """Return the primary key of a changed row as text, or None if it is hidden, composite or not in the entry."""
+    """Return the primary key of a changed row as text, or None if the key is hidden, composite or not in the entry."""
     model = models_by_table().get(change.get("table", ""))
     if model is None or change["operation"] not in VERBS:
         return None
@@ -60,7 +60,7 @@ def key_of(change: dict[str, Any]) -> str | None:
 
 
 def key_as_text(model: type[Model], value: Any) -> str | None:
-    """Return the same text for each form of a primary key, or None if the model cannot have it."""
+    """Return the same text for each form of a primary key, or None if the model cannot have that key."""
     try:
         return str(model._meta.pk.to_python(value))
     except (ValidationError, ValueError, TypeError):
@@ -92,7 +92,7 @@ def _objects(table: str, changes: list[dict[str, Any]]) -> str:
         one, many = model._meta.verbose_name, model._meta.verbose_name_plural
     else:
         one, many = _("row of %(table)s") % {"table": table}, _("rows of %(table)s") % {"table": table}
-    if any(change["operation"] == "commit" for change in changes):  # its rows are in fragments
+    if any(change["operation"] == "commit" for change in changes):  # the transaction's rows are in fragments
         return str(many)
     count = sum(change.get("count", 1) for change in changes)
     keys: list[Any] = list(dict.fromkeys(map(key_of, changes))) if count <= MAX_LISTED_KEYS else [None]
@@ -148,7 +148,7 @@ def viewable_user_model(request: HttpRequest) -> Any:
 
 
 def user_names(request: HttpRequest, keys: Iterable[str]) -> dict[str, str]:
-    """Return a name for each user's key: the username if the viewer may see it, and otherwise "User 7"."""
+    """Return a name for each user's key: the username if the viewer may see the username, and otherwise "User 7"."""
     names = {key: _("User %(key)s") % {"key": key} for key in keys if key}
     if names and (model := viewable_user_model(request)) is not None:
         valid = [key for key in names if key_as_text(model, key) is not None]

@@ -30,7 +30,8 @@ logger = logging.getLogger("raftlog.admin")
 LEADER_TIMEOUT: Final = 3.0  # seconds to find the leader
 NODE_ID_LENGTH: Final = 64
 
-# Action -> its title. The page shows it translated; the admin history stores it in English, as Django does.
+# Action -> its title. The page shows it translated; the admin history stores the title in English, as Django
+# does.
 ACTIONS: Final = {
     "promote": gettext_noop("Make %(node)s a voter"),
     "demote": gettext_noop("Make %(node)s a learner"),
@@ -81,7 +82,7 @@ class Change:
             self.cluster.refuse_impossible(self.target)
 
     def _target(self, data: dict[str, Any]) -> Configuration | None:
-        """Return the membership after the action, or None if it does not change."""
+        """Return the membership after the action, or None if the membership does not change."""
         if self.action == "abandon":
             return None
         if self.action == "add":
@@ -179,8 +180,8 @@ def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
 def begin_and_record(request: HttpRequest, change: Change) -> None:
     """Record the change in the admin history, carry it out, and then add the outcome to the record.
 
-    If this process dies in between, the record still says "requested", so it shows who wanted the change, and the log
-    shows whether it was made. Nothing is changed without a record. Raises RaftlogError.
+    If this process dies in between, the record still says "requested", and so shows who wanted the change, and the log
+    shows whether the change was made. Nothing is changed without a record. Raises RaftlogError.
     """
     try:
         row = record(request, change, f"{change.summary} (requested)")

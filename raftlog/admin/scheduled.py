@@ -43,7 +43,7 @@ class StateFilter(admin.SimpleListFilter):
 
 
 class CommandFilter(admin.SimpleListFilter):
-    """Offers this release's commands, because asking the table for its names would read all of it."""
+    """Offers this release's commands, because asking the table for the names would read the whole table."""
 
     title = _("command")
     parameter_name = "command"

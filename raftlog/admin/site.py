@@ -17,7 +17,7 @@ from raftlog.utils.staleness import local_reads
 
 
 def despite_outage(view: Callable[..., HttpResponseBase]) -> Callable[..., HttpResponseBase]:
-    """Let a view find its user's session and permissions even without a leader, when these pages are needed most."""
+    """Let a view find the Django session and the permissions without a leader, when these pages are needed most."""
 
     @wraps(view)
     def wrapper(request: HttpRequest, **parameters: Any) -> HttpResponseBase:

@@ -1,6 +1,7 @@
-"""What raftlog asks of a whole database, in each engine's own SQL. port.py has what it asks of one connection.
+"""What raftlog asks of a whole database, in each engine's own SQL. port.py has what raftlog asks of one connection.
 
-Each engine's `administration` module implements it. It also works with the stock ENGINE, before a database is adopted.
+Each engine's `administration` module implements this interface. The interface also works with the stock ENGINE, before
+a database is adopted.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class Administration(ABC):
 
     @abstractmethod
     def own_schemas(self, query: Query) -> list[str]:
-        """Return the schemas that contain raftlog's tables, whatever the session's search path is."""
+        """Return the schemas that contain raftlog's tables, whatever the database session's search path is."""
 
     @abstractmethod
     def has_table(self, name: str) -> bool:
@@ -84,11 +85,17 @@ class Administration(ABC):
 
     @abstractmethod
     def move_aside(self, data_dir: Path, stamp: str) -> list[str]:
-        """Empty the database, and keep its contents in a file with `stamp` in its name. The node must be stopped."""
+        """Empty the database, and keep its contents in a file with `stamp` in the file's name.
+
+        The node must be stopped.
+        """
 
     @abstractmethod
     def preserve(self, data_dir: Path, stamp: str) -> list[str]:
-        """Like move_aside(), for a database that a snapshot is about to replace. It need not be empty afterwards."""
+        """Like move_aside(), for a database that a snapshot is about to replace.
+
+        The database need not be empty afterwards.
+        """
 
 
 def engine_module(vendor: str, name: str) -> Any:

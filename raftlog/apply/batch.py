@@ -44,7 +44,7 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 class BatchEffects:
-    """The effects of one transaction, kept until it commits. A Dispatcher fills it in; a rollback discards it."""
+    """The effects of one transaction, kept until it commits. A Dispatcher fills them in; a rollback discards them."""
 
     def __init__(self, cursor: Any, applied: Applied, mode: Mode) -> None:
         self.mode, self.cursor = mode, cursor
@@ -54,18 +54,20 @@ class BatchEffects:
         self.before = applied  # the log position when the transaction began
         # The log position after the entries so far. Changes: advance(), the Dispatcher.
         self.applied = applied
-        self.outcomes: list[Outcome] = []  # one per client entry, each followed by those of its calls, in log order
+        # One per client entry, each followed by the outcomes of its calls, in log order.
+        self.outcomes: list[Outcome] = []
         # Index of an entry that runs statements, which always has a transaction of its own. 0: there is none.
         self.statement_index = 0
         # Why the next entry is not part of this transaction, or None if the whole batch is.
         self.cut: RetryBatch | ApplyStopped | None = None
-        # The running hash after the entries so far, and what each of them did to it. Changes: extend_hash(), advance().
+        # The running hash after the entries so far, and what each of them did to the hash. Changes: extend_hash(),
+        # advance().
         self.running_hash = applied.fingerprint
         self.links: list[Link] = []
         # The changes of the entries, for the change feed. Changes: changed(), feed_begins().
         self.changes: list[EntryChanges] = []
         self.unhashed: Unhashed = {}  # for the background scan
-        # The change feed restarts after this index, or continues if it is 0.
+        # The change feed restarts after this index, or continues if the index is 0.
         self._feed_begins_after = 0
 
     def feed_begins(self, index: int) -> None:

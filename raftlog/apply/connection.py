@@ -21,7 +21,7 @@ from raftlog.raft.consensus.entries import HEADER_BYTES, WRITE_SET_KINDS
 
 
 class ApplyConnection:
-    """Wraps the creating thread's `connections[alias]`. Only that thread uses it, so it needs no lock."""
+    """Wraps the creating thread's `connections[alias]`. Only that thread uses the wrapper, so no lock is needed."""
 
     def __init__(self, alias: str) -> None:
         self.alias = alias
@@ -30,7 +30,7 @@ class ApplyConnection:
         self.is_open = False  # False: open() must come before the next transaction. Changes: open(), close()
         self.port = port_of(self.connection)
         self.transactions: TransactionPort  # set by open()
-        # For example "SQLite 3.40.1". Set by open(), because a server may be upgraded. Any thread may read it.
+        # For example "SQLite 3.40.1". Set by open(), because a server may be upgraded. Any thread may read this.
         self.release = ""
 
     def open(self) -> Applied:
@@ -74,7 +74,7 @@ class ApplyConnection:
             self.transactions.end_short_transactions()
         around: contextlib.AbstractContextManager[None] = contextlib.nullcontext()
         if mode is Mode.SINGLE and payloads[0][0] in WRITE_SET_KINDS:
-            with contextlib.suppress(InvalidEntry):  # apply_transaction() deals with it
+            with contextlib.suppress(InvalidEntry):  # apply_transaction() deals with the error
                 around = self.transactions.foreign_keys_for(decode_write_set(payloads[0][HEADER_BYTES:]))
         atomic = transaction.atomic(using=self.alias, durable=True)
         with self.connection.wrap_database_errors, around, atomic, self.connection.cursor() as cursor:

@@ -54,12 +54,12 @@ class Dispatcher:
     _database: ApplyConnection
     _effects: BatchEffects
     _watch: Watch
-    # The error that has rolled back an earlier transaction with this single entry, and so becomes its result.
+    # The error that has rolled back an earlier transaction with this single entry, and so becomes the entry's result.
     _rejection: Exception | None
     _calls: list[CallRecord] = field(default_factory=list)  # of the entry that is being applied, once they are admitted
 
     def run_entries(self, batch: EntryBatch) -> None:
-        """Run all entries, or those before the first that cannot be part of this transaction.
+        """Run all entries, or the ones before the first that cannot be part of this transaction.
 
         Raises RetryBatch, Held, NeedsSnapshot, ApplyStopped, database errors.
         """
@@ -78,7 +78,7 @@ class Dispatcher:
     def _run_entry(self, entry: Entry) -> None:
         kind, effects = entry.payload[0], self._effects
         if kind in CLIENT_KINDS and len(entry.payload) < HEADER_BYTES:
-            return  # it has no session that could store a result
+            return  # the entry has no client session that could store a result
         if kind in WRITE_SET_KINDS:
             self._run_write_set(entry)
         elif kind == COMMAND:  # no leader appends one
@@ -108,21 +108,22 @@ class Dispatcher:
                 self._end_call(entry, call)
 
     def _admit_group(self, entry: Entry, group: CallGroup) -> None:
-        """Raise Refused unless all calls may take effect, because each may have read the rows of those before it.
+        """Raise Refused unless all calls may take effect, because each may have read the rows of earlier calls.
 
-        A deposed leader's calls have seen its log time, which says nothing about that of the entries before this one.
+        A deposed leader's calls have seen that leader's log time, which says nothing about that of the entries before
+        this one.
         """
         if group.term != entry.term:
             raise Refused(ApplyStatus.STALE_GROUP, "the leader has changed since the calls were started")
         for call in group.calls:
-            if call.status == SKIPPED or call.is_scheduled:  # a scheduled call's row serves as its session
+            if call.status == SKIPPED or call.is_scheduled:  # a scheduled call's row serves as its client session
                 continue
             if self._effects.sessions.lookup(client_header(call.header), entry.log_time):
                 raise Refused(ApplyStatus.STALE_GROUP, f"a call of {call.name} has ended already")
         self._calls = group.calls
 
     def _end_call(self, entry: Entry, call: CallRecord) -> None:
-        """Give a call its outcome. A skipped one has none if its session was opened too late for the worker to see."""
+        """Give a call its outcome. A skipped call has none if its client session was opened too late for the worker."""
         sessions, header = self._effects.sessions, client_header(call.header)
         if call.status == SKIPPED:
             result = sessions.lookup(header, entry.log_time)
@@ -198,7 +199,7 @@ class Dispatcher:
         status = APPLIED if apply_result.kind is ApplyStatus.APPLIED else FAILED
         result = Result(status, entry.index, encode_apply_result(apply_result))
         applier = self._database.transactions.applier
-        # The result of PostgreSQL's primary is final, so its caller need not wait for that of a majority.
+        # The result of PostgreSQL's primary is final, so the entry's caller need not wait for that of a majority.
         if (entry.payload[0] == SCHEMA or applier.has_replayed) and not applier.has_origin:
             self._effects.statement_index = entry.index
         if cause is not None and status == FAILED:
@@ -217,7 +218,7 @@ class Dispatcher:
     def _hold_until_confirmed(
         self, entry: Entry, failure: Result, cause: Unexplained, primary: EntryPrimary | None = None
     ) -> None:
-        """Return only if `failure` may be recorded. Until the other hosts have confirmed it, raise Held."""
+        """Return only if `failure` may be recorded. Until the other hosts have confirmed the failure, raise Held."""
         if not self._watch.must_hold(entry.index):
             return
         if self._effects.mode is not Mode.SINGLE:

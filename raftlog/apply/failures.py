@@ -1,8 +1,8 @@
 """Tells a database's errors about a statement from those about this host, and describes failures (rule: apply results).
 
-- A *refusal* is about the statement. Either the entry or this host may be at fault, so it counts only if a majority
-  meets it (rule: always a result).
-- *Infrastructure*: the database is locked, full or unreachable. Apply retries until it works.
+- A *refusal* is about the statement. Either the entry or this host may be at fault, so a refusal counts only if a
+  majority meets the same refusal (rule: always a result).
+- *Infrastructure*: the database is locked, full or unreachable. Apply retries until the database works.
 
 The functions take no lock and may be called from any thread.
 """
@@ -48,7 +48,7 @@ _DRIVERS: Final = ("sqlite3", "psycopg", "psycopg2")
 
 
 def is_infrastructure(error: BaseException, driver_error: type[Exception]) -> bool:
-    """Whether a database error may be particular to this host. is_refusal() narrows it down."""
+    """Whether a database error may be particular to this host. is_refusal() narrows this down."""
     if isinstance(error, (IntegrityError, DataError, transaction.TransactionManagementError)):
         return False
     cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
@@ -88,7 +88,7 @@ def is_damage(error: Exception) -> bool:
 
 
 # Refusals (rule: always a result). An error that is about the statement is the same on every host that has the same
-# schema and code, so it may become the result of the entry.
+# schema and code, and so may become the result of the entry.
 
 # PostgreSQL: connection, conflict with another transaction, resources, operator, system, configuration, internal,
 # lock not available, read-only server.
@@ -135,7 +135,7 @@ def read_failure(result: bytes) -> Failure:
 
 
 def describe_failure(error: BaseException, declared: tuple[type[Exception], ...] = ()) -> Failure:
-    """Return the name and the text of a failure. A subclass of a declared exception takes its name."""
+    """Return the name and the text of a failure. A subclass of a declared exception takes the declared name."""
     kind = type(error)
     for base in kind.__mro__:
         if base in declared or base in (IntegrityError, DataError):
@@ -167,7 +167,7 @@ _decoder = msgspec.msgpack.Decoder(Failure)
 
 # Outcomes without a result
 
-SESSION_EXPIRED: Final = "SessionExpired"  # refused because its session is unknown or has expired
+SESSION_EXPIRED: Final = "SessionExpired"  # refused because its client session is unknown or has expired
 REFUSED_OTHERWISE: Final = "Refused"
 
 

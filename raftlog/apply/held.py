@@ -1,9 +1,9 @@
 """State shared between the apply thread and the thread that compares nodes (rule: fingerprints).
 
-An entry is *held* if it fails on this host for a reason that the log does not explain: the database rejects it, or no
-longer matches the log. The result must still be the same on all nodes, so apply waits, outside any transaction, until
-the running hash of a majority is known. If PostgreSQL's primary has run the entry's transaction, only its result counts
-(rule: the primary's result is final).
+An entry is *held* if it fails on this host for a reason that the log does not explain: the database rejects the entry,
+or no longer matches the log. The result must still be the same on all nodes, so apply waits, outside any transaction,
+until the running hash of a majority is known. If PostgreSQL's primary has run the entry's transaction, only the
+primary's result counts (rule: the primary's result is final).
 
 All methods are thread-safe unless stated otherwise.
 """
@@ -31,7 +31,10 @@ class EntryPrimary(NamedTuple):
 
 
 class Held(Exception):
-    """Raised by apply at a held entry. `value` is the running hash after it, assuming this node's result is right."""
+    """Raised by apply at a held entry.
+
+    `value` is the running hash after that entry, assuming this node's result is right.
+    """
 
     def __init__(self, index: int, value: bytes, cause: Unexplained, primary: EntryPrimary | None = None) -> None:
         self.index = index
@@ -42,15 +45,15 @@ class Held(Exception):
 
 
 class Watch:
-    """The running hash of one database, and the findings of the thread that compares it with others.
+    """The running hash of one database, and the findings of the thread that compares that hash with others.
 
     Args:
-        history: Recent values of the running hash. The apply thread extends it.
+        history: Recent values of the running hash. The apply thread extends the history.
         diverged: The divergence that the database recorded before a restart.
     """
 
     def __init__(self, history: History, diverged: str) -> None:
-        self.history = history  # start_over() replaces it
+        self.history = history  # start_over() replaces this
         # Whether a thread compares this node with others, and so resolves held entries. Set before apply starts.
         self.is_compared = False
         # Whether the cluster has other voters. Set with is_compared.
@@ -68,7 +71,8 @@ class Watch:
         # The applied index at the first of them; 0: none since take_changed_at() or start_over().
         self.changed_at = 0
         self._unhashed: Unhashed = {}  # what note_unhashed() has noted since take_unhashed()
-        # Its lock guards every write to a field except is_compared and has_peers. A single field is read without it.
+        # Its lock guards every write to a field except is_compared and has_peers. A single field is read without the
+        # lock.
         self._condition = threading.Condition()
         # The latest held entry, which may have been applied since (see `held`). Changes: hold(), start_over().
         self._held: Held | None = None
@@ -166,7 +170,7 @@ class Watch:
     def want_snapshot(self, history: History, index: int, reason: str) -> None:
         """Request that the database with this `history` be replaced by a peer's snapshot including entry `index`."""
         with self._condition:
-            if history is self.history:  # otherwise it was replaced while the peers were being queried
+            if history is self.history:  # otherwise the history was replaced while the peers were being queried
                 self._snapshot_wanted = (index, reason)
             self._condition.notify_all()
 

@@ -52,7 +52,7 @@ class TransactionPort:
     def short_transaction(self, mode: Mode) -> AbstractContextManager[Any] | None:
         """Return a transaction for entries that change no schema, or None if unsupported.
 
-        It yields a cursor for raftlog's own tables that accepts Django's placeholders.
+        The transaction yields a cursor for raftlog's own tables that accepts Django's placeholders.
         """
         raise NotImplementedError
 
@@ -72,7 +72,10 @@ class TransactionPort:
         """PostgreSQL: end this primary's transactions, and admit no more. Called between apply transactions."""
 
     def end_short_transactions(self) -> None:
-        """Undo what short transactions have left in the session. Called before a transaction of any other kind."""
+        """Undo what short transactions have left in the database session.
+
+        Called before a transaction of any other kind.
+        """
 
     def foreign_keys_for(self, write_set: WriteSet) -> AbstractContextManager[None]:
         """Configure foreign key enforcement around the transaction of a single entry."""
@@ -150,8 +153,8 @@ class BackendPort:
     def begin_group(self, *, locks_tables: bool) -> GroupPort:
         """Begin a command worker's transaction, as the first thing inside atomic(). Raises Django's database errors.
 
-        No transaction may change a row that it has read and then writes. On PostgreSQL, that makes it conflict, unless
-        it `locks_tables`.
+        No transaction may change a row that this transaction has read and then writes. On PostgreSQL, such a change
+        makes this one conflict, unless it `locks_tables`.
         """
         raise NotImplementedError
 
@@ -197,10 +200,10 @@ class BackendPort:
         """PostgreSQL: if this server was the primary, roll back its transactions before a snapshot is installed."""
 
     def note_replaced(self, raw: Any) -> None:
-        """PostgreSQL: called in the transaction that installs a snapshot, before it commits."""
+        """PostgreSQL: called in the transaction that installs a snapshot, before the commit."""
 
     def node_parameters(self) -> dict[str, Any]:
-        """Return the parameters that replace those of DATABASES on the node's own connections."""
+        """Return the parameters that replace the ones of DATABASES on the node's own connections."""
         return {}
 
     def project_role(self, raw: Any) -> str:
@@ -208,7 +211,7 @@ class BackendPort:
         raise NotImplementedError
 
     def pooler_problem(self) -> str:
-        """Return why the node cannot get sessions of its own with this connection's database, or ""."""
+        """Return why the node cannot get database sessions of its own with this connection's database, or ""."""
         return ""
 
     def table_reader(self) -> Any:

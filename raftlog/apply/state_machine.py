@@ -11,7 +11,8 @@ An entry has the same result in every mode, so it doesn't matter that nodes batc
 No entry is ever skipped. Apply retries while the database is unavailable, holds an entry that the database rejects
 until the other hosts' results are known (held.py), and stops at an entry that this node cannot read.
 
-Apply runs none of the project's code. A command has run before, and its entry has the rows (rule: commands run once).
+Apply runs none of the project's code. A command has run before, and the command's entry has the rows
+(rule: commands run once).
 """
 
 from __future__ import annotations
@@ -72,8 +73,8 @@ def _has_only_transactions(batch: EntryBatch) -> bool:
 class DatabaseStateMachine:
     """Implements ports.StateMachine over `connections[alias]`.
 
-    Any thread may create it and read `last_applied`, `session_count`, `healthy`, `last_error` and `watch` without a
-    lock. Unless stated otherwise, only the apply thread changes fields and calls methods.
+    Any thread may create the machine and read `last_applied`, `session_count`, `healthy`, `last_error` and `watch`
+    without a lock. Unless stated otherwise, only the apply thread changes fields and calls methods.
     """
 
     max_entries = 256  # one transaction of about 25 to 250 ms
@@ -87,19 +88,20 @@ class DatabaseStateMachine:
         self._check_error: str | None = None  # a `last_error` that notice_other_writers() set and may clear
         self._watched_port: object = None  # the connection's port at the last notice_other_writers()
         # Called with the reason when this node's code is too old for an entry; apply() then waits until the node stops.
-        # If None, apply() raises instead. The node sets it once, before apply starts.
+        # If None, apply() raises instead. The node sets this once, before apply starts.
         self.on_unknown_entry: Callable[[str, type[NotProposed]], None] | None = None
-        # Called with each statement that should run in the background. The node sets it once, before apply starts.
+        # Called with each statement that should run in the background. The node sets this once, before apply starts.
         self.on_upkeep: Callable[[UpkeepStatement], None] = lambda statement: None
         self.progress = ApplyProgress()  # likewise
         self._primary_epoch = 0  # in which this host is PostgreSQL's primary, as `progress` was last told, or 0
         # Work that needs the database to itself and changes no rows. Any thread may append some.
         self.chores: deque[Callable[[], None]] = deque()
         self.session_count = 0  # how many sessions are open. Changes: _load(), _finish()
-        # None until _open() or reopen() first needs it, and after close().
+        # None until _open() or reopen() first needs the connection, and after close().
         self._database: ApplyConnection | None = None
         self._stopping = threading.Event()  # set by stop(), and never cleared
-        # A transaction whose commit has started. If the reply is lost, _open() checks whether it committed.
+        # A transaction whose commit has started. If the reply is lost, _open() checks whether the transaction
+        # committed.
         self._committing: BatchEffects | None = None
         # How many of the next batches begin in Mode.GUARDED. Changes: apply(), first_mode().
         self._guarded_left = 0
@@ -108,7 +110,7 @@ class DatabaseStateMachine:
         self._applied, diverged = self._load()
         # Shared with the thread that compares nodes.
         self.watch = Watch(History(self._applied.index, self._applied.fingerprint), diverged)
-        # Whether the divergence is recorded in the database, so that it survives a restart.
+        # Whether the divergence is recorded in the database, so that the finding survives a restart.
         # Changes: notice_other_writers(), _start_over().
         self._is_divergence_saved = bool(diverged)
 
@@ -143,7 +145,7 @@ class DatabaseStateMachine:
 
     @property
     def release(self) -> str:
-        """The database system and its version; "" while it is not open. Thread-safe."""
+        """The database system and its version; "" while the database is not open. Thread-safe."""
         return getattr(self._database, "release", "")
 
     def position(self) -> tuple[str, int, int]:
@@ -164,7 +166,7 @@ class DatabaseStateMachine:
         database.was_changed_elsewhere()  # reset the check, so that it doesn't blame another program for the snapshot
 
     def outcomes(self, keys: list[bytes]) -> list[Outcome]:
-        """Return the outcome of each applied proposal in `keys`, including those that arrived in a snapshot."""
+        """Return the outcome of each applied proposal in `keys`, including the ones that arrived in a snapshot."""
         with read_sessions(self._open()[0].connection) as sessions:
             return list(filter(None, map(sessions.outcome_after_snapshot, keys)))
 
@@ -242,7 +244,7 @@ class DatabaseStateMachine:
         try:
             effects = self._transact(database, batch, mode, None)
         except RetryBatch:
-            self._committing = None  # PostgreSQL gets the statements of a batch together with its commit
+            self._committing = None  # PostgreSQL gets the statements of a batch together with the commit
             raise
         except Held:
             self._stop_being_primary(database)
@@ -254,7 +256,8 @@ class DatabaseStateMachine:
                 raise RetryBatch(mode) from error
             if not isinstance(error, IntegrityError) and not is_refusal(error):
                 raise
-            # The database rejected the whole transaction, for example at commit. Find the entry that caused it.
+            # The database rejected the whole transaction, for example at commit. Find the entry that caused the
+            # rejection.
             self._committing = None
             if mode is not Mode.SINGLE:
                 raise RetryBatch(Mode.SINGLE) from error

@@ -2,7 +2,7 @@
 
 Transactions and commands are applied immediately by the connection that makes them, so tests need no node. RAFTLOG is
 changed to describe a single node with a temporary data directory, so that a view or management command under test
-cannot reach the real node, its peers or its files.
+cannot reach the real node, the node's peers or files.
 """
 
 from __future__ import annotations

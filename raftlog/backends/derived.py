@@ -1,7 +1,7 @@
 """Lets an application's own backend classes, which derive from Django's, run on top of raftlog's.
 
 Wherever the application supplies a subclass of a stock class that raftlog overrides too, the two are combined, with the
-application's first. Its `super()` calls then reach raftlog's code instead of bypassing it.
+application's first. The application's `super()` calls then reach raftlog's code instead of bypassing that code.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Commits a migration and its row in django_migrations as one log entry.
 
-Django records a migration in a second transaction if it has deferred SQL, such as a new foreign key's index, and
-always when it is unapplied. On one database the second commit follows the first at once. In a cluster a leader change
-can come between them, and the next `migrate` would then fail with "duplicate column".
+Django records a migration in a second transaction if the migration has deferred SQL, such as a new foreign key's index,
+and always when the migration is unapplied. On one database the second commit follows the first at once. In a cluster a
+leader change can come between them, and the next `migrate` would then fail with "duplicate column".
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Reads rows from one database snapshot, for scans and for comparison with a peer (rule: fingerprints).
 
 A reader has its own read-only connection, so it blocks neither the state machine nor the application. Only one thread
-may use it at a time.
+may use a reader at a time.
 
 A table name that ends in COMPUTED means the table's rows followed by the values that this host computes from them
 (backends/sqlite3/schema/computed.py). This lets two hosts compare those values in the same way as rows.

@@ -33,7 +33,7 @@ class State(enum.Enum):
     OPEN = "open"
     # SQLite only: the transaction holds the host's write lock, and its changes are being captured.
     WRITING = "writing"
-    # SQLite only: the transaction has released the host's write lock, and redoes its changes when it resumes.
+    # SQLite only: the transaction has released the host's write lock, and redoes its changes on resuming.
     PAUSED = "paused"
     # Rolled back by raftlog or the database. Every statement raises the reason until the outermost block exits.
     DEAD = "dead"
@@ -45,7 +45,7 @@ class BaseTransaction(ABC):
     def __init__(self, log: TransactionLog, *, max_bytes: int) -> None:
         self.log = log
         # Whether the next statement is the first of a request, task or transaction. Any result that is still open is
-        # then fetched first, because it would keep the statement on an old snapshot.
+        # then fetched first, because that result would keep the statement on an old snapshot.
         self.starts_work = True
         self.max_bytes = max_bytes
         # Whether set_autocommit(False) is in effect, so that a statement begins a transaction (on SQLite, not a read).
@@ -55,7 +55,7 @@ class BaseTransaction(ABC):
         self.growth = 0
         # Why the state is DEAD, or None in any other state.
         self._fatal_error: Exception | None = None
-        self._upkeep: list[Callable[[], None]] = []  # see when_committed(); _abandon() clears it
+        self._upkeep: list[Callable[[], None]] = []  # see when_committed(); _abandon() clears this
 
     @abstractmethod
     def internal(self) -> AbstractContextManager[None]:
@@ -143,7 +143,7 @@ class BaseTransaction(ABC):
                 logger.warning(text, error, extra=log_fields("upkeep_failed", reason=str(error)))
 
     def propose_upkeep(self, step: Upkeep) -> None:
-        """Outside a transaction, send a step that changes no rows. It has no base, so it never conflicts."""
+        """Outside a transaction, send a step that changes no rows. The step has no base, so it never conflicts."""
         write_set = WriteSet.of_steps([step])
         try:
             apply_result = self.apply_result_of(write_set, encode_write_set(write_set))
@@ -168,7 +168,8 @@ class BaseTransaction(ABC):
         if size > self.max_bytes:
             raise too_large(size, self.max_bytes, (name for name, _ in write_set.tables))
         if max(size, self.growth) > fragments.FRAGMENT_BYTES:
-            # The fragments are stored in the database before the rows are, and the rows pass through its WAL.
+            # The fragments are stored in the database before the rows are, and the rows pass through the database's
+            # WAL.
             self._require_space(log=size, database=size + 2 * max(size, self.growth))
         if not parts_bytes and size <= fragments.FRAGMENT_BYTES:
             return self.apply_result_of(write_set, body)
@@ -187,7 +188,7 @@ class BaseTransaction(ABC):
         self.log.require_space(log, database)
 
     def _discard(self, stream: bytes) -> None:
-        """Propose to delete the fragments of a transaction that did not get the write lock, or has lost it.
+        """Propose to delete the fragments of a transaction that did not get the write lock, or has lost the lock.
 
         After other failures the log may be unreachable, so the fragments are left to expire.
         """
@@ -209,7 +210,7 @@ class BaseTransaction(ABC):
         return apply_result
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
-        """Return the error for an entry that was not applied, and count it if it is a conflict."""
+        """Return the error for an entry that was not applied, and count a conflict."""
         if apply_result.kind not in (ApplyStatus.INTEGRITY, ApplyStatus.REFUSED):
             count_conflict(apply_result.tables)
             effects.note_conflict()
@@ -217,7 +218,7 @@ class BaseTransaction(ABC):
 
     @abstractmethod
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
-        """Propose the entry. The last one of a transaction commits it."""
+        """Propose the entry. The last one of a transaction commits the transaction."""
 
     @abstractmethod
     def _abandon(self) -> None:

@@ -45,7 +45,7 @@ TAG: Final = "raftlog"
 WARNING_COMMANDS: Final = frozenset({"check", "runserver", "raft run", "raft check"})
 
 
-# A check's implementation. It is only called with valid raftlog settings.
+# A check's implementation. The function is only called with valid raftlog settings.
 Finder = Callable[[Settings], Iterator[CheckMessage]]
 Check = Callable[..., list[CheckMessage]]
 
@@ -62,9 +62,10 @@ def check(
 
     Args:
         tag, deploy: Passed to Django's register().
-        raftlog_engine: Run it only if the replicated alias has a raftlog ENGINE and is among those being checked.
-        multi_node: Run it only if the cluster has more than one member.
-        shown_by: An additional command that shows its warnings.
+        raftlog_engine: Run the check only if the replicated alias has a raftlog ENGINE and is among the databases being
+            checked.
+        multi_node: Run the check only if the cluster has more than one member.
+        shown_by: An additional command that shows the check's warnings.
     """
 
     def declare(find: Finder) -> Check:
@@ -72,7 +73,7 @@ def check(
             try:
                 settings = conf.load_settings()
             except conf.SettingsError:
-                return []  # check_settings() reports it
+                return []  # check_settings() reports the problem
             alias = settings.database
             is_requested = tag != checks.Tags.database if databases is None else alias in databases
             if raftlog_engine and not (is_requested and _has_raftlog_engine(alias)):
@@ -323,7 +324,7 @@ def check_middleware(settings: Settings) -> Iterator[CheckMessage]:
 
 @check(multi_node=True)
 def check_sessions(settings: Settings) -> Iterator[CheckMessage]:
-    """W007: sessions are stored on one host only. W015: every request writes its session."""
+    """W007: Django sessions are stored on one host only. W015: every request writes its session."""
     if not apps.is_installed("django.contrib.sessions"):
         return
     engine = django_settings.SESSION_ENGINE.rpartition(".")[2]

@@ -1,8 +1,8 @@
 """System checks for migrations that break the previous release of the code (W010, W011).
 
 Hosts are deployed one after another, but a migration changes the database on all hosts at once, so old code keeps
-running until its host is restarted. That code selects every column it knows, and its INSERTs omit the columns it does
-not know.
+running until its host is restarted. That code selects every column it knows, and the old code's INSERTs omit all other
+columns.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ def _messages(loader: MigrationLoader, label: str, applied: Applied | None) -> I
 
 
 def _unapplied(loader: MigrationLoader, label: str, applied: Applied | None) -> Iterator[Migration]:
-    """Yield the unapplied migrations in order or, if those are unknown, the latest migrations."""
+    """Yield the unapplied migrations in order or, if the applied ones are unknown, the latest migrations."""
     leaves = loader.graph.leaf_nodes(label)
     if applied is None:
         yield from (loader.graph.nodes[leaf] for leaf in leaves)

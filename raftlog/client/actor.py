@@ -42,7 +42,7 @@ _current: Final[ContextVar[Actor | LazyActor | None]] = ContextVar("raftlog_acto
 
 
 def current_actor() -> Actor | None:
-    """Return the actor, or None if there is none. It never runs a query, so a commit may call it."""
+    """Return the actor, or None if there is none. This never runs a query, so a commit may call it."""
     found = _current.get()
     return found if found is None or isinstance(found, Actor) else found.get()
 
@@ -54,7 +54,7 @@ def needs_user() -> bool:
 
 
 def load_user() -> None:
-    """Call this before a write, where the application could run a query itself. In an event loop it does nothing."""
+    """Call this before a write, where the application could run a query itself. In an event loop this does nothing."""
     found = _current.get()
     if found is not None and not isinstance(found, Actor) and found.needs_user() and not _is_in_event_loop():
         found.load_user()
@@ -97,8 +97,8 @@ def actor(user: Any = None, request_id: str = "") -> Iterator[None]:
         confirm.propose(order_id=order.pk)
     ```
 
-    Use it in tasks and scripts, in synchronous or asynchronous code. For requests, use `ActorMiddleware`.
-    A transaction gets the actor that is current when it commits, so put this block outside `atomic()`.
+    Use this block in tasks and scripts, in synchronous or asynchronous code. For requests, use `ActorMiddleware`.
+    A transaction gets the actor that is current when the transaction commits, so put this block outside `atomic()`.
 
     Args:
         user: A user, or a user's primary key of up to 255 characters. None and `AnonymousUser` mean no user.

@@ -1,8 +1,8 @@
 """Tracks the effects of a unit of work, to decide whether it is safe to retry.
 
-A unit of work is a request, a retried function or a task. `Effects` is a context manager around it. It is stored in a
-context variable, so it also sees what asgiref's threads do for a request. Those threads can run concurrently if a view
-passes `thread_sensitive=False`.
+A unit of work is a request, a retried function or a task. `Effects` is a context manager around the work. The object is
+stored in a context variable, and so also sees what asgiref's threads do for a request. Those threads can run
+concurrently if a view passes `thread_sensitive=False`.
 
 Rule: retries.
 """
@@ -26,7 +26,8 @@ ATTEMPTS: Final = 10
 class History:
     """What the attempts at one unit of work pass on to the next one."""
 
-    # The arguments of ReplicatedStorage.save() -> each name that it has returned, and the last attempt that got it.
+    # The arguments of ReplicatedStorage.save() -> each name that save() has returned, and the last attempt that got
+    # that name.
     saved_files: dict[object, dict[str, int]] = field(default_factory=dict)
     # Which transaction of an attempt conflicted last, counted from 1.
     conflicted_transaction: int | None = None
@@ -35,7 +36,7 @@ class History:
 class Restart(BaseException):
     """Ends an attempt that has conflicted, before it does something that would rule out the retry.
 
-    Like KeyboardInterrupt, it is not an Exception, because the code that it passes through has already caught one.
+    Like KeyboardInterrupt, this is not an Exception, because the code on the way out has already caught an Exception.
     """
 
     def __init__(self, effects: Effects) -> None:
@@ -51,7 +52,7 @@ class Effects:
         # Irreversible effects that a retry would repeat: committed entries, proposed commands and unknown outcomes.
         self.count = 0
         self.attempt = attempt  # counted from 1
-        self.transactions = 0  # how many it has begun
+        self.transactions = 0  # how many the work has begun
         self.history = history or History()
         # Whether a transaction conflicted, even if the exception was caught. The enclosing scope is not told, because
         # this scope does its own retries.
@@ -70,7 +71,7 @@ class Effects:
 
     def __exit__(self, *_: object) -> None:
         _effects.reset(self._token)
-        self._can_restart = False  # an asyncio task that the work has started may outlive it
+        self._can_restart = False  # an asyncio task that the work has started may outlive the work
 
     @property
     def can_retry(self) -> bool:
@@ -98,7 +99,7 @@ def current() -> Effects | None:
 
 
 def _enclosing() -> Iterator[Effects]:
-    """Yield the effects of the current work, and then of each that encloses it."""
+    """Yield the effects of the current work, and then of each enclosing one."""
     effects = _effects.get()
     while effects is not None:
         yield effects
@@ -112,7 +113,7 @@ def note_final_effect() -> None:
 
 
 def to_retry() -> Effects | None:
-    """Return the current work, or one that encloses it, if it must be retried."""
+    """Return the current work, or an enclosing one, that must be retried."""
     return next((effects for effects in _enclosing() if effects.must_retry), None)
 
 
@@ -152,7 +153,10 @@ def note_retry() -> None:
 
 @contextmanager
 def own_retries() -> Iterator[None]:
-    """Wrap code that retries its conflicts itself. They count for the current work only if it finally raises one."""
+    """Wrap code that retries its conflicts itself.
+
+    They count for the current work only if that code finally raises one.
+    """
     effects = _effects.get() or Effects()
     before = effects.has_conflicted, effects.history.conflicted_transaction
     try:
@@ -165,7 +169,7 @@ def own_retries() -> Iterator[None]:
 
 
 def note_failure(error: BaseException) -> None:
-    """Record a failed proposal or read, so that the current work sees it even if other code swallows the exception."""
+    """Record a failed proposal or read, so that the current work knows even if other code swallows the exception."""
     if isinstance(error, ProposalError) or is_unavailable(error):
         for effects in _enclosing():
             effects.failure = error

@@ -1,7 +1,7 @@
 """The HTTP status and the retry rule of each of raftlog's exceptions (rule: retries).
 
-The middleware and `retry_on_conflict` follow TABLE, and docs/reference/exceptions.md shows it. It has the names of the
-classes, because many of them belong to higher layers or optional apps.
+The middleware and `retry_on_conflict` follow TABLE, and docs/reference/exceptions.md shows the table. The table has the
+names of the classes, because many of them belong to higher layers or optional apps.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ class Retry(enum.Enum):
     """Whether the work that has raised an exception may be repeated."""
 
     AUTOMATIC = "automatic"  # nothing was changed, and raftlog repeats work that has had no irreversible effect
-    SAFE = "safe"  # nothing was changed, and the caller or a load balancer may repeat it
-    CHECK_FIRST = "check first"  # it may have taken effect
-    NEVER = "never"  # it would fail again, or was ended on purpose
+    SAFE = "safe"  # nothing was changed, and the caller or a load balancer may repeat the work
+    CHECK_FIRST = "check first"  # the work may have taken effect
+    NEVER = "never"  # the work would fail again, or was ended on purpose
 
 
 class Handling(NamedTuple):
-    """A `status` of 503 becomes 500 if the request may have changed something and its method is not idempotent."""
+    """A `status` of 503 becomes 500 if a request whose method is not idempotent may have changed something."""
 
     status: int
     retry: Retry

@@ -1,7 +1,7 @@
 """Tracks requests, so that `raft drain` can wait for them.
 
 Each request holds a shared lock on a file in the data directory. The lock belongs to the request's thread, under ASGI
-as well as WSGI, so it also ends with that thread or process if Django never reports the end of the request.
+as well as WSGI, so the lock also ends with that thread or process if Django never reports the end of the request.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _this_thread = threading.local()
 
 
 class _Request:
-    """Holds the shared lock if it can be had at once, because a request must never wait or fail for it."""
+    """Holds the shared lock if it can be had at once, because a request must never wait or fail for the lock."""
 
     __slots__ = ("__weakref__", "_descriptor", "_method", "_name", "_path_info", "_urlconf")
 
@@ -90,7 +90,10 @@ def _end(**_: Any) -> None:
 
 
 def current_request() -> object:
-    """Return the request that this thread serves, or None. As a string, it is the method and the URL pattern."""
+    """Return the request that this thread serves, or None.
+
+    As a string, the request is the method and the URL pattern.
+    """
     if request := getattr(_this_thread, "request", None):
         request.note_urlconf()
     return request

@@ -124,7 +124,7 @@ class NodeLog:
     @forks.using_node
     def make_database(self, path: str) -> None:
         try:
-            # The node creates and fills the file before it applies an entry, so any entry will do.
+            # The node creates and fills the file before applying an entry, so any entry will do.
             with Wait(WaitEvent.NODE):
                 ClientSession(propose.current_session().proposer).open(self.timeout)
         except NotProposed as error:
@@ -199,7 +199,7 @@ _logs: dict[str, TransactionLog] = {}
 def log_for(alias: str) -> TransactionLog:
     """Return the log set by use_log(). The default is a NodeLog for the replicated alias and otherwise an InlineLog.
 
-    A second alias for the replicated database shares its log.
+    A second alias for the replicated database shares the same log.
     """
     if is_second_alias(alias, replicated := propose.limits().alias):
         alias = replicated

@@ -1,4 +1,4 @@
-"""Proposes entries from any process, in that process's session, and waits for their outcomes.
+"""Proposes entries from any process, in that process's client session, and waits for their outcomes.
 
 Proposals go directly to the node if it runs in this process, and otherwise through a client to the host's node.
 """
@@ -43,7 +43,7 @@ class NodeOffLimits(NodeUnavailable):
 class InlineProposer(Proposer, Protocol):
     """For tests: a proposer that applies each entry in the calling thread before propose() returns."""
 
-    log_time: int  # of its next entry, in microseconds since the epoch
+    log_time: int  # of the next entry, in microseconds since the epoch
 
     def find(self, key: bytes) -> Outcome | None:
         """Return the outcome of the entry with this key."""
@@ -137,7 +137,7 @@ def proposing_directly(proposer: Proposer) -> Iterator[None]:
 def set_proposer_factory(factory: Callable[[], Proposer] | None) -> None:
     """Set or clear the factory that is called on the first proposal of this process and of each forked child.
 
-    The factory may block. The proposer that it returns must not.
+    The factory may block. The proposer that the factory returns must not.
     """
     with _process.lock:
         _process.factory = factory
@@ -146,7 +146,10 @@ def set_proposer_factory(factory: Callable[[], Proposer] | None) -> None:
 
 @contextlib.contextmanager
 def proposing_to(proposer: Proposer, inline: InlineProposer | None = None) -> Iterator[None]:
-    """For tests: propose to `proposer` in a new session. Also pass it as `inline` if it applies entries inline."""
+    """For tests: propose to `proposer` in a new session.
+
+    Also pass `proposer` as `inline` if it applies entries inline.
+    """
     with _process.lock:
         before = _process.factory, _process.session, _process.inline
         _process.factory, _process.session, _process.inline = (lambda: proposer), None, inline
@@ -175,10 +178,10 @@ def lasting_session() -> ClientSession:
 
 
 def _has_expired(session: ClientSession, outcome: Outcome) -> bool:
-    """Return whether an entry was rejected because its session has expired, and if so start a new session.
+    """Return whether an entry was rejected because the entry's session has expired, and if so start a new session.
 
-    Such an entry is safe to retry if it was proposed only once. No copy of it has been applied, or this node would have
-    answered with the result, and none will be, because an expired session is never reopened.
+    Such an entry is safe to retry if it was proposed only once. No copy of the entry has been applied, or this node
+    would have answered with the result, and none will be, because an expired session is never reopened.
     """
     if outcome.status != REFUSED or refusal_of(outcome)[0] != SESSION_EXPIRED:
         return False
@@ -196,7 +199,7 @@ def missing_space(space: RequiredSpace) -> str:
     """Return why this host or a majority has no room, or "" (rule: disk space). Raises NotProposed.
 
     A fast writer can fill a small disk with entries that compaction is about to remove, so a failed check is repeated.
-    The caller waits for that, and not the node, whose threads must stay free to report the full disk.
+    The caller waits for the repetition, and not the node, whose threads must stay free to report the full disk.
     """
     deadline = clock.monotonic() + min(SPACE_TIMEOUT, limits().timeout)
     with Wait(WaitEvent.NODE):
@@ -260,7 +263,7 @@ class EntryProposal:
         return outcome
 
     async def propose_async(self) -> Outcome:
-        """Asynchronous version of propose(). Cancelling it leaves the entry in doubt."""
+        """Asynchronous version of propose(). Cancelling the task leaves the entry in doubt."""
         for _ in range(2):
             pending = await _without_blocking(self._submit)
             try:
@@ -367,6 +370,6 @@ def parse_proposal_id(proposal_id: str) -> tuple[bytes, int]:
 
 
 def late_answer(session_id: bytes, sequence: int) -> Outcome | None:
-    """Return the outcome, if this process received it after the caller had given up."""
+    """Return the outcome, if this process received the outcome after the caller had given up."""
     session = _here().session
     return session.late.get(sequence) if session is not None and session.session_id == session_id else None

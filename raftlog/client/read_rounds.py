@@ -2,7 +2,7 @@
 
 A ReadIndex request (ports.Proposer.read, dissertation §6.4) proves that this host's database contains everything that
 was committed when the request was sent, but nothing about later commits. A caller therefore never joins a request that
-is already in flight. It waits for the next one, together with everyone else who arrives in the meantime.
+is already in flight. The caller waits for the next one, together with everyone else who arrives in the meantime.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class _Request(PendingAnswer[Confirmed | Exception]):
 
     def __init__(self) -> None:
         super().__init__()
-        # When it was sent, or 0.0 until then.
+        # When the request was sent, or 0.0 until then.
         self.as_of = 0.0
         # The latest deadline among its callers.
         self.deadline = 0.0
@@ -54,7 +54,7 @@ class ReadRounds:
         self.is_alone = getattr(proposer, "is_alone", bool)
         # The newest answer, if any, for recent(). Changes: note().
         self.newest: Confirmed | None = None
-        # Protects the fields below. The proposer is called without it.
+        # Protects the fields below. The proposer is called without this lock.
         self._lock = threading.Lock()
         # The request that is in flight, if any.
         self._in_flight: _Request | None = None
@@ -88,7 +88,7 @@ class ReadRounds:
     def recent(self, max_age: float, timeout: float) -> Confirmed | None:
         """Return an earlier answer that is less than `max_age` seconds old, if any. Does not block.
 
-        Past half that age, it is refreshed in the background, so that a steady stream of reads never waits.
+        Past half that age, the answer is refreshed in the background, so that a steady stream of reads never waits.
         """
         if self.is_alone():
             return Confirmed(0, clock.monotonic())
@@ -113,7 +113,7 @@ class ReadRounds:
         return TooStale(f"{text} ({why})", behind)
 
     def refresh(self, timeout: float) -> None:
-        """Refresh `newest` unless a request is in flight. Does not block, so an event loop may call it."""
+        """Refresh `newest` unless a request is in flight. Does not block, so an event loop may call this."""
         with self._lock:
             if self._is_in_flight():
                 return
@@ -143,7 +143,7 @@ class ReadRounds:
         request.as_of = clock.monotonic()
 
     def _send(self, request: _Request | None) -> None:
-        """Send the request, if any, and those that follow it if the node refuses immediately."""
+        """Send the request, if any, and the following ones if the node refuses immediately."""
         while request is not None:
             try:
                 self._read(max(request.deadline - request.as_of, 0.001), partial(self._answered, request))
@@ -164,7 +164,7 @@ class ReadRounds:
         if isinstance(answer, Confirmed):
             self.note(answer)
         with self._lock:
-            if self._in_flight is request:  # otherwise it was overdue, and another one was sent
+            if self._in_flight is request:  # otherwise the request was overdue, and another one was sent
                 self._in_flight = None
                 following = self._next
                 if following is not None:
@@ -224,7 +224,7 @@ def read_lease() -> Lease | None:
     """See TransactionLog.read_lease()."""
     try:
         rounds = current_rounds()
-    except ReadNotConfirmed:  # confirm() reports it
+    except ReadNotConfirmed:  # confirm() reports the error
         return None
     as_of, lease = clock.monotonic(), rounds.proposer.read_lease()
     if lease is not None and not lease.marks:  # max_staleness() may need that during an outage

@@ -106,7 +106,7 @@ class Barrier(contextlib.ContextDecorator):
     Args:
         name: The name to use in error messages.
         timeout: Seconds to wait for a leader's answer.
-        seconds: The maximum age of that answer. If 0, it must be newer than this call.
+        seconds: The maximum age of that answer. If 0, the answer must be newer than this call.
     """
 
     def __init__(self, name: str, timeout: float, seconds: float = 0.0) -> None:
@@ -195,13 +195,18 @@ def linearizable(function: Function | None = None, *, timeout: float | None = No
     ```python
     with raftlog.linearizable():
         stock = Stock.objects.get(pk=3)
+    ```
 
+    It is also a decorator:
+
+    ```python
     @raftlog.linearizable  # or @raftlog.linearizable(timeout=2)
     def report(): ...
     ```
 
-    Every query does that by default, but may rely on a lease, and therefore on the rates of the hosts' clocks. This
-    always asks the leader. Use it if you cannot trust the clocks, or on a site that sets `RAFTLOG["MAX_STALENESS"]`.
+    Every query does that by default, but may rely on a lease, and therefore on the rates of the hosts' clocks.
+    `linearizable` always asks the leader. Use it if you cannot trust the clocks, or on a site that sets
+    `RAFTLOG["MAX_STALENESS"]`.
 
     Args:
         function: The function or coroutine function to decorate.
@@ -227,8 +232,8 @@ def max_staleness(seconds: float, *, timeout: float = STALENESS_TIMEOUT) -> Barr
     ```
 
     The limit also applies to transactions and connections that begin in the block. Staleness is measured on this host's
-    clock from the moment it *asked* the leader, so clock skew does not matter. All threads in a process share the
-    answer, which is refreshed in the background after half that time.
+    clock from the moment this host *asked* the leader, so clock skew does not matter. All threads in a process share
+    the answer, which is refreshed in the background after half that time.
 
     Args:
         seconds: The maximum age of the data. With `math.inf`, reads need neither a leader nor this host's node.
@@ -238,7 +243,7 @@ def max_staleness(seconds: float, *, timeout: float = STALENESS_TIMEOUT) -> Barr
         An object to use as a decorator or with `with` or `async with`.
 
     Raises:
-        TooStale: No leader answered in time. Its `behind` attribute says how many seconds ago one last did.
+        TooStale: No leader answered in time. The exception's `behind` attribute says how many seconds ago one last did.
         InsideTransaction: A finite limit was used in a transaction that has already run a query, or inside a command.
     """
     if not seconds > 0:

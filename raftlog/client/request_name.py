@@ -1,7 +1,7 @@
 """Names a request by its URL pattern, because a path may be a secret, such as a password reset link (rule: secrets).
 
-Django's resolve() is not used. A request is named while it takes a lock, or by another thread, and resolve() would run
-the project's path converters there, which may query the database. The functions are thread-safe.
+Django's resolve() is not used. A request is named while it takes a lock, or by another thread, and resolve()
+would run the project's path converters there, which may query the database. The functions are thread-safe.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ def request_name(method: str, path_info: str, urlconf: Any = None) -> str:
 
 
 def _loaded_patterns(urlconf: Any) -> Iterable[Any]:
-    """Return no patterns until Django has loaded them, because the caller may be a query that runs during that."""
+    """Return no patterns until Django has loaded them, because the caller may be a query that runs during loading."""
     urlconf = urlconf or getattr(settings, "ROOT_URLCONF", None)
     return vars(get_resolver(urlconf)).get("url_patterns", ()) if urlconf else ()
 
@@ -55,7 +55,7 @@ def _find_route(patterns: Iterable[Any], path: str) -> str | None:
 
 
 def _match(pattern: Any, path: str) -> tuple[str, str] | None:
-    """Return the pattern as text and the rest of the path, or None if it does not match."""
+    """Return the pattern as text and the rest of the path, or None if the pattern does not match."""
     if type(pattern) is LocalePrefixPattern:  # its own match() depends on the thread's active language
         if get_language_from_path(f"/{path}"):
             return "<language>/", path.partition("/")[2]

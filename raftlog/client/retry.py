@@ -1,6 +1,6 @@
 """Retries after a conflict.
 
-`retry()` is the only synchronous loop. Its callers decide what an attempt is and when to give up:
+`retry()` is the only synchronous loop. The loop's callers decide what an attempt is and when to give up:
 `retry_on_conflict` and RetryConflictsMiddleware for a unit of work, the backends for a statement in autocommit mode,
 and the node for a command.
 
@@ -41,7 +41,7 @@ Result = TypeVar("Result")
 
 
 def retry(run: Callable[[int], Result], may_retry: Callable[[int, TransactionConflict], bool]) -> Result:
-    """Call `run` with the number of the attempt, from 1, until it raises no conflict or `may_retry` returns False."""
+    """Call `run` with the attempt's number, from 1, until `run` raises no conflict or `may_retry` returns False."""
     attempt = 1
     while True:
         try:
@@ -54,14 +54,14 @@ def retry(run: Callable[[int], Result], may_retry: Callable[[int, TransactionCon
 
 
 class _MustRetry(TransactionConflict):
-    """The work has met a conflict, which it may have caught, and has had no irreversible effect."""
+    """The work has met a conflict, perhaps a caught one, and has had no irreversible effect."""
 
 
 def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parameters, Result]:
     """Decorate a function so that it is retried, for up to ten attempts, if one of its transactions conflicts.
 
-    It is not retried once it has done something irreversible: committed a transaction, proposed a command or written to
-    another database. In asynchronous code, decorate the synchronous function that `sync_to_async()` calls.
+    The function is not retried once it has done something irreversible: committed a transaction, proposed a command or
+    written to another database. In asynchronous code, decorate the synchronous function that `sync_to_async()` calls.
 
     Returns:
         A function with the same signature and result.
@@ -119,7 +119,7 @@ async def arun_with_retries(work: Callable[[], Awaitable[Result]]) -> Result:
 
 @contextmanager
 def _attempt(number: int, history: History) -> Iterator[Effects]:
-    """Wrap one attempt. If it must be retried, _MustRetry replaces its result or its exception."""
+    """Wrap one attempt. If it must be retried, _MustRetry replaces the result or exception."""
     with Effects(number, history) as this:
         try:
             yield this
@@ -187,7 +187,7 @@ def _watch(execute: Callable[..., Any], sql: str, params: Any, many: bool, conte
     """Keep a write from ruling out a retry that is or may become necessary.
 
     After a conflict, the next write ends the attempt. A write to an unreplicated database is irreversible, because a
-    conflict does not roll it back, so open transactions first take the locks that prevent their conflicts.
+    conflict does not roll that write back, so open transactions first take the locks that prevent their conflicts.
     """
     connection, work = context["connection"], effects.current()
     is_replicated = isinstance(connection, BackendPort)

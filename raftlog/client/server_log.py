@@ -1,4 +1,4 @@
-"""The log as a node's own threads use it, through its server and in a session of their own."""
+"""The log as a node's own threads use it, through its server and in a client session of their own."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
 """ClientSession numbers this process's proposals and delivers each answer to its caller.
 
 Sequence numbers start at 1, and each identifies one proposal. Every proposal carries `acknowledged_below`, the lowest
-sequence number without a final answer, and the cluster discards the results below it.
+sequence number without a final answer, and the cluster discards the results below that number.
 
-A proposal that times out is *in doubt*. It stays unacknowledged so that its caller can look up the result later, for
-one minute or 1,024 proposals, whichever is longer.
+A proposal that times out is *in doubt*. Such a proposal stays unacknowledged so that its caller can look up the result
+later, for one minute or 1,024 proposals, whichever is longer.
 
 Rule: applied once.
 """
@@ -44,7 +44,7 @@ forks.in_child(_own_sessions.clear)
 
 
 def is_own_session(session_id: bytes) -> bool:
-    """Return whether this process opened the session."""
+    """Return whether this process opened the client session."""
     return session_id in _own_sessions
 
 
@@ -64,10 +64,11 @@ class ClientSession:
         self.proposer = proposer
         self.session_id = uuid.uuid4().bytes
         _own_sessions.add(self.session_id)
-        # Protects the fields below, down to `late`. The proposer is called without it.
+        # Protects the fields below, down to `late`. The proposer is called without this lock.
         self._lock = threading.Lock()
         self._next_sequence = 1  # above all that have been used
-        # Sequence -> the proposal that a caller is waiting for, or None if it is only reserved. In ascending order.
+        # Sequence -> the proposal that a caller is waiting for, or None if the number is only reserved. In ascending
+        # order.
         self._waiting: OrderedDict[int, Pending | None] = OrderedDict()
         # The sequence numbers in doubt, in ascending order, and since when.
         self._doubtful: list[int] = []
@@ -78,7 +79,7 @@ class ClientSession:
         self._opening = threading.Lock()
         # Whether the entry that opens the session has been applied. Set once, by open().
         self.is_open = False
-        self.used_at = clock.monotonic()  # when it last proposed
+        self.used_at = clock.monotonic()  # when the session last proposed
 
     def wait(
         self, answer: PendingAnswer[Result], sequence: int, timeout: float, *, waits_for_progress: bool
@@ -104,7 +105,8 @@ class ClientSession:
             return
         deadline = clock.monotonic() + timeout
         failure = NoLeader(
-            f"no session could be opened within {timeout:.3g} s; nothing was done. Try again, and see `raft status`"
+            f"no client session could be opened within {timeout:.3g} s; nothing was done. "
+            "Try again, and see `raft status`"
         )
         while not self._opening.acquire(timeout=timeout):
             if not waits_for_progress or not self.proposer.is_being_applied(
@@ -128,7 +130,7 @@ class ClientSession:
             self._opening.release()
 
     def reserve(self) -> int:
-        """Reserve a sequence number for a later proposal. Pass it to submit() or forget()."""
+        """Reserve a sequence number for a later proposal. Pass the number to submit() or forget()."""
         with self._lock:
             sequence = self._take_sequence()
             self._waiting[sequence] = None

@@ -1,7 +1,7 @@
 """Gives each wait of an application a name and a duration, as the wait events of pg_stat_activity do.
 
 `Wait` surrounds each place where an application can block. While a process has anything to report, one of its threads
-sends that to the host's node, which keeps the metrics and finds out why a long wait lasts (node/activity.py).
+sends the report to the host's node, which keeps the metrics and finds out why a long wait lasts (node/activity.py).
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from raftlog.utils.log_fields import log_fields
 logger = logging.getLogger("raftlog.waits")
 
 SLOW: Final = 0.1  # seconds, from which a wait is listed
-URGENT: Final = 0.4  # seconds, from which it is reported at once, so that its log line can give the reason
-LOGGED: Final = 1.0  # seconds, from which it is logged
+URGENT: Final = 0.4  # seconds, from which a wait is reported at once, so that its log line can give the reason
+LOGGED: Final = 1.0  # seconds, from which a wait is logged
 REPORT_REQUEST: Final = "report_waits"
 REPORT_TIMEOUT: Final = 0.5  # seconds
 NOT_ANSWERING: Final = "this host's node is not answering: it is down, stopped, or waiting for its disk"
@@ -58,7 +58,7 @@ class Activity(msgspec.Struct):
     """A wait or, if `event` is None, something that holds locks."""
 
     event: WaitEvent | None
-    owner: str  # the process and its request
+    owner: str  # the process and the process's request
     seconds: float
     session_pid: str = ""  # PostgreSQL: that of the session on the primary, if there is one
     reason: str = ""
@@ -95,7 +95,7 @@ def owner(request: object = None) -> str:
 
 
 class Wait:
-    """A context manager around one wait. A wait inside another one counts as part of that.
+    """A context manager around one wait. A wait inside another one counts as part of the outer wait.
 
     `event` and `session_pid` are as in Activity. Another thread calls `holder`, which says who has the lock, if
     known.
@@ -103,8 +103,8 @@ class Wait:
 
     def __init__(self, event: WaitEvent | None, session_pid: str = "", *, holder: Callable[[], str] = str) -> None:
         self.event, self.id = event, next(_ids)
-        self.cause: tuple[WaitEvent, str] | None = None  # as in Causes; the reporter sets it
-        self.check: Callable[[], None] | None = None  # the reporter calls it every REPORT_INTERVAL
+        self.cause: tuple[WaitEvent, str] | None = None  # as in Causes; the reporter sets this
+        self.check: Callable[[], None] | None = None  # the reporter calls this every REPORT_INTERVAL
         self._session_pid = session_pid
         self._holder = holder
         self._request = in_flight.current_request()
@@ -198,7 +198,7 @@ class Reporter:
         self.start()
 
     def note_feed_read(self) -> None:
-        """Tell the node that this process reads the change feed, so that it applies each entry immediately."""
+        """Tell the node that this process reads the change feed, so that the node applies each entry immediately."""
         self._has_read_feed = True
         self.start()
 

@@ -1,7 +1,7 @@
 """Acquires, renews and releases the cluster's write lock for this process (rule: cluster's write lock).
 
-A lock lasts for as long as the process renews it, which a thread does in the background.
-backends/sqlite3/locks/cluster_lock.py decides when a transaction needs it.
+A lock lasts for as long as the process renews the lock, which a thread does in the background.
+backends/sqlite3/locks/cluster_lock.py decides when a transaction needs the lock.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class HeldWriteLock:
         self.thread = threading.current_thread()
         self._pid = os.getpid()
         self._renewed_at = 0.0
-        # Why the lock was lost, or "". Once set, it stays.
+        # Why the lock was lost, or "". Once set, the reason stays.
         self.loss = ""
         # Whether the grant counts as a confirmed read. A leader that has been deposed unawares can still grant a lock.
         self.is_fresh = False
@@ -84,7 +84,7 @@ class HeldWriteLock:
         except RaftlogError as error:
             return ClaimAnswer(ClaimStatus.UNAVAILABLE, reason=str(error))
         if answer.status is ClaimStatus.HELD:
-            # A process that was stopped while the answer was on its way must not trust it.
+            # A process that was stopped while the answer was on its way must not trust that answer.
             self.claim, self._renewed_at = replace(self.claim, granted_at=answer.index), asked_at
         return answer
 
@@ -103,7 +103,7 @@ class HeldWriteLock:
     def renew(self) -> None:
         answer = self.ask(0.0)
         if self.is_released:
-            self._proposer.release_write_lock(self.claim.key)  # the renewal may have resumed it
+            self._proposer.release_write_lock(self.claim.key)  # the renewal may have resumed the lock
         elif answer.status is not ClaimStatus.HELD:
             self.loss = self.loss or answer.reason or "others have written since"
 
@@ -119,7 +119,8 @@ class HeldWriteLock:
         """Return the sequence number for the proposal that ends the lock, or 0 to let the session choose one."""
         if self.claim.is_schema_lock or self._is_used:
             return 0
-        if session is not self.session:  # its session has expired, so the lock would now block its own holder
+        # The claim's client session has expired, so the lock would now block its own holder.
+        if session is not self.session:
             self.release()
             return 0
         self._is_used = True
@@ -155,9 +156,10 @@ class ClusterWriteLocks:
     def _start_over(self) -> None:
         # Protects the fields below.
         self._lock = threading.Lock()
-        # Each lock -> its user. A connection that is dropped without being closed must not keep its lock.
+        # Each lock -> the lock's user. A connection that is dropped without being closed must not keep its lock.
         self._held: dict[HeldWriteLock, weakref.ref[object]] = {}
-        # The thread that renews the locks. take() starts it, and it resets this to None when no lock is held.
+        # The thread that renews the locks. take() starts the thread, and the thread resets this to None when no lock is
+        # held.
         self._renewer: threading.Thread | None = None
         self._stopping = threading.Event()  # wakes the renewer early
         self._asking = threading.BoundedSemaphore(MAX_REQUESTS)
@@ -178,7 +180,7 @@ class ClusterWriteLocks:
             key = proposal_key(session.session_id, sequence)
             claim = WriteLockClaim(key, owner(), timeout, leader_timeout, is_schema_lock)
             held = HeldWriteLock(session, sequence, claim)
-            if claim.is_schema_lock:  # it must not keep other proposals unacknowledged
+            if claim.is_schema_lock:  # the claim must not keep other proposals unacknowledged
                 session.forget(sequence)
             try:
                 held.acquire(max(gives_up_at - clock.monotonic(), 0.0))
@@ -206,7 +208,7 @@ class ClusterWriteLocks:
             self._stopping.clear()
 
     def _renew(self) -> None:
-        """Body of the renewer thread, which ends when no lock is held. Most locks end before it renews them."""
+        """Body of the renewer thread, which ends when no lock is held. Most locks end before their first renewal."""
         while True:
             self._stopping.wait(RENEWED_EVERY)
             with self._lock:

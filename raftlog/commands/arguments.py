@@ -79,7 +79,7 @@ class Arguments:
             raise InvalidArguments(f"{self._function.__name__}: {error}; it takes {self._described()}") from None
 
     def check(self, command: str, given: dict[str, Any]) -> dict[str, Any]:
-        """Return `given` as the function will get it. Raises InvalidArguments."""
+        """Return `given` in the form that the function will get. Raises InvalidArguments."""
         if not given.keys() <= self.names:
             self._refuse_unknown(command, given)
         for name in self._required:

@@ -116,13 +116,13 @@ NO_LOCALE: Final = Locale()
 
 
 class CommandBody(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """The body of a COMMAND payload. `keyed` is its idempotency key, if it has one."""
+    """The body of a COMMAND payload. `keyed` is the call's idempotency key, if it has one."""
 
     name: str
     arguments: dict[str, Any]
     keyed: Keyed | None = None
     locale: Locale = NO_LOCALE
-    actor: Actor | None = None  # write_set.actor_of() relies on its position
+    actor: Actor | None = None  # write_set.actor_of() relies on this field's position
 
 
 def encode_command(
@@ -161,7 +161,10 @@ class _Named(msgspec.Struct, array_like=True):
 
 
 class _Nested:
-    """An extension whose data is a list. The encoder in use encodes it, so digest() also sorts the dicts inside."""
+    """An extension whose data is a list.
+
+    The encoder in use encodes the list, so digest() also sorts the dicts inside.
+    """
 
     def __init__(self, code: int, items: list[Any]) -> None:
         self.code = code
@@ -337,7 +340,7 @@ def _unpack_datetime(data: memoryview) -> datetime.datetime:
 
 
 def _unpack_zoned(data: memoryview) -> datetime.datetime:
-    """If this host lacks the zone, or has other rules for it, the moment keeps the sender's offset instead."""
+    """If this host lacks the zone, or has other rules for that zone, the moment keeps the sender's offset instead."""
     iso, _, key = bytes(data).partition(b" ")
     with_offset: datetime.datetime = _from_iso(datetime.datetime, memoryview(iso))
     if key:

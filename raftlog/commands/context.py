@@ -12,7 +12,7 @@ from raftlog.utils import clock
 
 EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 
-# The log time of the call that is running, or 0. runner.py sets it.
+# The log time of the call that is running, or 0. runner.py sets this.
 time_of_call: Final = ContextVar("raftlog_time_of_call", default=0)
 
 
@@ -36,6 +36,6 @@ class CommandContext:
     def now(self) -> datetime.datetime:
         """The cluster's time, read after the call reached the leader, as an aware datetime in UTC.
 
-        Unlike `timezone.now()`, it follows the clocks of a majority, so one host's wrong clock does not move it.
+        Unlike `timezone.now()`, this time follows the clocks of a majority, so one host's wrong clock has no effect.
         """
         return EPOCH + datetime.timedelta(microseconds=self.log_time)

@@ -20,8 +20,8 @@ R = TypeVar("R")
 class Command(CommandFunction, Generic[P, R]):
     """A function that the leader runs in a transaction, as returned by `@command`.
 
-    Use `propose()` to replicate a call, or `schedule()` to have it run later. In a unit test or another command,
-    call it directly.
+    Use `propose()` to replicate a call, or `schedule()` to have the call run later. In a unit test or another command,
+    call the command directly.
     """
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -31,16 +31,16 @@ class Command(CommandFunction, Generic[P, R]):
         """Replicate a call to this command and return its result.
 
         Pass the function's arguments, without a context. Blocks until the leader has run the call and a majority has
-        stored its changes, for at most `RAFTLOG["PROPOSAL_TIMEOUT"]` seconds plus any time limit beyond the default,
-        and then until this host has applied them. `IntegrityError`, `DataError` and the exceptions listed in
+        stored the call's changes, for at most `RAFTLOG["PROPOSAL_TIMEOUT"]` seconds plus any time limit beyond the
+        default, and then until this host has applied them. `IntegrityError`, `DataError` and the exceptions listed in
         `@command(raises=...)` keep their type, and the listed ones their attributes.
 
         Raises:
-            CommandFailed: The function raised any other exception, whose traceback it shows. Its changes
+            CommandFailed: The function raised any other exception, whose traceback is shown. The function's changes
                 were rolled back.
-            CommandTimedOut: The function exceeded its time limit. It is a CommandFailed.
-            CommandCrashed: The function ended the worker's process. It is a CommandFailed.
-            NotMigrated: The function uses a missing table or column. Its changes were rolled back.
+            CommandTimedOut: The function exceeded its time limit. A subclass of CommandFailed.
+            CommandCrashed: The function ended the worker's process. A subclass of CommandFailed.
+            NotMigrated: The function uses a missing table or column. The function's changes were rolled back.
             NotProposed: The call was not run, for example because the leader lacks the command. It is safe to retry.
             OutcomeUnknown: The call timed out and the command may still commit. Pass `error.proposal_id` to
                 `raftlog.outcome()` to find out.
@@ -50,11 +50,13 @@ class Command(CommandFunction, Generic[P, R]):
         return cast("R", proposing.propose(self, self.arguments.by_name(args, kwargs)))
 
     async def apropose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Asynchronous version of `propose()`. If you cancel it, the command may still commit."""
+        """Asynchronous version of `propose()`. If you cancel the task, the command may still commit."""
         return cast("R", await proposing.apropose(self, self.arguments.by_name(args, kwargs)))
 
     def schedule(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
-        """Store a call in the replicated database, for the leader to run once. Use `with_options()` to set its time.
+        """Store a call in the replicated database, for the leader to run once.
+
+        Use `with_options()` to set the call's time.
 
         This is an ordinary write. Inside a command or `atomic()`, the call is stored only if that work commits.
 
@@ -72,7 +74,7 @@ class Command(CommandFunction, Generic[P, R]):
         """Delete this command's waiting or failed call with this key. Like `schedule()`, this is an ordinary write.
 
         Returns:
-            Whether there was such a call, which then never takes effect. False if it has taken effect already.
+            Whether there was such a call, which then never takes effect. False if the call has taken effect already.
 
         Raises:
             InvalidArguments: The key is invalid.
@@ -107,7 +109,7 @@ class Command(CommandFunction, Generic[P, R]):
             run_after: The cluster's time from which the call may run, as an aware datetime or as a timedelta. A
                 timedelta counts from `context.now` inside a command, and otherwise from this host's clock.
             key: 1 to 200 printable characters. The call replaces this command's waiting or failed call with the same
-                key, and `cancel()` finds it by that key.
+                key, and `cancel()` finds the call by that key.
 
         Returns:
             An object with `propose()`, `apropose()`, `schedule()` and `aschedule()` methods. They raise `TypeError` for
@@ -194,15 +196,15 @@ def command(
 def command(function: Function | None = None, /, **options: Any) -> Any:
     """Turn a function into a command. Use it as `@command` or with options, as in `@command(raises=[OutOfStock])`.
 
-    The function is ordinary Django code, which the leader runs inside `atomic()`. Its arguments and its result are
+    The function is ordinary Django code, which the leader runs inside `atomic()`. The arguments and the result are
     restored by their annotations, which may name an `Enum` or a dataclass.
 
     Other Parameters:
         takes_context (bool): Whether the function's first parameter is a `CommandContext`.
-        name (str): The name by which the leader finds the function, by default `"<app label>.<function>"`. Set it to
+        name (str): The name by which the leader finds the function, by default `"<app label>.<function>"`. Set this to
             the old name if you rename or move the function in a rolling upgrade.
-        time_limit (float): Seconds after which a call is stopped and fails, 3 by default. Other commands wait while it
-            runs, and on SQLite so do all writes.
+        time_limit (float): Seconds after which a call is stopped and fails, 3 by default. Other commands wait while the
+            call runs, and on SQLite so do all writes.
         raises (Iterable[type[Exception]]): Exceptions that are expected outcomes. They reach the caller unwrapped.
         max_bytes (int | None): The size limit of the encoded arguments, instead of `RAFTLOG["MAX_COMMAND_BYTES"]`.
         auto_idempotency_key (bool): Whether `IdempotencyMiddleware` derives a key for each proposal from the request's

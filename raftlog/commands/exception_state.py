@@ -1,8 +1,8 @@
 """Encodes the arguments and attributes of a declared exception, and rebuilds the exception from them.
 
-Attributes have no annotations, so each value is stored with a tag that says what it is. Unlike pickle, this names no
-callable and imports no module: a class is only looked up among the loaded modules, and must be of the kind that its
-tag requires. The exception's own `__init__()` is bypassed, because its parameters may differ from its `args`.
+Attributes have no annotations, so each value is stored with a tag that says the value's type. Unlike pickle, this names
+no callable and imports no module: a class is only looked up among the loaded modules, and must be of the kind that the
+tag requires. The exception's own `__init__()` is bypassed, because that method's parameters may differ from `args`.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from django.utils.functional import Promise
 from raftlog.apply.failures import MAX_TEXT, message_of, storable
 from raftlog.commands import codec
 
-MAX_STATE_BYTES: Final = 64 << 10  # each node stores the state until its caller has acknowledged it
+MAX_STATE_BYTES: Final = 64 << 10  # each node stores the state until its caller has acknowledged the result
 MAX_MESSAGES_BYTES: Final = 1 << 20  # of a ValidationError, which is useless without them
 # The messages of a ValidationError may be lazy or have parameters, so they are stored in a form of their own.
 _PARTS_OF_VALIDATION_ERROR: Final = {"error_dict", "error_list", "message", "code", "params"}
 _COLLECTIONS: Final[dict[str, type]] = {kind.__name__: kind for kind in (list, tuple, set, frozenset)}
 
-Tagged = list[Any]  # a tag, followed by the arguments of its function in _BUILDERS
+Tagged = list[Any]  # a tag, followed by the arguments of the tag's function in _BUILDERS
 
 
 def encode_state(error: BaseException) -> bytes:
@@ -40,7 +40,7 @@ def encode_state(error: BaseException) -> bytes:
     elif isinstance(error, ExceptionGroup):  # its members have no declared class, so they become text
         arguments = [_try_to_encode(value, MAX_STATE_BYTES) for value in (error.message, _members_as_text(error))]
     else:
-        given = _builtin_base(type(error)).__reduce__(error)[1]  # unlike `args`, it has the file name of an OSError
+        given = _builtin_base(type(error)).__reduce__(error)[1]  # unlike `args`, this has the file name of an OSError
         arguments = [_try_to_encode(value, MAX_STATE_BYTES // len(given)) for value in given]
     if None in arguments:
         arguments = [_try_to_encode(storable(message_of(error)[:MAX_TEXT]), MAX_STATE_BYTES)]
@@ -163,7 +163,7 @@ def _tag_validation_error(error: ValidationError) -> Tagged:
         return ["validation", _tag(error.error_list), None, _tag(None)]
     (text,) = error.messages
     params = _only_supported(error.params) if isinstance(error.params, dict) else {}
-    # The text is complete, but Django will format it again if there are parameters.
+    # The text is complete, but Django will format the text again if there are parameters.
     return ["validation", _tag(text.replace("%", "%%") if params else text), error.code, _tag(params or None)]
 
 

@@ -44,7 +44,7 @@ _KEPT: Final[dict[str, type[Exception]]] = {
 # The failures of a call whose worker has ended.
 _STOPPED: Final = {type_name(kind): kind for kind in (CommandTimedOut, CommandCrashed)}
 # Exceptions that commands declare, by the name under which they are recorded.
-# Only declare() adds to it, at import time. Any thread may read it without a lock.
+# Only declare() adds to this dict, at import time. Any thread may read the dict without a lock.
 _declared: dict[str, type[Exception]] = {}
 
 
@@ -134,6 +134,6 @@ def _exception_for(failure: Failure) -> Exception:
     kind = _KEPT.get(failure.name)
     if kind is None:
         return _STOPPED.get(failure.name, CommandFailed)(failure.name, failure.text, failure.traceback)
-    if kind is NotMigrated:  # the advice depends on the caller's settings, so it is not part of the result
+    if kind is NotMigrated:  # the advice depends on the caller's settings, and so is not part of the result
         return NotMigrated(reword(f"{failure.text}; run `{migrate_command(load_settings().database)}`"))
     return kind(failure.text)

@@ -1,8 +1,8 @@
 """Runs a batch of calls in one transaction, whose entry lists each call with its result (rule: commands run once).
 
-This is all that a command worker does. It makes one attempt at each batch and keeps no state. The leader's queue
-(raft/server/calls.py) hands out every call again that has no outcome yet, so a call that was left out of the group, or
-whose group was rolled back, needs no handling here.
+This is all that a command worker does. The worker makes one attempt at each batch and keeps no state. The leader's
+queue (raft/server/calls.py) hands out every call again that has no outcome yet, so a call that was left out of the
+group, or whose group was rolled back, needs no handling here.
 """
 
 from __future__ import annotations
@@ -35,20 +35,22 @@ from raftlog.raft.server.ports import FAILED
 from raftlog.utils import clock
 from raftlog.utils.redaction import error_without_values
 
-# Seconds after which no further call joins a group. Its first callers, and on SQLite all writers, wait that long.
+# Seconds after which no further call joins a group. The group's first callers, and on SQLite all writers, wait that
+# long.
 GROUP_TIME: Final = 0.05
 MAX_RESULT_BYTES: Final = 1 << 20  # likewise, of the results so far
-OPTIMISTIC_ATTEMPTS: Final = 5  # of a call that conflicts with transactions, before it locks all tables
+OPTIMISTIC_ATTEMPTS: Final = 5  # of a call that conflicts with transactions, before the worker locks all tables
 MAX_ATTEMPTS: Final = 20  # after which a conflict is the call's result
 
-# Wraps the project's code of one call, to enforce its time limit. It gets the call, its command and the transaction.
+# Wraps the project's code of one call, to enforce the call's time limit. The function gets the call, its command and
+# the transaction.
 Watch = Callable[[Call, CommandFunction, GroupPort], AbstractContextManager[None]]
 
 
 class Report(msgspec.Struct, array_like=True):
     """What a worker tells its node after an attempt at a batch."""
 
-    calls: list[Call] = []  # those whose `attempts`, `failure` or `deadline` have changed
+    calls: list[Call] = []  # the calls whose `attempts`, `failure` or `deadline` have changed
     problem: str = ""  # why no call can commit at the moment, or ""
     # Whether the process must run no more calls, because an atomic() block that a call has left open may end in any.
     is_last: bool = False
@@ -113,7 +115,7 @@ class Group:
     def _run_calls(self) -> None:
         self._connection.clean_savepoints()  # with the same names as in the last group, their statements are cached
         attempts = self._batch.calls[0].attempts
-        # Every other attempt does without the locks, which a long transaction may keep it from getting.
+        # Every other attempt does without the locks, which a long transaction may keep the attempt from getting.
         port = port_of(self._connection).begin_group(locks_tables=attempts >= OPTIMISTIC_ATTEMPTS and attempts % 2 == 1)
         ends_at = clock.monotonic() + GROUP_TIME
         log_time, result_bytes = self._batch.log_time, 0
@@ -135,7 +137,7 @@ class Group:
             port.attach(CallGroup(self._batch.term, self._records))
 
     def _run_call(self, call: Call, port: GroupPort) -> int:
-        """Run and record a call. Returns the size of its result. Raises _RollBack."""
+        """Run and record a call. Returns the size of the result. Raises _RollBack."""
         try:
             command, body = find_command(self._commands, call.payload[HEADER_BYTES:])
         except CommandNotSupported as error:
@@ -193,7 +195,7 @@ class Group:
     # After a rollback
 
     def _after_call_has_failed(self, rollback: _RollBack) -> Report:
-        """A call fails only for what it has done alone, because earlier calls' rows have been rolled back."""
+        """A call fails only for what that call has done alone, because earlier calls' rows have been rolled back."""
         if rollback.is_conflict or len(self._started) > 1:
             return Report([_with_another_attempt(self._started[-1].call)])
         return self._fail(self._started[0], rollback.error)
@@ -239,5 +241,5 @@ def _is_conflict(error: BaseException) -> bool:
 
 
 def _is_outage(error: Exception) -> bool:
-    """Whether an error of raftlog's own means that a later attempt may succeed, whichever calls it has."""
+    """Whether an error of raftlog's own means that a later attempt may succeed, with any calls."""
     return handling_of(error).retry is not Retry.NEVER

@@ -44,8 +44,8 @@ class Request:
 
     Attributes:
         is_repeat: Whether the key was used before. If so, all changes in the block are rolled back.
-        result: Set it to any value that a command could take for a parameter without an annotation. After the block, it
-            holds the result that was recorded for the key.
+        result: Set this to any value that a command could take for a parameter without an annotation. After the block,
+            the attribute holds the result that was recorded for the key.
     """
 
     def __init__(self, name: IdempotencyName, fingerprint: Any, alias: str) -> None:
@@ -57,7 +57,7 @@ class Request:
         self._keyed = name.asking("transaction", fingerprint)
         self._is_discarded = False
         # _find() sets `_log_time` and `_before`, which is the key's row or None.
-        # `_recorded` is the encoded result. _find() sets it for a repeat, and _close() for a first run.
+        # `_recorded` is the encoded result. _find() sets that field for a repeat, and _close() for a first run.
 
     def discard(self) -> None:
         """Roll back all changes in the block and record nothing, so that the key remains unused."""
@@ -77,7 +77,10 @@ class Request:
         return self.is_repeat
 
     def _close(self) -> None:
-        """Record the result or roll back. Raises InvalidArguments if it cannot be recorded, and UniqueConflict."""
+        """Record the result or roll back.
+
+        Raises InvalidArguments if the result cannot be recorded, and UniqueConflict.
+        """
         from raftlog.commands import idempotency
 
         if self.is_repeat or self._is_discarded:
@@ -100,7 +103,7 @@ class Request:
             ) from error
 
     def _decode_result(self) -> None:
-        """Decode the recorded result. The first run gets it too, so that it sees the same value as a repeat."""
+        """Decode the recorded result. The first run also decodes, in order to see the same value as a repeat."""
         if not self._is_discarded or self.is_repeat:
             self.result = codec.decode(self._recorded)
 
@@ -115,13 +118,14 @@ class idempotent:
     return request.result
     ```
 
-    The block is atomic. If the key was used before, its writes are rolled back even if it ignores `is_repeat`. An
-    exception rolls it back and records nothing. If a concurrent transaction with the same key commits first, the block
-    ends as a repeat, unless it is nested in `atomic()`, where the whole transaction must be retried.
+    The block is atomic. If the key was used before, the block's writes are rolled back even if the block ignores
+    `is_repeat`. An exception rolls the block back and records nothing. If a concurrent transaction with the same key
+    commits first, the block ends as a repeat, unless it is nested in `atomic()`, where the whole transaction
+    must be retried.
 
-    As a decorator, it records the function's return value and returns that for a repeat without calling the function.
-    Conflicts are retried as with `retry_on_conflict`, and each argument below may be a callable that receives the
-    function's arguments.
+    As a decorator, `idempotent` records the function's return value and returns that value for a repeat without calling
+    the function. Conflicts are retried as with `retry_on_conflict`, and each argument below may be a callable that
+    receives the function's arguments.
 
     ```python
     @raftlog.idempotent(lambda order_number, item: order_number)
@@ -151,7 +155,7 @@ class idempotent:
         self._key = key
         self._scope = scope
         self._fingerprint = request_fingerprint
-        # The transaction of a `with` statement, or None until it is entered.
+        # The transaction of a `with` statement, or None until the block is entered.
         self._block: AbstractContextManager[Request] | None = None
 
     def __enter__(self) -> Request:
@@ -234,7 +238,7 @@ def position(alias: str) -> tuple[int, int]:
 
     if not has_tables(connections[alias]):
         return 0, 0
-    # Every entry changes this row. Querying it without a WHERE clause keeps it out of the read set.
+    # Every entry changes this row. Querying the row without a WHERE clause keeps the row out of the read set.
     current = AppliedIndex.objects.using(alias).order_by("-applied_index")  # see applied.CURRENT_ROW
     return current.values_list("applied_index", "log_time").first() or (0, 0)
 

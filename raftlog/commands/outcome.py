@@ -1,6 +1,6 @@
-"""`outcome()` looks up the result of a proposal that timed out. Any process can call it with the proposal ID.
+"""`outcome()` looks up the result of a proposal that timed out. Any process can call the function with the proposal ID.
 
-It runs in the caller's thread, on that thread's connection, and takes no lock.
+The function runs in the caller's thread, on that thread's connection, and takes no lock.
 """
 
 from __future__ import annotations
@@ -33,7 +33,8 @@ CATCH_UP_TIMEOUT: Final = 1.0  # seconds for a leader to confirm that this host 
 def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope: str = "") -> Any:
     """Return the result of a proposal that raised `OutcomeUnknown`, as far as this host's database knows it.
 
-    To learn the outcome of a command, propose it again with the same ID: `buy.with_options(proposal_id=…).propose(…)`.
+    To learn the outcome of a command, propose the command again with the same ID:
+    `buy.with_options(proposal_id=…).propose(…)`.
 
     Args:
         proposal_id: The `proposal_id` attribute of the exception.
@@ -47,7 +48,7 @@ def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope
     Raises:
         OutcomeUnknown: This host has not applied the proposal, at least not yet.
         CommandFailed: The command failed. The other errors of `propose()` are raised in the same way.
-        TransactionConflict: The transaction was rejected, as it also was for `IntegrityError`.
+        TransactionConflict: The transaction was rejected, which `IntegrityError` also means.
         TransactionNotProposed: The transaction never reached the log.
         SessionExpired: The result is no longer stored.
         ValueError: The ID is malformed, or both an ID and a key were given.
@@ -57,7 +58,7 @@ def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope
     deadline = clock.monotonic() + timeout
     while True:
         try:
-            with staleness.local_reads():  # it is needed most when there is no leader
+            with staleness.local_reads():  # outcome() is needed most when there is no leader
                 return _recorded(key, scope) if key else _outcome(proposal_id)
         except OutcomeUnknown:
             if clock.monotonic() >= deadline:
@@ -121,7 +122,7 @@ def _stored(session_id: bytes, sequence: int, *, has_caught_up: bool = False) ->
             return None
         return _stored(session_id, sequence, has_caught_up=True)
     if session is None or session.acknowledged_below > sequence:
-        why = "its session has ended" if session is None else "it was acknowledged"
+        why = "its client session has ended" if session is None else "it was acknowledged"
         raise SessionExpired(
             f"the result of proposal {session_id.hex()}:{sequence} is no longer stored: {why}. Check the database to "
             "see whether it was applied"

@@ -37,8 +37,9 @@ def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: st
 
 
 async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
-    """Asynchronous version of propose(). Cancelling it leaves the outcome unknown."""
-    if inline_proposer() is not None:  # it uses the connection, which belongs to the thread of synchronous code
+    """Asynchronous version of propose(). Cancelling the task leaves the outcome unknown."""
+    # That proposer uses the connection, which belongs to the thread of synchronous code.
+    if inline_proposer() is not None:
         return await sync_to_async(propose)(command, arguments, proposal_id, **options)
     await aload_user()
     entry = _entry(command, arguments, **options)

@@ -22,8 +22,8 @@ from raftlog.commands.locale import current_locale
 from raftlog.commands.values import needs_annotation
 from raftlog.exceptions import PayloadTooLarge
 
-MAX_RESULT_BYTES: Final = 1 << 20  # every host stores a result until its caller has acknowledged it
-# Seconds. It is below SQLite's default `timeout`, so that a write outlasts a command that never ends.
+MAX_RESULT_BYTES: Final = 1 << 20  # every host stores a result until its caller has acknowledged the result
+# Seconds. This is below SQLite's default `timeout`, so that a write outlasts a command that never ends.
 DEFAULT_TIME_LIMIT: Final = 3.0
 MAX_TIME_LIMIT: Final = 3_600.0
 
@@ -54,12 +54,12 @@ class CommandFunction:
         self.time_limit = time_limit
         # The size limit of the encoded body, or None for RAFTLOG["MAX_COMMAND_BYTES"].
         self.max_bytes = max_bytes
-        # Whether IdempotencyMiddleware derives a key for it from the request's key (see numbered_keys()).
+        # Whether IdempotencyMiddleware derives a key for the command from the request's key (see numbered_keys()).
         self.auto_idempotency_key = auto_idempotency_key
         self.arguments = Arguments(function, takes_context=takes_context)
         self.result_type = annotated_type(function, "the result", signature_of(function).return_annotation)
         self.raises = failures.declare(raises, f"@command {function.__module__}.{function.__qualname__}")
-        self._name = name  # the only mutable field: if "", `name` fills it in, with the same value in any thread
+        self._name = name  # the only mutable field: if "", `name` fills the field in, with the same value in any thread
         functools.update_wrapper(self, function, updated=())  # type: ignore[arg-type]
 
     @property
@@ -153,7 +153,10 @@ registry = Registry()
 
 
 def decode_result(encoded: bytes) -> Any:
-    """Return the result of a command that has committed. Raises TypeError if this process's code cannot restore it."""
+    """Return the result of a command that has committed.
+
+    Raises TypeError if this process's code cannot restore the result.
+    """
     result = codec.decode(encoded)
     if not isinstance(result, codec.TypedResult):
         return result

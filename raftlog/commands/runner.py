@@ -45,15 +45,18 @@ _OTHER_RELEASE: Final = "Nothing was done. Try again once the leader runs the sa
 
 
 class Interrupted(BaseException):
-    """Ends a call without a result, because its process is about to exit."""
+    """Ends a call without a result, because the worker's process is about to exit."""
 
 
 class UnbalancedAtomic(transaction.TransactionManagementError):
-    """A call has left an atomic() block open, or has left one that it did not enter. Its connection is unusable."""
+    """A call has left an atomic() block open, or has left one that it did not enter.
+
+    The call's connection is unusable.
+    """
 
 
 class Ended(NamedTuple):
-    """How a call has ended. `hooks` are to run once its transaction has committed."""
+    """How a call has ended. `hooks` are to run once the call's transaction has committed."""
 
     status: int  # APPLIED or FAILED
     result: bytes
@@ -90,7 +93,7 @@ def run_call(
 
     Args:
         savepoint: atomic(), or GroupPort.savepoint().
-        check_changes: Called after the function has returned. It raises the error of a deferred constraint.
+        check_changes: Called after the function has returned. The function raises the error of a deferred constraint.
         is_scheduled: See failed().
     """
     connection: Any = connections[alias]
@@ -117,7 +120,7 @@ def run_call(
 def failed(command: CommandFunction, error: BaseException, *, is_scheduled: bool = False) -> Ended:
     """Return the end of a call whose function or commit has raised `error`.
 
-    A scheduled call has no caller who could handle an exception, so each of its exceptions counts as unexpected.
+    A scheduled call has no caller who could handle an exception, so every exception counts as unexpected.
     """
     reported = error
     if isinstance(error, DatabaseError) and lacks_schema(error):
@@ -129,7 +132,10 @@ def failed(command: CommandFunction, error: BaseException, *, is_scheduled: bool
 
 
 def _new_context() -> Context:
-    """Return a context in which a call leaves no variable behind. It has the rounding that the settings have chosen."""
+    """Return a context in which a call leaves no variable behind.
+
+    The context has the rounding that the settings have chosen.
+    """
     context = Context()
     context.run(decimal.setcontext, decimal.getcontext().copy())
     return context

@@ -27,7 +27,7 @@ _TABLE: Final = ScheduledCall._meta.db_table.encode()
 
 
 def store(alias: str, command: str, body: bytes, run_after: int, key: str | None) -> None:
-    """Add a call. It replaces the command's waiting or failed call with the same key, if there is one."""
+    """Add a call. The new call replaces the command's waiting or failed call with the same key, if there is one."""
     rows = ScheduledCall.objects.using(alias)
     row = ScheduledCall(command=command, key=key, body=body, run_after=run_after)
     if key is None:
@@ -73,7 +73,7 @@ def next_time(alias: str) -> float:
 
 
 def due_calls(alias: str, log_time: int, limit: int) -> list[Call]:
-    """Return the earliest calls that are due. A call's sequence number is the key of its row."""
+    """Return the earliest calls that are due. A call's sequence number is the key of the call's row."""
     rows = _waiting(alias).filter(run_after__lte=log_time).values_list("pk", "body")[:limit]
     return [Call(client_payload(COMMAND, NO_SESSION, pk, 0, bytes(body)), deadline=inf) for pk, body in rows]
 
@@ -90,7 +90,7 @@ def _waiting(alias: str) -> QuerySet[ScheduledCall]:
 
 
 def is_due(alias: str, call: Call, log_time: int) -> bool:
-    """Return False if the call has run, failed, or been cancelled or replaced since the scheduler has read it."""
+    """Return False if the call has run, failed, or been cancelled or replaced since the scheduler has read the row."""
     found = _row_of(alias, call).values_list("failed_at", "run_after", "body")
     body = call.payload[HEADER_BYTES:]
     return any(

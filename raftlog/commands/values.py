@@ -1,6 +1,6 @@
-"""Restores arguments and results by their annotations, and refuses those that would not arrive as they were sent.
+"""Restores arguments and results by their annotations, and refuses values that would not arrive as they were sent.
 
-The log stores plain values (codec.py), so it names none of the project's classes. The receiver converts a plain value
+The log stores plain values (codec.py), and so names none of the project's classes. The receiver converts a plain value
 to the annotated type with msgspec. The sender first makes the same round trip and compares, so whatever a conversion
 would lose is reported before anything is proposed or committed.
 """
@@ -44,7 +44,8 @@ class ValueType:
         is_optional: Whether None is allowed too, as for `note: str = None`.
 
     Raises:
-        TypeError: No value of this type can be replicated. A forward reference raises it on its first use instead.
+        TypeError: No value of this type can be replicated. A forward reference raises this error on its first use
+            instead.
     """
 
     def __init__(
@@ -64,7 +65,7 @@ class ValueType:
         if self._type is None:
             try:
                 self._type = self._resolve()
-            except NameError:  # it is imported only for type checkers
+            except NameError:  # the type is imported only for type checkers
                 self._type = Any
         return self._type
 
@@ -89,21 +90,21 @@ class ValueType:
     def receive(self, plain: Any) -> Any:
         """Like restore(), for an argument that may come from another release.
 
-        Raises Mismatch if it has another form, and whatever a dataclass's `__post_init__()` raises.
+        Raises Mismatch if the argument has another form, and whatever a dataclass's `__post_init__()` raises.
         """
         if self._is_exact_number(plain):
             return plain
         try:
             value = self.restore(plain)
         except msgspec.ValidationError as error:
-            # msgspec wraps a ValueError or TypeError of that method, and its own errors have no cause.
+            # msgspec wraps a ValueError or TypeError of that method, and msgspec's own errors have no cause.
             raise error.__cause__ or Mismatch("the argument does not fit") from None
         if name := _dropped_field(plain, value):
             raise Mismatch(f"lacks the field {name!r}")
         return value
 
     def check(self, value: Any) -> Any:
-        """Return `value` as its receiver will get it. Raises CannotEncode unless that is the same value."""
+        """Return `value` in the form that the receiver will get. Raises CannotEncode unless that is the same value."""
         if self._is_exact_number(value):
             return value
         plain = codec.decode(codec.encode(value))
@@ -160,7 +161,7 @@ def _refuse_unsupported(part: info.Type) -> None:
 
 
 def _dropped_field(plain: Any, value: Any) -> str:
-    """Return the name of a field that msgspec has ignored because the receiver's class lacks it, or ""."""
+    """Return the name of a field that msgspec has ignored because the receiver's class lacks that field, or ""."""
     pairs: Iterable[tuple[Any, Any]] = ()
     if isinstance(plain, dict) and isinstance(fields := codec.fields_of(value) or value, dict):
         if fields is value and len(fields) == len(plain) and fields.keys() != plain.keys():  # converted keys

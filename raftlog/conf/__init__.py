@@ -2,9 +2,9 @@
 
 All keys are optional. By default, a node called "node1" forms a single-node cluster at ws://127.0.0.1:8000.
 
-`load_settings()` reads django.conf.settings.RAFTLOG and the RAFTLOG_* environment variables that override it, and any
-thread may call it. It collects every mistake as a `Problem` with the key and a fix, which the system checks report as
-raftlog.E001 to E010 (docs/reference/checks.md).
+`load_settings()` reads django.conf.settings.RAFTLOG and the RAFTLOG_* environment variables that override that setting,
+and is thread-safe. The function collects every mistake as a `Problem` with the key and a fix, which the system checks
+report as raftlog.E001 to E010 (docs/reference/checks.md).
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ MIB = 1 << 20
 MAX_SOCKET_PATH_BYTES = 100
 MIN_SECRET_BYTES = 16
 _GENERATE_SECRET = "python -c 'import secrets; print(secrets.token_urlsafe(40))'"
-# Seconds. It is longer than on SQLite, because a new leader also moves all transactions to its own server.
+# Seconds. This is longer than on SQLite, because a new leader also moves all transactions to its own server.
 POSTGRESQL_ELECTION_TIMEOUT = 1.5
 _POSTGRESQL_ENGINES = ("raftlog.backends.postgresql", "raftlog.backends.postgis")
-# Backends that derive from whichever one a setting names. Their packages require their own ENGINE, so it stays.
+# Backends that derive from whichever one a setting names. Their packages require their own ENGINE, so the ENGINE stays.
 ENGINE_BASE_SETTINGS = {
     "psqlextra.backend": "POSTGRES_EXTRA_DB_BACKEND_BASE",
     "django_tenants.postgresql_backend": "ORIGINAL_BACKEND",
@@ -52,7 +52,7 @@ ENGINE_BASE_SETTINGS = {
 # Keys whose values no message repeats (rule: secrets).
 _CONNECTION_KEYS = ("DIRECT_CONNECTION", "PUBLISHED_CONNECTION")
 _SECRET_KEYS = ("SECRET_KEYS", "RETIRED_SECRET_KEYS", "METRICS_TOKEN", *_CONNECTION_KEYS)
-# PUBLISHED_CONNECTION is stored in the log, and every database role can read it.
+# PUBLISHED_CONNECTION is stored in the log, and every database role can read the log.
 _PUBLISHED_PARAMETERS = ("host", "hostaddr", "port", "dbname", "sslmode")
 
 
@@ -101,7 +101,7 @@ class Settings:
     # Former secrets, in both forms: as given and as derived from a SECRET_KEY. They only verify backups.
     retired_secret_keys: list[bytes] = field(default_factory=list, repr=False)
 
-    # Name of the cluster. All members must agree on it. The derived secret keys depend on it.
+    # Name of the cluster. All members must agree on the name. The derived secret keys depend on the name.
     cluster: str = _option("raftlog")
     # Alias of the database that holds the replicated state.
     database: str = _option("default")
@@ -116,7 +116,8 @@ class Settings:
     heartbeat_interval: float = _option(0.1, 0.005, 200, "seconds")
     # Largest encoded command.
     max_command_bytes: int = _option(MIB, KIB, 64 * MIB, "bytes")
-    # Largest encoded transaction that this host proposes. It guards the disks; memory does not depend on it.
+    # Largest encoded transaction that this host proposes. The limit guards the disks; memory does not depend on the
+    # size.
     max_transaction_bytes: int = _option(8192 * MIB, 64 * KIB, 1 << 50, "bytes")
     # Requests and WebSockets of the site that `raft run` serves at once.
     max_site_connections: int = _option(256, 1, 100_000, "connections")
@@ -124,11 +125,11 @@ class Settings:
     max_upload_bytes: int = _option(512 * MIB, MIB, 1 << 50, "bytes")
     # Size of a log file, preallocated.
     segment_bytes: int = _option(64 * MIB, 64 * KIB, 1024 * MIB, "bytes")
-    # How fast the scrubber verifies the data directory; 0 disables it.
+    # How fast the scrubber verifies the data directory; 0 disables the scrubber.
     scrub_bytes_per_second: int = _option(MIB // 2, 0, 10_000 * MIB, "bytes")
-    # Uncommitted bytes that a leader accepts before it answers Overloaded.
+    # Uncommitted bytes that a leader accepts before answering Overloaded.
     max_uncommitted_bytes: int = _option(128 * MIB, MIB, 4096 * MIB, "bytes")
-    # How long a read, a commit or a command waits for the node, a leader and its outcome.
+    # How long a read, a commit or a command waits for the node, a leader and the outcome.
     proposal_timeout: float = _option(10.0, 0.01, 86_400, "seconds")
     # Whether queries may rely on read leases instead of messages. They need a clock that only Linux has.
     leases: bool = _option(sys.platform == "linux")
@@ -156,7 +157,7 @@ class Settings:
     # Approximate number of entries that the change feed retains; 0 disables it.
     change_feed_entries: int = _option(100_000, 0, 10_000_000, "entries")
     # PEM files for wss:// addresses. `tls_ca` verifies the peers' certificates (None: the system's roots). Without any
-    # of the three, those in `certificates_directory` are used.
+    # of the three, the files in `certificates_directory` are used.
     tls_certificate: Path | None = None
     tls_key: Path | None = None
     tls_ca: Path | None = None
@@ -179,7 +180,8 @@ class Settings:
     def socket_path(self) -> Path:
         """The path of the node's Unix socket, normally DATA_DIR/node.sock.
 
-        If that is too long for a socket, it is in a temporary directory that belongs to the owner of DATA_DIR.
+        If that path is too long for a socket, the socket is in a temporary directory that belongs to the owner of
+        DATA_DIR.
         """
         path = self.data_dir.absolute() / "node.sock"
         if len(os.fsencode(path)) <= MAX_SOCKET_PATH_BYTES:
@@ -188,7 +190,10 @@ class Settings:
 
 
 def _short_directory(data_dir: Path) -> Path:
-    """Return a directory that only the owner of `data_dir` can write to. Its group may enter (raft/log/access.py)."""
+    """Return a directory that only the owner of `data_dir` can write to.
+
+    The directory's group may enter (raft/log/access.py).
+    """
     owner = data_dir.stat().st_uid if data_dir.exists() else os.getuid()
     name = hashlib.blake2b(os.fsencode(data_dir), digest_size=12).hexdigest()
     directory = Path(tempfile.gettempdir()) / f"raftlog-{owner}-{name}"
@@ -230,7 +235,7 @@ def load_settings(raw: Mapping[str, Any] | None = None) -> Settings:
 
 
 def _is_postgresql(alias: str) -> bool:
-    """Return whether `alias` uses one of raftlog's PostgreSQL engines, without importing it."""
+    """Return whether `alias` uses one of raftlog's PostgreSQL engines, without importing the engine."""
     if not django_settings.configured:
         return False
     engine = django_settings.DATABASES.get(alias, {}).get("ENGINE", "")
@@ -240,7 +245,7 @@ def _is_postgresql(alias: str) -> bool:
 
 
 def absorb_environment() -> dict[str, Any]:
-    """Copy the environment's settings into RAFTLOG and return it. Tests can then override any key."""
+    """Copy the environment's settings into RAFTLOG and return the result. Tests can then override any key."""
     django_settings.RAFTLOG = merged = {**getattr(django_settings, "RAFTLOG", {}), **environment.read(_TYPES)[0]}
     environment.ignore_current()
     return merged
@@ -449,7 +454,7 @@ class _Reader:
 
 
 def short_django_secrets() -> list[Problem]:
-    """Return a problem for SECRET_KEY and for each of its fallbacks, if it is too short to derive a key from."""
+    """Return a problem for SECRET_KEY and for each of its fallbacks, if that key is too short to derive a key from."""
     secrets = {"SECRET_KEY": django_settings.SECRET_KEY}
     secrets |= {f"SECRET_KEY_FALLBACKS[{n}]": key for n, key in enumerate(django_settings.SECRET_KEY_FALLBACKS)}
     return [

@@ -1,7 +1,7 @@
 """Leader election among application processes, so that only one of them runs a function.
 
-An election is a lock from raftlog.contrib.locks, and the process that holds it is the leader. This is unrelated to the
-Raft leader, which may be on another host.
+An election is a lock from raftlog.contrib.locks, and the process that holds the lock is the leader. This is unrelated
+to the Raft leader, which may be on another host.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class Election:
     def __init__(self, name: str, ttl: float) -> None:
         self.name = name
         self.ttl = ttl
-        # Held by campaign() and resign(), which change `_lease`. Other methods only read it.
+        # Held by campaign() and resign(), which change `_lease`. Other methods only read that field.
         self._guard = threading.RLock()
         # The lease from the last win, which may have been lost since. None if this process did not win or resigned.
         self._lease: Lease | None = None
@@ -122,9 +122,9 @@ def only_on_leader(
 ) -> Callable[..., object]:
     """Decorate a function that every process calls periodically, so that it runs in only one of them.
 
-    The first process to call it becomes the leader for as long as it lives. A running call is not interrupted if
-    leadership is lost, so check `election(name).is_won` between steps that must not be done twice. Requires
-    `raftlog.contrib.locks` in `INSTALLED_APPS`.
+    The first process to call the function becomes the leader for as long as that process lives. A running call is not
+    interrupted if leadership is lost, so check `election(name).is_won` between steps that must not be done twice.
+    Requires `raftlog.contrib.locks` in `INSTALLED_APPS`.
 
     Args:
         function: The function to decorate.
@@ -158,8 +158,8 @@ def only_on_leader(
 def run(main: Callable[[Lease], R], *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL) -> R:
     """Wait until this process is the leader, then call `main(lease)` and return its result.
 
-    `main` should call `lease.check()` before each piece of work. If that raises `LockLost`, this function waits to
-    become the leader again and restarts `main`. Any other exception gives up leadership and propagates.
+    `main` should call `lease.check()` before each piece of work. If that check raises `LockLost`, this function waits
+    to become the leader again and restarts `main`. Any other exception gives up leadership and propagates.
 
     Args:
         main: The work to do as the leader.

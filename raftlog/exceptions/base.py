@@ -48,7 +48,7 @@ class Overloaded(NotProposed):
 
 
 class LeaderBusy(Overloaded):
-    """The leader is temporarily rejecting proposals, because its disk is full or it is transferring leadership."""
+    """The leader is temporarily rejecting proposals, because its disk is full or leadership is being transferred."""
 
 
 class WriteLockHeld(Overloaded):
@@ -64,13 +64,13 @@ class PayloadTooLarge(NotProposed):
 
 
 class CommandNotSupported(NotProposed):
-    """The leader's code lacks the command, or does not accept its arguments, so the call was not run.
+    """The leader's code lacks the command, or does not accept the call's arguments, so the call was not run.
 
     Retry once the leader runs the same release as the caller."""
 
 
 class NodeCannotApply(NotProposed):
-    """The local node has stopped at an entry that its code cannot apply. It has not skipped anything.
+    """The local node has stopped at an entry that the node's code cannot apply. The node has not skipped anything.
 
     Deploy code that supports the entry and restart the node."""
 
@@ -86,9 +86,10 @@ class NodeDiverged(NotProposed):
 
 
 class OutcomeUnknown(ProposalError):
-    """The proposal timed out. It may have been committed, or may still commit later.
+    """The proposal timed out. The proposal may have been committed, or may still commit later.
 
-    Pass its `proposal_id` attribute to `raftlog.outcome()` to find out. It is safe to retry with the same ID."""
+    Pass this exception's `proposal_id` attribute to `raftlog.outcome()` to find out. It is safe to retry with the same
+    ID."""
 
     def __init__(self, message: str, proposal_id: str) -> None:
         self.proposal_id = proposal_id
@@ -101,9 +102,9 @@ class SessionExpired(ProposalError):
 
 
 class CommandFailed(RaftlogError):
-    """The command raised an exception that it does not declare. Its changes were rolled back.
+    """The command raised an exception that is not declared. The command's changes were rolled back.
 
-    `type_name` and `text` are the class name and message of the original exception. `traceback` is its
+    `type_name` and `text` are the class name and message of the original exception. `traceback` is that exception's
     formatted traceback from the command's function onwards, which is also shown as the cause of this exception."""
 
     __str__ = Exception.__str__  # the text is stored with the command's result, and may quote the project's data
@@ -116,17 +117,20 @@ class CommandFailed(RaftlogError):
 
 
 class CommandTimedOut(CommandFailed):
-    """The command was stopped at its time limit, and its changes were rolled back. `traceback` shows where it was."""
+    """The command was stopped at its time limit, and its changes were rolled back.
+
+    `traceback` shows where the command was.
+    """
 
 
 class CommandCrashed(CommandFailed):
-    """The worker's process ended while it ran the command, for example for lack of memory. Nothing was changed."""
+    """The worker's process ended while running the command, for example for lack of memory. Nothing was changed."""
 
 
 class NotMigrated(RaftlogError):
-    """The command uses a table or column that the replicated database lacks. Its changes were rolled back.
+    """The command uses a table or column that the replicated database lacks. The command's changes were rolled back.
 
-    Run `manage.py migrate` and propose it again."""
+    Run `manage.py migrate` and propose the command again."""
 
     __str__ = Exception.__str__  # as for CommandFailed
 
@@ -149,7 +153,7 @@ class InvalidArguments(RaftlogError, TypeError):
 
 
 class HistoryUnavailable(RaftlogError):
-    """`history()` cannot report every call from its start on, usually because those entries are no longer kept."""
+    """`history()` cannot report every call from the requested start on, usually because entries have been removed."""
 
 
 class ChangeFeedOff(RaftlogError):
@@ -221,7 +225,7 @@ class LogLost(IdentityMismatch):
 
 
 class DatabaseExchanged(IdentityMismatch):
-    """The database belongs to a different cluster than the log. The node can rebuild it."""
+    """The database belongs to a different cluster than the log. The node can rebuild the database."""
 
 
 # Snapshots
@@ -265,7 +269,7 @@ class FrameRefused(TransportError):
 
 
 class ApplyStopped(RaftlogError):
-    """This node cannot apply an entry, because the command is unknown or the node is faulty. It never skips one."""
+    """This node cannot apply an entry, because the command is unknown or the node is faulty. No entry is skipped."""
 
 
 class UnknownEntry(ApplyStopped):
@@ -273,7 +277,7 @@ class UnknownEntry(ApplyStopped):
 
 
 class DatabaseNotAdopted(ApplyStopped):
-    """The replicated database contains data that is not in any log. The node neither uses nor replaces it.
+    """The replicated database contains data that is not in any log. The node neither uses nor replaces the data.
 
     `found` describes the tables and rows."""
 
@@ -283,7 +287,7 @@ class DatabaseNotAdopted(ApplyStopped):
 
 
 class NeedsSnapshot(ApplyStopped):
-    """Entry `index` cannot be applied here the way it was on other nodes, so the node fetches a peer's snapshot."""
+    """Entry `index` cannot be applied here as on other nodes, so the node fetches a peer's snapshot."""
 
     def __init__(self, index: int, reason: str) -> None:
         self.index = index
@@ -291,9 +295,9 @@ class NeedsSnapshot(ApplyStopped):
 
 
 class DatabaseReplaced(ApplyStopped):
-    """The database was deleted, renamed, replaced or reverted while a process had it open.
+    """The database was deleted, renamed, replaced or reverted while a process had the database open.
 
-    The node continues with the database it finds and reapplies the missing entries."""
+    The node continues with the database that is there now, and reapplies the missing entries."""
 
 
 # Warnings

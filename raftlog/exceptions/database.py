@@ -18,7 +18,8 @@ class ReadNotConfirmed(base.RaftlogError, OperationalError):
 class TooStale(ReadNotConfirmed):
     """This host's database may be further behind than `max_staleness()` or `RAFTLOG["MAX_STALENESS"]` allows.
 
-    `behind` is the number of seconds since a leader last confirmed it to this process, or `math.inf` if none has."""
+    `behind` is the number of seconds since a leader last confirmed the database to this process, or `math.inf` if none
+    has."""
 
     def __init__(self, message: str, behind: float = math.inf) -> None:
         self.behind = behind
@@ -26,7 +27,10 @@ class TooStale(ReadNotConfirmed):
 
 
 class TransactionConflict(base.RaftlogError, OperationalError):
-    """A concurrent transaction changed rows that this one read or wrote. It was rolled back and can be retried."""
+    """A concurrent transaction changed rows that this one read or wrote.
+
+    This one was rolled back and can be retried.
+    """
 
 
 class UniqueConflict(TransactionConflict, IntegrityError):
@@ -49,13 +53,17 @@ class DatabaseLocked(base.RaftlogError, OperationalError):
 
 
 class WriteLockLost(TransactionConflict):
-    """The transaction's process was stopped or its host was cut off, so it lost its lock. It was rolled back."""
+    """The transaction's process was stopped or its host was cut off, so the write lock was lost.
+
+    The transaction was rolled back.
+    """
 
 
 class PrimaryLost(TransactionConflict):
-    """A failover ended the transaction on PostgreSQL. It was rolled back and can be retried.
+    """A failover ended the transaction on PostgreSQL. The transaction was rolled back and can be retried.
 
-    A session that an administrator or a time limit ends raises the same exception as on Django's own backend."""
+    A database session that an administrator or a time limit ends raises the same exception as on Django's own
+    backend."""
 
 
 class TransactionTooLarge(base.PayloadTooLarge, OperationalError):

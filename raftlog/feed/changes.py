@@ -1,7 +1,7 @@
 """The change feed: `changes()` iterates over the rows that log entries have changed in this host's database.
 
-Any process on the host can read it, starting from any index. A reader holds nothing open between reads, so a slow one
-delays nobody else. A change is always visible in the database by the time the reader receives it.
+Any process on the host can read the feed, starting from any index. A reader holds nothing open between reads, so a slow
+one delays nobody else. A change is always visible in the database by the time the reader receives the change.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ logger = logging.getLogger("raftlog.feed")
 CHUNK: Final = 256  # rows read from the feed table at a time
 FEED_TIMEOUT: Final = 10.0  # seconds that the feed may be missing before ChangeFeedOff is raised
 RETRY: Final = 0.2  # seconds between attempts to read an unavailable database
-# The polling interval in seconds. It grows from the first value to the second while nothing changes.
+# The polling interval in seconds. The interval grows from the first value to the second while nothing changes.
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.01, 0.1
 _NEWEST: Final = 2**62  # an index beyond every entry, used to find the end of the feed
 
@@ -76,12 +76,13 @@ class Change:
     """The changes made by one transaction, or by one call of a command.
 
     Attributes:
-        index: Save it after processing all rows, and pass it as `since` to resume. It is `entry_index`, or one less if
-            the changes of another call in the same entry follow.
+        index: Save this index after processing all rows, and pass it as `since` to resume. The value is `entry_index`,
+            or one less if the changes of another call in the same entry follow.
         rows: The changed rows of the requested tables, in the order in which they changed.
         command: The name of the command, or `""` for a transaction.
-        from_here: Whether this process made the change. That does not mean that it has sent `post_save`, which
-            `update()` and raw SQL do not. A command's changes are made by the leader's worker, and not by its caller.
+        from_here: Whether this process made the change. This does not mean that the process has sent `post_save`, which
+            `update()` and raw SQL do not. A command's changes are made by the leader's worker, and not by the command's
+            caller.
         entry_index: The index of the entry, which calls that have committed together share.
     """
 
@@ -104,7 +105,7 @@ class FeedReset:
 
 @dataclass(frozen=True, slots=True)
 class FeedProgress:
-    """Nothing has changed for a while. All changes up to `index` have been delivered, so you can save it."""
+    """Nothing has changed for a while. All changes up to `index` have been delivered, so you can save that index."""
 
     index: int
 
@@ -115,7 +116,7 @@ Value = Change | FeedReset | FeedProgress
 class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
     """The iterator that changes() returns. Use it from one thread or task at a time.
 
-    All changes up to `index` have been returned. It is None if the feed starts now and has not been read yet.
+    All changes up to `index` have been returned. `index` is None if the feed starts now and has not been read yet.
     """
 
     def __init__(
@@ -137,12 +138,12 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         self._handed_out_at = clock.monotonic()  # when _take() last returned a value, or the feed was created
         # Whether a read was attempted since the last value, so that a run of FeedProgress values cannot starve reads.
         self._has_read = False
-        self._pause = SHORTEST_PAUSE  # _next_pause() lengthens it and _take() resets it
-        # When iteration ends if nothing changes, or None until the next wait sets it.
+        self._pause = SHORTEST_PAUSE  # _next_pause() lengthens the pause and _take() resets it
+        # When iteration ends if nothing changes, or None until the next wait sets this time.
         self._ends_at: float | None = None
         # Why the last read failed, or "" if it succeeded.
         self._read_error = ""
-        # When the feed was first found missing, or None if it exists.
+        # When the feed was first found missing, or None if the feed exists.
         self._without_feed_since: float | None = None
 
     # Iterating
@@ -264,7 +265,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
             return True
         found = [(entry, rows) for entry in stretch.entries if (rows := rows_of(entry.groups, self._tables))]
         for (entry, rows), following in itertools.zip_longest(found, found[1:]):
-            # A reader that resumes after the entry would miss its later calls.
+            # A reader that resumes after the entry would miss the entry's later calls.
             resume_after = entry.index - (following is not None and following[0].index == entry.index)
             self._unread.append(Change(resume_after, rows, entry.command, is_own_session(entry.session), entry.index))
         if not self._unread:
@@ -290,20 +291,21 @@ def changes(
         save(change.index)
     ```
 
-    If you save the index of each value after processing it and resume from there, you never miss a change, and you see
-    one twice only if the index of its entry was not saved. The feed is read through the calling thread's connection.
+    If you save the index of each value after processing that value and resume from there, you never miss a change, and
+    you see one twice only if the index of the change's entry was not saved. The feed is read through the calling
+    thread's connection.
 
     Args:
         since: The index to start after. Pass 0 to start as early as possible, or None to start now (in asynchronous
             code, when the iterator is first awaited).
-        tables: Report only these tables and those of `models`. By default, all tables are reported.
+        tables: Report only these tables and the tables of `models`. By default, all tables are reported.
         models: Report only these models, including their parents' tables, and `tables`.
         timeout: Stop after this many seconds without a change. 0 stops at the end of the feed, and None never stops.
         progress: Yield a `FeedProgress` after this many seconds without a change.
 
     Returns:
-        An iterator for `for` or `async for`. It yields a `Change` per transaction or call, and a `FeedReset` if changes
-        were missed.
+        An iterator for `for` or `async for`. The iterator yields a `Change` per transaction or call, and a `FeedReset`
+        if changes were missed.
 
     Raises:
         ChangeFeedOff: The change feed is disabled on this host.

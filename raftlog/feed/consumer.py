@@ -4,13 +4,13 @@
                                                                       # AuthMiddlewareStack
 
 The browser subscribes once with {"subscribe": ["shop.article"], "since": 1234}, where the optional `since` is the last
-index it has seen. It then receives these messages:
+index it has seen. The browser then receives these messages:
 
     {"type": "subscribed", "index": …, "models": […]}
     {"type": "change", "index": …, "rows": [{"model", "operation", "pk", "columns"}]}
     {"type": "reset", "index": …}         changes were missed, so the browser should reload the page
 
-Messages contain no column values; the browser fetches those from the project's own views.
+Messages contain no column values; the browser fetches the values from the project's own views.
 
 All browsers on an event loop share one feed reader. Each has a queue of up to `queue_limit` messages.
 """
@@ -80,7 +80,7 @@ class Broadcast:
             self._task = None
 
     def has(self, queue: asyncio.Queue[Value | None]) -> bool:
-        """Return whether the queue has missed nothing since it joined."""
+        """Return whether the queue has missed nothing since joining."""
         return queue in self._queues
 
     async def _run(self, has_begun: asyncio.Event) -> None:
@@ -121,20 +121,21 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
     """Sends row changes to one browser. Override `can_subscribe()` to control which models a user may follow.
 
     Attributes:
-        queue_limit: The number of messages to buffer for a slow browser. Beyond that, the connection is closed with
-            code 4429 and the browser should reconnect with `since`.
+        queue_limit: The number of messages to buffer for a slow browser. Beyond that number, the connection is closed
+            with code 4429 and the browser should reconnect with `since`.
         subscribe_timeout: The seconds after which a connection that has not subscribed is closed with code 4408.
         channel_layer_alias: The consumer uses no channel layer. If your subclass does, set this to `"default"`.
     """
 
     queue_limit: ClassVar[int] = 1_000
     subscribe_timeout: ClassVar[float] = 10.0
-    # Changes come from the feed. With a layer, Channels would also wait on that, and end the consumer if it fails.
+    # Changes come from the feed. With a layer, Channels would also wait on the layer, and end the consumer if the layer
+    # fails.
     channel_layer_alias = ""
 
     _has_received = False  # whether the browser has sent the one message that it may send
     _is_closed = False
-    # Anyone may connect, so this task limits for how long. After a subscription, it is the one that sends the changes.
+    # Anyone may connect, so this task limits for how long. After a subscription, this task sends the changes.
     _task: asyncio.Task[None]
 
     def can_subscribe(self, scope: Mapping[str, Any], model: type[Model]) -> bool:
@@ -233,7 +234,10 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await asyncio.sleep(RETRY)
 
     async def _confirm_subscription(self, index: int, models: Mapping[str, type[Model]]) -> None:
-        """Announce that changes after `index` follow. The browser uses it as `since` if it must reconnect first."""
+        """Announce that changes after `index` follow.
+
+        The browser uses that index as `since` if a reconnect comes first.
+        """
         labels = sorted({model._meta.label_lower for model in models.values()})
         await self._send_json({"type": "subscribed", "index": index, "models": labels})
 

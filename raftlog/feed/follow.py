@@ -31,11 +31,12 @@ forks.in_child(_forked)
 
 
 def follow_changes(since: int | None = None) -> None:
-    """Start a thread that sends `rows_changed` and `changes_reset` in this process, unless it is already running.
+    """Start a thread that sends `rows_changed` and `changes_reset` in this process, unless one is running.
 
-    The node's process does this automatically if either signal has receivers. In other processes, call it when they
-    start serving, for example in `asgi.py` or gunicorn's `post_worker_init` hook. `AppConfig.ready()` is too early
-    because it runs in every management command, and so is any point before a fork, which threads do not survive.
+    The node's process does this automatically if either signal has receivers. In other processes, call this function
+    when they start serving, for example in `asgi.py` or gunicorn's `post_worker_init` hook. `AppConfig.ready()` is too
+    early because that method runs in every management command, and so is any point before a fork, which threads do not
+    survive.
 
     Args:
         since: The log index to start after, or None to start now.
@@ -46,7 +47,7 @@ def follow_changes(since: int | None = None) -> None:
     global _thread
     forks.notice()
     if _thread is None or not _thread.is_alive():
-        feed = changes(since)  # this reads the database, so it stays outside the lock
+        feed = changes(since)  # this reads the database, so the call stays outside the lock
         with _lock:
             if _thread is None or not _thread.is_alive():
                 _thread = threading.Thread(target=_send_all, args=(feed,), name="raftlog-follower", daemon=True)
@@ -54,14 +55,18 @@ def follow_changes(since: int | None = None) -> None:
 
 
 def has_receivers() -> bool:
-    """Return whether a signal of the feed has a receiver. `Signal.has_listeners()` ignores those that name a sender."""
+    """Return whether a signal of the feed has a receiver.
+
+    `Signal.has_listeners()` ignores receivers that name a sender.
+    """
     return bool(signals.rows_changed.receivers or signals.changes_reset.receivers)
 
 
 def _send_all(feed: ChangeFeed) -> None:
     try:
         if feed.index is None:
-            # The feed was unreadable, so it begins later than follow_changes() has returned, and may miss changes.
+            # The feed was unreadable, so the feed begins later than follow_changes() has returned, and may miss
+            # changes.
             while feed.index is None:
                 clock.sleep(RETRY)
                 feed.begin()

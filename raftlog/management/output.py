@@ -36,7 +36,7 @@ UNLIMITED_WIDTH: Final = 1_000  # columns; enough to measure any table at its na
 NEW_STEP_INTERVAL: Final = 2.0
 SAME_STEP_INTERVAL: Final = 10.0
 
-# What a progress bar shows beside it.
+# The columns that are shown beside a progress bar.
 Counts = tuple[Callable[[], ProgressColumn], ...]
 BYTES: Final[Counts] = (DownloadColumn, TimeRemainingColumn)
 ITEMS: Final[Counts] = (MofNCompleteColumn,)
@@ -44,7 +44,7 @@ PERCENT: Final[Counts] = (TaskProgressColumn, TimeElapsedColumn)
 
 
 class Output:
-    """The output of one subcommand. result() prints only with `as_json`; line() and show() only without it."""
+    """The output of one subcommand. result() prints only with `as_json`; line() and show() only otherwise."""
 
     def __init__(self, stream: Any, errors: Any = None, *, as_json: bool = False) -> None:
         self.stream: TextIO = getattr(stream, "_out", stream)  # Django's OutputWrapper adds newlines of its own
@@ -64,7 +64,7 @@ class Output:
             self.stream.flush()
 
     def show(self, renderable: RenderableType) -> None:
-        """Print a table or another rich renderable. Outside a terminal, it takes the width it needs."""
+        """Print a table or another rich renderable. Outside a terminal, the output takes the width it needs."""
         if self.as_json:
             return
         if self.console.is_terminal:
@@ -165,7 +165,7 @@ def shown(value: Any) -> str:
 
 
 def render_condition(condition: dict[str, Any]) -> RenderableType:
-    """Render a result of describe_condition(). Each command gets its own line so that it can be copied."""
+    """Render a result of describe_condition(). Each command gets its own line for copying."""
     heading = " ".join(filter(None, [condition["node_id"], condition["text"]]))
     lines: list[RenderableType] = [Text(heading, style="yellow")]
     if condition["advice"]:

@@ -1,8 +1,8 @@
 """ActorMiddleware records the user and the ID of a request in the entries that the request writes.
 
 Django loads `request.user` on first use, and a commit must not run a query. The actor therefore uses the user that the
-request has loaded. If it has loaded none, the user is looked up before the first command or the first statement that
-writes (backends/actor_cursor.py).
+request has loaded. If it has loaded none, the user is looked up before the first command or the first
+statement that writes (backends/actor_cursor.py).
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ REQUEST_ID: Final = re.compile(rf"[\w.:=+/@-]{{1,{MAX_REQUEST_ID}}}", re.ASCII)
 class ActorMiddleware(Middleware):
     """Records the request's user and ID in its commands and transactions.
 
-    Put it after `AuthenticationMiddleware`. The user is `request.user` at the time of each call or commit, so it
-    follows `login()` and `logout()`. A request that writes nothing runs no additional query.
+    Put this after `AuthenticationMiddleware`. The user is `request.user` at the time of each call or commit, so the
+    recorded user follows `login()` and `logout()`. A request that writes nothing runs no additional query.
 
     The request ID is the header `X-Request-ID` if that has 1 to 200 letters, digits or characters of `._:=+/@-`, and a
-    random ID otherwise. A client can choose it, unless your proxy sets the header.
+    random ID otherwise. A client can choose the ID, unless your proxy sets the header.
     """
 
     def handle(self, request: HttpRequest) -> HttpResponse:
@@ -84,10 +84,10 @@ class RequestActor:
 
 
 class SessionCopy(dict[str, Any]):
-    """Lets get_user() verify a session without replacing it, because the write that follows may be its save()."""
+    """Lets get_user() verify a Django session without replacing it: the next write may be the session's save()."""
 
     def flush(self) -> None:
         self.clear()
 
     def cycle_key(self) -> None:
-        """Leave that to the request, if it loads its user."""
+        """Leave the new key to the request, if the request loads its user."""

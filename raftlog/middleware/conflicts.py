@@ -17,9 +17,10 @@ from raftlog.middleware.unavailable import ServiceUnavailableMiddleware
 class RetryConflictsMiddleware(ServiceUnavailableMiddleware):
     """Lets the transactions of requests run in parallel, and retries a request if one of them conflicts.
 
-    Use it instead of `ServiceUnavailableMiddleware`, whose work it also does. Put it first in `MIDDLEWARE`, so that the
-    other middleware is retried too. Each attempt gets the request as the client sent it. A request that has done
-    something irreversible is not retried, so its later transactions take the write lock instead.
+    Use this middleware instead of `ServiceUnavailableMiddleware`, whose work is included. Put this one first in
+    `MIDDLEWARE`, so that the other middleware is retried too. Each attempt gets the request as the client sent it. A
+    request that has done something irreversible is not retried, so the request's later transactions take the write lock
+    instead.
     """
 
     def respond(self, request: HttpRequest) -> HttpResponse:
@@ -32,7 +33,8 @@ class RetryConflictsMiddleware(ServiceUnavailableMiddleware):
             return unless_placeholder(request, self.get_response(request))
 
         response = run_with_retries(attempt)
-        response._resource_closers.append(recorded.close)  # type: ignore[attr-defined]  # it may still read the body
+        # The response may still read the body.
+        response._resource_closers.append(recorded.close)  # type: ignore[attr-defined]
         return response
 
     async def arespond(self, request: HttpRequest) -> HttpResponse:
@@ -65,7 +67,10 @@ def can_record(request: HttpRequest) -> bool:
 
 
 def unless_placeholder(request: HttpRequest, response: HttpResponse) -> HttpResponse:
-    """Return the response of an attempt. Raises its conflict if that has got a placeholder, but no retry follows."""
+    """Return the response of an attempt.
+
+    Raises the conflict if that conflict got a placeholder, but no retry follows.
+    """
     work, conflict = effects.current(), request.__dict__.get("raftlog_conflict")
     if conflict is not None and not (work and work.must_retry):
         raise conflict  # another thread has committed since, and the placeholder must not reach the client

@@ -34,7 +34,7 @@ def _until_drained(chunks: Iterator[bytes]) -> Iterator[bytes]:
 
 
 async def _async_until_drained(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-    """A stream that is waiting for its next event is cancelled, as it would be if its client disconnected."""
+    """A stream that is waiting for its next event is cancelled, as if its client had disconnected."""
     loop = asyncio.get_running_loop()
     waiting: asyncio.Timeout | None = None  # while the view's iterator runs
     must_end = False

@@ -46,22 +46,23 @@ CSRF_FIELD: Final = "csrfmiddlewaretoken"  # its value differs each time a form 
 ANONYMOUS: Final = "anonymous"
 
 # The handling of a request, which is the same for synchronous and asynchronous views. If the view must run, the
-# generator yields a context to run it in, and is sent the view's response. It returns the response for the client.
+# generator yields a context to run the view in, and is sent the view's response. The generator returns the response for
+# the client.
 Steps = Generator[AbstractContextManager[None], HttpResponse, HttpResponse]
 
 
 class IdempotencyMiddleware(Middleware):
     """Replays the recorded response, without running the view, if a request's `Idempotency-Key` was used before.
 
-    Put it after `AuthenticationMiddleware`, so that each user has their own keys. Like `ATOMIC_REQUESTS`, it runs the
-    view in a transaction. That transaction also records the response, so either both commit or neither does. An invalid
-    key gets a 400 response, and a key that was used for a different request gets 422. A client without
-    credentials gets 409 for a repeat, because nothing shows that it has sent the first request.
+    Put this middleware after `AuthenticationMiddleware`, so that each user has their own keys. Like `ATOMIC_REQUESTS`,
+    the middleware runs the view in a transaction. That transaction also records the response, so either both commit or
+    neither does. An invalid key gets a 400 response, and a key that was used for a different request gets 422. A client
+    without credentials gets 409 for a repeat, because nothing shows that the same client has sent the first request.
 
-    A view marked with `@transaction.non_atomic_requests` runs outside a transaction. Its commands get keys derived from
-    the request's key, so that they are not applied again if the view is repeated.
+    A view marked with `@transaction.non_atomic_requests` runs outside a transaction. The view's commands get keys
+    derived from the request's key, so that they are not applied again if the view is repeated.
 
-    Subclass it to change the attributes or override `scope()`. One instance is shared by all threads.
+    Subclass the middleware to change the attributes or override `scope()`. One instance is shared by all threads.
 
     Attributes:
         header: The request header that carries the key.
@@ -69,7 +70,7 @@ class IdempotencyMiddleware(Middleware):
         methods: The HTTP methods to handle.
         recorded_headers: The response headers to record. Cookies are never recorded.
         max_body_bytes: For a larger or streaming response, only the status and headers are recorded.
-        wait: Seconds that a request waits while this process handles another with the same key, before it gets 409.
+        wait: Seconds that a request waits while this process handles another with the same key, before getting 409.
     """
 
     header: str = "Idempotency-Key"
@@ -132,15 +133,15 @@ class IdempotencyMiddleware(Middleware):
             return (yield from self._answer(request, name, fingerprint))
 
     def process_exception(self, request: HttpRequest, exception: Exception) -> None:
-        """Note that the view raised, for example Http404, so that its writes roll back as under ATOMIC_REQUESTS."""
+        """Note that the view raised, such as Http404, so that the view's writes roll back as under ATOMIC_REQUESTS."""
         request.raftlog_view_has_raised = True  # type: ignore[attr-defined]
 
     def scope(self, request: HttpRequest) -> str:
         """Return the owner of the request's key, in up to 200 characters. Responses are only replayed to their owner.
 
-        The default is the user, or else the client's session and `credential_headers`, or else its CSRF cookie. A
-        client that has none of these gets the scope `"anonymous"`, in which no response is replayed. Never use the IP
-        address, because all clients behind a proxy share one.
+        The default is the user, or else the client's Django session and `credential_headers`, or else the client's CSRF
+        cookie. A client that has none of these gets the scope `"anonymous"`, in which no response is replayed. Never
+        use the IP address, because all clients behind a proxy share one.
         """
         user = getattr(request, "user", None)
         if user is not None and user.is_authenticated:
@@ -151,7 +152,7 @@ class IdempotencyMiddleware(Middleware):
         return ANONYMOUS
 
     def _credentials(self, request: HttpRequest) -> dict[str, str]:
-        # The CSRF token differs each time a page is rendered, unlike the secret in its cookie.
+        # The CSRF token differs each time a page is rendered, unlike the secret in the CSRF cookie.
         ignored = (self.header.lower(), settings.CSRF_HEADER_NAME.removeprefix("HTTP_").replace("_", "-").lower())
         found = {
             name.lower(): value
@@ -206,7 +207,7 @@ class IdempotencyMiddleware(Middleware):
         if response is not None:  # another request committed first, and this transaction was rolled back
             response.close()
             if hasattr(session, "_session_cache"):
-                delattr(session, "_session_cache")  # it is loaded again when needed
+                delattr(session, "_session_cache")  # the Django session is loaded again when needed
             for key, value in before.items():
                 setattr(session, key, value)
         return replayed(once.result)
@@ -261,7 +262,7 @@ def is_final(response: HttpResponse) -> bool:
 def replayed(recorded: dict[str, Any] | None) -> HttpResponse:
     """Build the response to a repeated request."""
     if recorded is None:
-        detail = "It was not run again. Its response is only replayed to a client with a session or credentials."
+        detail = "It was not run again. Its response is only replayed to a client with a Django session or credentials."
         return problem(409, "A request with this idempotency key has already been processed", detail)
     body, headers = recorded["body"], recorded["headers"]
     response = HttpResponse(body or b"", status=recorded["status"], headers=headers)
@@ -316,7 +317,7 @@ class _Running:
 
     @contextmanager
     def alone(self, name: IdempotencyName, timeout: float) -> Iterator[bool]:
-        """Hold the key exclusively in this process. Yields False if it is still taken after `timeout` seconds."""
+        """Hold the key exclusively in this process. Yields False if the key is still taken after `timeout` seconds."""
         with self._changed:
             is_alone = self._changed.wait_for(lambda: name not in self._names, timeout)
             if is_alone:

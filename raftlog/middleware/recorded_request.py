@@ -1,4 +1,4 @@
-"""Puts a request back as the client sent it, so that a retry sees nothing of what an earlier attempt did with it."""
+"""Puts a request back as the client sent it, so that a retry sees nothing of what an earlier attempt has done."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from django.http import HttpRequest
 
 
 class RecordedRequest:
-    """Records a request whose body is still unread. The body is stored only as far as an attempt reads it."""
+    """Records a request whose body is still unread. Only the part that an attempt reads is stored."""
 
     def __init__(self, request: HttpRequest) -> None:
         self._request = request
@@ -49,7 +49,7 @@ class RecordedRequest:
 
 
 class _Reader(io.IOBase):
-    """Reads `file` from its start, and then the rest of `source`, which it appends to `file`. It closes neither."""
+    """Reads `file` from its start, and then the rest of `source`, which is appended to `file`. Closes neither."""
 
     def __init__(self, file: IO[bytes], source: IO[bytes] | None) -> None:
         self._file, self._source = file, source

@@ -1,4 +1,4 @@
-"""Answers a request that this host could not serve: 503 if another host may take it, otherwise 500.
+"""Answers a request that this host could not serve: 503 if another host may take the request, otherwise 500.
 
 A load balancer may resend a request after a 503, so that status is used only if nothing was changed or the method is
 idempotent (RFC 9110, 9.2.2). The logged warning quotes the error, which tells the operator what to do.
@@ -29,7 +29,8 @@ from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.middleware")
 
-TEMPLATE: Final = "503.html"  # used if the project has it, with `title`, `detail` and `status` in the context
+# Used if the project has that template, with `title`, `detail` and `status` in the context.
+TEMPLATE: Final = "503.html"
 REPEATABLE: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
 
 PAGE: Final = """<!doctype html>
@@ -46,9 +47,9 @@ class ServiceUnavailableMiddleware(Middleware):
     The response has `Retry-After`, so that a load balancer can send the request to another host, and uses your
     `503.html` template if there is one. Put the middleware first in `MIDDLEWARE`, so that it also covers the others.
 
-    When `DEBUG` is on, each response gets a `Server-Timing` header with the time that its request spent waiting.
+    When `DEBUG` is on, each response gets a `Server-Timing` header with the time that the request spent waiting.
 
-    It also ends streams of server-sent events when `raft drain` has waited long enough for them.
+    The middleware also ends streams of server-sent events when `raft drain` has waited long enough for them.
     """
 
     def handle(self, request: HttpRequest) -> HttpResponse:
@@ -67,7 +68,7 @@ class ServiceUnavailableMiddleware(Middleware):
             async with awrites_watched(effects):
                 response = await self.arespond(request)
         if failure := explaining_failure(request, response, effects):
-            response = await sync_to_async(unavailable)(request, failure, effects)  # it renders a template
+            response = await sync_to_async(unavailable)(request, failure, effects)  # unavailable() renders a template
         add_server_timing(response, seconds)
         end_when_drained(response)
         return response
@@ -96,13 +97,13 @@ def add_server_timing(response: HttpResponse, seconds: dict[waits.WaitEvent, flo
 
 
 def explaining_failure(request: HttpRequest, response: HttpResponse, effects: Effects) -> BaseException | None:
-    """Return the error that this response results from, if it means that the database is unavailable."""
+    """Return the error that this response results from, if that error means that the database is unavailable."""
     failure = effects.failure
     return failure if failure is not None and is_unavailable(failure) and is_due_to_failure(request, response) else None
 
 
 def is_due_to_failure(request: HttpRequest, response: HttpResponse) -> bool:
-    """Return whether a failed query outside the view, such as saving the session, can explain the response."""
+    """Return whether a failed query outside the view, such as saving the Django session, can explain the response."""
     if hasattr(request, "raftlog_has_raised"):
         return False
     if response.status_code == 400:  # Django mistakes a session that cannot be saved for a deleted one

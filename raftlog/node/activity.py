@@ -32,7 +32,7 @@ from raftlog.raft.server.threads import SetStatus
 from raftlog.utils import clock
 
 COMMITTING: Final = "a transaction that is committing holds the lock"
-CURRENT_FOR: Final = 2.0  # seconds after a report in which its process is assumed to be still waiting
+CURRENT_FOR: Final = 2.0  # seconds after a report in which the reporting process is assumed to be still waiting
 FEED_READ_FOR: Final = 3 * ROUTINE_INTERVAL  # the same for a process that reads the change feed
 RECENT_FOR: Final = 900.0  # seconds for which a wait that is over is listed
 MAX_RECENT: Final = 100
@@ -46,12 +46,13 @@ class ActivityMonitor(Component):
     def __init__(self, service: RaftServer, ask: AskPeer, alias: str) -> None:
         super().__init__(service.state.raft.node_id, service.died)
         self._service, self._ask, self._alias = service, ask, alias
-        self.running_commands: Callable[[], list[Activity]] = list  # the node sets it once, if it has a worker
+        self.running_commands: Callable[[], list[Activity]] = list  # the node sets this once, if there is a worker
         self._lock = threading.Lock()  # protects changes to the fields below
         self.histograms = {event: Histogram() for event in WaitEvent}
         self.conflicts: Counter[str] = Counter()  # by table
         self.retries: Counter[str] = Counter()
-        # By program: when it last reported, its activities that are not over, and the causes found for those.
+        # By program: when the program last reported, its activities that are not over, and the causes found for those
+        # activities.
         self._processes: dict[str, tuple[float, list[Activity], Causes]] = {}
         self._recent: list[Activity] = []  # the slowest waits that are over
         # The thread keeps its connection while there are slow waits. A new one for each check would add to an overload.
@@ -60,7 +61,7 @@ class ActivityMonitor(Component):
 
     @request(REPORT_REQUEST)
     def receive(self, arguments: dict[str, Any]) -> Causes:
-        """Record a process's "report", and return the causes of its waits as far as they are known."""
+        """Record a process's "report", and return the causes of the waits as far as they are known."""
         report, now = msgspec.convert(arguments["report"], ProcessReport, from_attributes=True), _unix_time()
         if report.has_read_feed:
             with self._service.state.monitor:
@@ -69,7 +70,7 @@ class ActivityMonitor(Component):
         current = [each for each in activities if not each.is_over]
         event, delay = self._delay() if activities else (None, "")
         for each in activities:
-            # The wait may have ended before it was explained. This node's own delay is then the best guess.
+            # The wait may have ended before being explained. This node's own delay is then the best guess.
             if delay and each.is_over and each.reason in ("", NOT_ANSWERING):
                 each.event, each.reason = event or each.event, delay
         with self._lock:
@@ -114,7 +115,7 @@ class ActivityMonitor(Component):
         return NodeActivity(self._delay()[1], activities, addresses, self.running_commands())
 
     def _delay(self) -> tuple[WaitEvent | None, str]:
-        """Return why this node is slow, and the event that its applications then really wait for."""
+        """Return why this node is slow, and the event that this node's applications then really wait for."""
         state, node = self._service.state, f"node {self._node_id}"
         blocker = getattr(self._service.machine, "waits_for", str)()
         with state.monitor:
@@ -150,7 +151,7 @@ class ActivityMonitor(Component):
                     cause = found.get((each.owner, each.id))
                     if cause is None or not cause[1]:
                         continue
-                    # A holder can no longer be named once it has prepared its commit, so its name is kept.
+                    # A holder can no longer be named once it has prepared its commit, so the holder's name is kept.
                     if cause[1] != COMMITTING or causes.get(each.id, (None, ""))[0] is not WaitEvent.LOCK:
                         causes[each.id] = cause
                 self.stopping.wait(REPORT_INTERVAL)
@@ -183,7 +184,7 @@ class ActivityMonitor(Component):
         return causes
 
     def _blockers(self, pids: list[str]) -> dict[str, list[str]]:
-        """Return the sessions that block each of these sessions on PostgreSQL's primary."""
+        """Return the database sessions that block each of these sessions on PostgreSQL's primary."""
         if not pids:
             return {}
         try:
@@ -204,7 +205,7 @@ def _unix_time() -> float:
 
 
 def _holders_for(wait: Activity, holders: list[Activity], blockers: dict[str, list[str]]) -> list[str]:
-    """Describe those whose locks keep `wait` from ending."""
+    """Describe the holders whose locks keep `wait` from ending."""
 
     def described(holder: Activity, what: str) -> str:
         return f"{holder.owner} (node {holder.node_id}) has held {what} for {holder.seconds:.1f} s"
@@ -213,7 +214,7 @@ def _holders_for(wait: Activity, holders: list[Activity], blockers: dict[str, li
         known = {each.session_pid: described(each, "its transaction's locks") for each in holders if each.session_pid}
         known["0"] = COMMITTING  # a prepared transaction has no session
         pids = blockers.get(wait.session_pid, [])
-        return [known.get(pid, f"the session with PID {pid} on the primary holds the lock") for pid in pids]
+        return [known.get(pid, f"the database session with PID {pid} on the primary holds the lock") for pid in pids]
     return [
         described(each, "the write lock")
         for each in holders

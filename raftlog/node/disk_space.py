@@ -1,7 +1,7 @@
 """The node component that keeps one upload or large transaction from filling the disks (rule: disk space).
 
-Every host stores the same data, so their disks fill up together. A caller therefore asks before it proposes anything
-large, and the node discards the uploads that its callers have left unfinished.
+Every host stores the same data, so their disks fill up together. A caller therefore asks before proposing anything
+large, and the node discards the uploads that callers have left unfinished.
 """
 
 from __future__ import annotations
@@ -137,7 +137,7 @@ class DiskSpace(Component):
             set_status("waiting for an abandoned upload")
             with self._changed:
                 self._changed.wait_for(lambda: self._abandoned or self.stopping.is_set())
-                if self.stopping.is_set():  # its clients continue their uploads with the next run of the node
+                if self.stopping.is_set():  # the node's clients continue their uploads with the next run of the node
                     return
                 upload = min(self._abandoned)
             set_status("discarding an abandoned upload")

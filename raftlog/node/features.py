@@ -1,7 +1,7 @@
-"""The node component that raises the cluster's feature version once every member supports it.
+"""The node component that raises the cluster's feature version once every member supports that version.
 
-Rule: feature version. Each node states what it supports when it accepts a connection. That holds only while the
-connection lasts, because a node that is down may come back with older code.
+Rule: feature version. Each node states its supported version when accepting a connection. That statement holds only
+while the connection lasts, because a node that is down may come back with older code.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Features(Component):
         return {"feature_version": self._machine.feature_version, "supported_feature_version": features.SUPPORTED}
 
     def hear(self, remote: RemoteHello) -> None:
-        """Call this when a connection to a peer is open, before it counts as connected. Thread-safe."""
+        """Call this when a connection to a peer is open, before the peer counts as connected. Thread-safe."""
         self._hellos[remote.node_id] = remote
 
     def _main(self, set_status: Callable[[str], None]) -> None:
@@ -54,7 +54,7 @@ class Features(Component):
         self.stopping.wait()
 
     def _raise(self, raft: Raft, now: float) -> int:
-        """As the leader, append the entry if it is due. Return its version, or 0. Monitor: held."""
+        """As the leader, append the entry if it is due. Return the entry's version, or 0. Monitor: held."""
         if raft.leadership is None or raft.leadership.transfer_to or raft.ineligible:
             return 0
         if raft.configuration_index > raft.commit_index:  # a member that is being removed may yet remain

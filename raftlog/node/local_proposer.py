@@ -19,7 +19,10 @@ _may_become_node = True  # see use_only_raft_run()
 
 
 def use_only_raft_run() -> None:
-    """Keep this process from ever acting as the node, because it is a child of `raft run`. Call it before any query."""
+    """Keep this process from ever acting as the node, because it is a child of `raft run`.
+
+    Call this before any query.
+    """
     global _may_become_node
     _may_become_node = False
     if _host is not None:
@@ -54,7 +57,7 @@ def _report_at_exit() -> None:
 
 
 def _before_fork() -> None:
-    _guard.acquire()  # without a host it stays held, so that a first write cannot start the node during the fork
+    _guard.acquire()  # without a host the guard stays held, so that a first write cannot start the node during the fork
     if _host is not None:
         _guard.release()
         _host.before_fork()

@@ -286,7 +286,7 @@ class Node:
         }
 
     def counts(self) -> dict[str, int]:
-        """Return the counters since startup, and the numbers of sessions and of failed scheduled calls."""
+        """Return the counters since startup, and the numbers of client sessions and of failed scheduled calls."""
         failed_calls = self._scheduler.failed_calls if self._scheduler is not None else 0
         return self.history.counts | {"sessions": self._count_sessions(), "failed_scheduled_calls": failed_calls}
 

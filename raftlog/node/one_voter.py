@@ -1,9 +1,9 @@
 """A cluster with one voter needs no `raft run`, because a process that proposes can briefly act as the node itself.
 
-If a node is running on this host, the process is its client. Otherwise the process starts the node, and stops it again
-shortly after its last proposal, on exit, or soon after another process asks for the data directory. This lets
-`runserver` and `shell` take turns, and `raft run` take over at the next pause. With several voters, calls wait for
-`raft run` instead (rule: restarts).
+If a node is running on this host, the process is that node's client. Otherwise the process starts the node, and stops
+the node again shortly after the process's last proposal, on exit, or soon after another process asks for the data
+directory. This lets `runserver` and `shell` take turns, and `raft run` take over at the next pause. With several
+voters, calls wait for `raft run` instead (rule: restarts).
 """
 
 from __future__ import annotations
@@ -43,12 +43,12 @@ logger = logging.getLogger("raftlog.node")
 IDLE_TIME: Final = 0.3  # seconds after the last proposal until the node stops
 SHORTEST_STAY: Final = 0.1  # seconds that a busy process remains the node while another one is waiting
 POLL_INTERVAL: Final = 0.05  # seconds between checks for a waiting process
-YIELD: Final = 0.05  # seconds that a process yields to others before it tries again
+YIELD: Final = 0.05  # seconds that a process yields to others before trying again
 DRAIN_TIMEOUT: Final = 5.0  # seconds to wait for outstanding answers before the node stops
 FORK_TIMEOUT: Final = 4.0  # seconds that a fork waits for the node to stop
 
 WHY = "Run `manage.py raft run` to see how to fix this"
-OTHER_STAYS = "another process was this host's node for the whole time limit"  # it is writing, or it hangs
+OTHER_STAYS = "another process was this host's node for the whole time limit"  # that process is writing, or hangs
 HOW_TO_START = "start this host's node with `manage.py raft run`"
 
 Done = Callable[[list[Outcome]], None]
@@ -79,14 +79,16 @@ class HostProposer:
 
     def _start_over(self) -> None:
         """Reset the state, at startup and in a forked child, which has neither the parent's node nor its threads."""
-        # Guards updates to the fields below, except the last one. Methods marked "Requires `_changed`" expect it held.
+        # Guards updates to the fields below, except the last one. Methods marked "Requires `_changed`" expect the lock
+        # held.
         self._changed = threading.Condition()
         self._node: Node | None = None  # the in-process node, while it accepts calls; set by the supervisor
         self._supervisor: threading.Thread | None = None  # the thread that runs _supervise(), if any
         self._queue: list[Queued] = []  # in arrival order
         self._outstanding = 0  # payloads and reads that the in-process node has not answered yet
         self._used_at = 0.0  # when the node last took the queue or answered, or a write lock ended; 0 if never
-        # The keys of the write locks that this process holds or has requested as the node, and its allocations.
+        # The keys of the write locks that this process holds or has requested as the node, and the process's
+        # allocations.
         self._write_locks: set[object] = set()
         self._gives_way = False  # whether the node stops for another process as soon as no lock is held
         self._leaving = False  # whether a thread is waiting in leave()
@@ -149,7 +151,7 @@ class HostProposer:
         self._become_for(Queued([], deadline, arrived, lambda text: done(0, text)))
 
     def confirm_primary(self, timeout: float, done: ReadDone) -> None:
-        """See ports.Proposer. Without `raft run` it states no epoch, which is always safe. Raises NodeUnavailable."""
+        """See ports.Proposer. Without `raft run` this states no epoch, which is always safe. Raises NodeUnavailable."""
         with self._changed:
             is_away = self._supervisor is None
         if is_away and self._is_for_raft_run():
@@ -281,7 +283,7 @@ class HostProposer:
         client.close()
 
     def before_fork(self) -> None:
-        """Stop the node until after_fork(), because its threads use SQLite. Blocks for FORK_TIMEOUT at most."""
+        """Stop the node until after_fork(), because the node's threads use SQLite. Blocks for FORK_TIMEOUT at most."""
         with self._changed:
             self._forks += 1
             self._changed.notify_all()
@@ -303,7 +305,7 @@ class HostProposer:
     def _is_for_raft_run(self) -> bool:
         """Return whether a call goes to `raft run`, which is running or must be waited for. May block to connect.
 
-        Otherwise this process should become the node. Raises NodeUnavailable if it must not.
+        Otherwise this process should become the node. Raises NodeUnavailable if the process must not.
         """
         settings = self.settings
         if not (self._client.may_block() and self.may_become_node) or is_marked(settings.data_dir, SEVERAL_VOTERS):
@@ -412,7 +414,7 @@ class HostProposer:
     # Being the node. The supervisor thread runs _stay() and _must_stop().
 
     def _stay(self, node: Node) -> None:
-        """Run the node until it is idle, another process asks for it, or one of its threads dies."""
+        """Run the node until it is idle, another process asks for it, or a node thread dies."""
         came_at = clock.monotonic()
         wanted = Interest(self.settings.data_dir)
         with self._changed:

@@ -27,7 +27,7 @@ _MODULES: Final = (
 def preload_for_daphne(*, uses_tls: bool) -> None:
     """Call this before Daphne is imported, while no other thread imports. The project can still import anything later.
 
-    If another release of these libraries needs what is left out, Daphne's own imports load it.
+    If another release of these libraries needs what is left out, Daphne's own imports load those parts.
     """
     modules: dict[str, Any] = sys.modules
     # None makes an import fail, as if the package were not installed.

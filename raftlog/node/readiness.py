@@ -23,7 +23,7 @@ from raftlog.utils.staleness import local_reads
 
 logger = logging.getLogger("raftlog.node")
 
-READ_TIMEOUT: Final = 1.5  # seconds for the leader to confirm a read, and for this host to catch up with it
+READ_TIMEOUT: Final = 1.5  # seconds for the leader to confirm a read, and for this host to catch up with that read
 IS_DRAINED: Final = "is drained, so it fails its readiness probe. To end that, run `manage.py raft drain --undo` there"
 
 
@@ -50,7 +50,7 @@ def _cannot_commit(status: NodeStatus) -> list[NotReadyReason]:
 
 
 class Readiness(Component):
-    """The marker in the data directory decides whether the host is drained, so that it stays so during a restart."""
+    """The marker in the data directory decides whether the host is drained, so that this state survives a restart."""
 
     def __init__(self, settings: Settings, service: RaftServer) -> None:
         super().__init__(settings.node_id, service.died)
@@ -79,7 +79,8 @@ class Readiness(Component):
         """Return why this host should get no requests, or []. Blocks for as long as the database does not respond.
 
         The node's status alone does not tell, because a node learns only after a while that it has been cut off or has
-        fallen behind. This therefore does what a request does: it waits for a fresh read and queries the database.
+        fallen behind. This therefore does what a request does: the method waits for a fresh read and queries the
+        database.
         """
         if status.drained:
             return [NotReadyReason("drained", "this host is drained")]

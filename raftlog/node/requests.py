@@ -2,7 +2,7 @@
 
 A client sends a request name, with arguments as plain data. A request may run on any thread, and only "metrics",
 "reach", "readiness" and "try_database_servers" wait for other hosts.
-A membership change continues after the response, and its progress is shown in the status.
+A membership change continues after the response, and the change's progress is shown in the status.
 Changes raise NotProposed (such as NotLeader or ConfigurationChangeRefused) or InvalidEntry.
 """
 
@@ -45,7 +45,7 @@ PEER_TIMEOUT: Final = 1.0  # seconds for a peer to connect, and to send its stat
 
 
 class NodeRequests:
-    """Requests about the node as a whole. Its components answer the others (see raft/server/component.py)."""
+    """Requests about the node as a whole. The node's components answer the others (see raft/server/component.py)."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -186,7 +186,7 @@ class NodeRequests:
 
     @request("set_time_back")
     def _set_time_back(self, arguments: dict[str, Any]) -> dict[str, int]:
-        """Return the log time "before" and how far it was set back ("by", 0 if it was correct), in microseconds."""
+        """Return the log time "before" and the correction ("by", 0 if the time was correct), in microseconds."""
         return self._state.call_locked(
             lambda raft, now: {"before": raft.log.last_log_time, "by": raft.set_log_time_back(now)}
         )

@@ -56,7 +56,7 @@ def run_node(
     on_ready: Callable[[], None],
     on_waiting: Callable[[str], None],
 ) -> int:
-    """Run the node and Daphne until SIGTERM or SIGINT, or until a thread dies. Call it in the main thread.
+    """Run the node and Daphne until SIGTERM or SIGINT, or until a thread dies. Call this in the main thread.
 
     `requests` are handled in addition to the standard ones. `on_waiting` receives a message if another process must
     first release the data directory. Returns the exit code: 0 if asked to stop, 2 after a failure, 3 if removed from
@@ -64,7 +64,7 @@ def run_node(
     """
     use_few_heaps()
     raise_descriptor_limit()
-    with contextlib.closing(ProcessWorker(settings)) as worker:  # it forks, so no thread may have started
+    with contextlib.closing(ProcessWorker(settings)) as worker:  # the worker forks, so no thread may have started
         node = Node(settings, keeps_backups=True, worker=worker)
         return _run(node, asgi_application, requests, on_ready, on_waiting)
 
@@ -209,7 +209,7 @@ def _start_serving(settings: Settings, local: LocalServer, on_ready: Callable[[]
 
 def notify_systemd() -> None:
     """Tell systemd that the node listens (sd_notify(3)). A leader may come later, after other hosts have started."""
-    if address := os.environ.pop("NOTIFY_SOCKET", ""):  # child processes must not use it
+    if address := os.environ.pop("NOTIFY_SOCKET", ""):  # child processes must not use the socket
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notifications:
             notifications.sendto(b"READY=1", "\0" + address[1:] if address[0] == "@" else address)
 

@@ -84,7 +84,10 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeS
 
 
 def former_members(history: list[Configuration]) -> dict[str, MemberStatus]:
-    """Return the last known state of members removed since the log's base. An interrupted `raft replace` needs it."""
+    """Return the last known state of members removed since the log's base.
+
+    An interrupted `raft replace` needs that state.
+    """
     return {
         node_id: MemberStatus(voter=node_id in {*past.all_voters, *past.goal_voters}, priority=server.priority)
         for past in history
@@ -126,7 +129,7 @@ def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now:
     server = raft.configuration.servers[node_id]
     is_own = node_id == raft.node_id
     progress = raft.progress.get(node_id) if raft.role is Role.LEADER else None
-    # Followers only respond to the leader, and never send it requests.
+    # Followers only respond to the leader, and never send the leader requests.
     heard_at = max(state.arrivals.get(node_id, -math.inf), progress.acked_at if progress else -math.inf)
     clock_errors = raft.leadership.clock_errors if raft.leadership else {}
     wrong_clocks = raft.leadership.wrong_clocks if raft.leadership else ()

@@ -1,16 +1,16 @@
-"""Log compaction. Each node discards the start of its own log when that grows too large or too old, or on request.
+"""Log compaction. Each node discards the start of its own log when the log grows too large or too old, or on request.
 
 A log is also too large when it takes more than is still free on its disk.
 
 The most recent entries are kept, so that a follower can catch up after a brief outage without a snapshot, but only
-within the limits in bytes and age. Three kinds of entries are kept even beyond those:
+within the limits in bytes and age. Three kinds of entries are kept even beyond those limits:
 
-- those whose changes the database would lose in a power failure;
-- those that Raft needs for a follower that is pulling a snapshot;
-- those that have not been archived.
+- entries whose changes the database would lose in a power failure;
+- entries that Raft needs for a follower that is pulling a snapshot;
+- entries that have not been archived.
 
-Only whole, sealed files are removed. On a quiet site the open file could take years to fill, so it is sealed at half
-the age limit. Its newest entry is then half that age by the time its oldest one is due.
+Only whole, sealed files are removed. On a quiet site the open file could take years to fill, so that file is sealed at
+half the age limit. The file's newest entry is then half that age by the time the oldest one is due.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class LogFile(NamedTuple):
 
     first_index: int
     bytes: int
-    age: float = 0.0  # of its oldest entry, in seconds; 0 if it has none
+    age: float = 0.0  # of the log's oldest entry, in seconds; 0 if it has none
 
 
 def why_compact(settings: Settings, files: list[LogFile], last_index: int) -> str:
@@ -78,12 +78,12 @@ class Compactor:
     _make_durable: Callable[[], int]  # make.make_durable() for the node's database
     _stopping: threading.Event  # ends main()
     _free_space: Callable[[], int] = lambda: sys.maxsize  # bytes, on the disk of the log
-    # One callable for each other component that needs the log, such as the archive. It returns the index after which
+    # One callable for each other component that needs the log, such as the archive. Each returns the index after which
     # entries must be kept. The node adds these before main() starts.
     floors: list[Callable[[], int]] = field(default_factory=list)
     _asked_to: int = 0  # the last entry that `raft compact` has asked to remove; written by its request
     # main() writes the fields below.
-    _problem: str = ""  # why the last compact_if_due() failed, if it did
+    _problem: str = ""  # why the last compact_if_due() failed, if so
     _kept_for: str = ""  # what made the last compact_if_due() keep more entries than the settings or the request allow
     _log_times: dict[int, int] = field(default_factory=dict)  # of the first entry of each file, by index
 
@@ -182,6 +182,6 @@ class Compactor:
         return [file._replace(age=(now - times.get(file.first_index, now)) / 1e6) for file in files]
 
     def _first_time(self, index: int) -> int:
-        """Return the first log time from `index` on, or 0. A cluster's entries have none until its first proposal."""
+        """Return the first log time from `index` on, or 0. A cluster's entries have none until the first proposal."""
         runs = self._state.log_store.read(index, max(index, self._state.log_store.last_index), TIME_SEARCH_BYTES).runs
         return next((run.log_time for run in runs if run.log_time), 0)

@@ -1,4 +1,4 @@
-"""What snapshots need from a database engine. Each engine's `snapshot` module implements it."""
+"""What snapshots need from a database engine. Each engine's `snapshot` module implements this interface."""
 
 from __future__ import annotations
 

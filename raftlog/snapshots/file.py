@@ -1,12 +1,12 @@
-"""The snapshot file format: the database, followed by a header that describes it.
+"""The snapshot file format: the database, followed by a header that describes the database.
 
 - content: the database in its vendor's format, then the uploaded files (uploads/snapshot.py)
 - header: SnapshotHeader, encoded with msgpack
 - tail: magic, length and signature of the header, BLAKE2b (16 bytes) of header and signature
 
 The database comes first so that `sqlite3` can open a SQLite snapshot directly. A truncated file has no tail and is
-rejected. The header contains the digest of the content, so its signature (signing.py) covers the whole file. Any
-change to the format requires a new magic.
+rejected. The header contains the digest of the content, so the header's signature (signing.py) covers the whole file.
+Any change to the format requires a new magic.
 
 These functions run on the thread that creates, verifies or installs the snapshot.
 """
@@ -41,12 +41,12 @@ class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):
     """Describes a snapshot. Unknown fields are ignored, so new ones can be added."""
 
     vendor: str  # "sqlite" or "postgresql"
-    cluster: str  # RAFTLOG["CLUSTER"] on the host that created it
+    cluster: str  # RAFTLOG["CLUSTER"] on the host that created the snapshot
     cluster_id: str  # as recorded in the database
     base: LogBase  # the last entry applied to the database
     tables_version: int  # of raftlog's own tables (SCHEMA_VERSION in metadata/applied.py)
-    raftlog: str  # the raftlog version that created it
-    server: str  # the SQLite or PostgreSQL version that created it
+    raftlog: str  # the raftlog version that created the snapshot
+    server: str  # the SQLite or PostgreSQL version that created the snapshot
     created_at: int  # wall clock, microseconds since the epoch; for display only
     rows: dict[str, int]  # row count of each table, including raftlog's own
     database_bytes: int  # from the beginning of the file

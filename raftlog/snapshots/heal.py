@@ -1,7 +1,7 @@
 """Recovery of a node whose database was deleted, replaced or reverted to an older state.
 
-The node reapplies the missing entries that are still in its log. If it needs older ones, it pulls a snapshot from a
-peer (pull.py), which is installed here. In the meantime, application connections fail with an error that explains why
+The node reapplies the missing entries that are still in its log. If the node needs older ones, it pulls a snapshot from
+a peer (pull.py), which is installed here. In the meantime, application connections fail with an error that explains why
 (backends/sqlite3/connection/file.py).
 """
 
@@ -36,7 +36,7 @@ class OfferedSnapshot:
         self.path = path
         self.progress = (0, 0)  # bytes: done, total
         self.is_over = threading.Event()
-        # Why the installation failed, or "" if it succeeded. Valid once `is_over` is set.
+        # Why the installation failed, or "" on success. Valid once `is_over` is set.
         self.failure = "the installation was interrupted"
 
 
@@ -57,7 +57,8 @@ class Healing(MaintenanceHooks):
     _generation: int = 0
     # The generation at which _find_edits() started (-1 if it has not run), and its result. Written by edits().
     _edits: tuple[int, str] = (-1, "")
-    # The snapshot to install next. The pull thread sets it, and waits until the state-machine thread has taken it.
+    # The snapshot to install next. The pull thread sets this, and waits until the state-machine thread has taken the
+    # snapshot.
     _snapshot: OfferedSnapshot | None = None
 
     def offer(self, path: Path) -> OfferedSnapshot:

@@ -38,7 +38,7 @@ NOTHING: Final = About("", 0, 0)
 
 
 class Incoming:
-    """The DATA_DIR/incoming directory. Only one thread changes it. Any method may raise OSError."""
+    """The DATA_DIR/incoming directory. Only one thread changes the directory. Any method may raise OSError."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -58,7 +58,7 @@ class Incoming:
             return 0
 
     def begin(self, about: About) -> None:
-        """Resume `part` if it belongs to this snapshot, and start over otherwise."""
+        """Resume `part` if that file belongs to this snapshot, and start over otherwise."""
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         if about != self.about or self.received > about.bytes or self.snapshot.exists():
             self.drop()

@@ -39,10 +39,10 @@ from raftlog.uploads.media import Media
 from raftlog.uploads.snapshot import FilesSection, contents_kept, pack_files, total_bytes
 from raftlog.utils import clock
 
-# Maps the (index, term) of the last applied entry to the base of a log that continues from it. Called once, before
-# anything is copied. If it raises, no snapshot is created.
+# Maps the (index, term) of the last applied entry to the base of a log that continues from that entry. Called once,
+# before anything is copied. If the function raises, no snapshot is created.
 Describe = Callable[[int, int], LogBase]
-# Replaces the uploaded files with those of the verified snapshot at a path.
+# Replaces the uploaded files with the ones of the verified snapshot at a path.
 InstallFiles = Callable[[Path, FilesSection], None]
 
 
@@ -114,14 +114,14 @@ def install_snapshot(
     move_aside: Callable[[], None] | None = None,
     install_files: InstallFiles | None = None,
 ) -> SnapshotHeader:
-    """Verify a snapshot and replace the contents of `DATABASES[alias]` with it, in a single transaction.
+    """Verify a snapshot and replace the contents of `DATABASES[alias]` with the snapshot's, in a single transaction.
 
     Nothing may be applied concurrently, so call this from the apply thread or before the node starts, with no
     transaction open on `alias`. The files come first, because after a crash between the two steps nothing would
     unpack them for a database that is already installed.
 
-    `move_aside` preserves the old database on a host whose node is stopped. On SQLite it must move the file away, and
-    is called once the new file is complete. On PostgreSQL it must make a copy.
+    `move_aside` preserves the old database on a host whose node is stopped. On SQLite `move_aside` must move the file
+    away, and is called once the new file is complete. On PostgreSQL `move_aside` must make a copy.
 
     Raises SnapshotError or OSError, in which case the database is unchanged unless the message says "was installed".
     """
@@ -158,7 +158,10 @@ def install_into(
     on_progress: Progress = ignore_progress,
     install_files: InstallFiles | None = None,
 ) -> SnapshotHeader:
-    """Install a snapshot under a running state machine, from its thread. See install_snapshot() for errors."""
+    """Install a snapshot under a running state machine, from the machine's thread.
+
+    See install_snapshot() for errors.
+    """
     machine.disconnect()
     header = install_snapshot(machine.alias, path, on_progress=on_progress, install_files=install_files)
     machine.database_replaced()

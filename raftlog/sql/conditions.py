@@ -1,8 +1,9 @@
 """Finds the tables of a SELECT, UPDATE or DELETE, and the equalities that each table's rows must satisfy to matter.
 
 This reads the SQL text rather than Django's query tree, because only the text is what ran: execute wrappers, extra()
-and custom lookups change it, and the result can be cached by it. A condition that is not understood is left out, which
-can only widen what counts as read. A statement whose tables may not all have been found is not analysed at all.
+and custom lookups change the text, and the result can be cached by text. A condition that is not understood is left
+out, which can only widen what counts as read. A statement whose tables may not all have been found is not analysed at
+all.
 
 The results are immutable, so all threads share them. Rule: reads by condition.
 """
@@ -60,7 +61,7 @@ class Source(NamedTuple):
 
 class Query(NamedTuple):
     sources: tuple[Source, ...]  # the first is the table that an UPDATE or DELETE changes
-    parameters: int  # how many it takes
+    parameters: int  # how many the statement takes
     inserts: tuple[str, ...] = ()  # the columns of an INSERT that skips duplicates
 
 
@@ -245,8 +246,8 @@ class _Parser:
         joins = list(_joins(tables)) if tables else []
         sources = [self._source(table, scope) for table, _, _ in joins]
         self._subqueries(items, scope)
-        # An equality is false for the NULLs of an outer join, so WHERE limits its right side too. Its ON limits only
-        # that side, because the rows on the left are returned without a match.
+        # An equality is false for the NULLs of an outer join, so WHERE limits the join's right side too. The join's ON
+        # limits only that side, because the rows on the left are returned without a match.
         common = [*self._terms(where, scope)]
         common += [term for _, on, is_outer in joins if not is_outer for term in self._terms(on, scope)]
         for source, (_, on, is_outer) in zip(sources, joins, strict=True):

@@ -3,7 +3,7 @@
 A file holds named statements, or parts of statements:
 
     -- name: is_own_table
-    -- A comment has a line of its own. It is not sent to the database.
+    -- A comment has a line of its own. The comment is not sent to the database.
     relname IN ({{ own_tables }})
 
     -- name: count_own_tables

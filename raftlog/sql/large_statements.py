@@ -1,4 +1,4 @@
-"""Decides from its text whether a statement gives the same rows in whatever order a host visits them.
+"""Decides from a statement's text whether it gives the same rows in whatever order a host visits them.
 
 A statement that changes many rows is replicated as SQL if every host is sure to get the same result, and otherwise as
 rows (rule: large statements). Hosts may choose different query plans, and store their rows in different orders. Each
@@ -70,7 +70,10 @@ def _assigned(words: Words, target: TableSchema) -> list[int] | None:
 
 
 def _is_deterministic(query: Words, before: str, find: FindTable) -> bool:
-    """Return whether a subquery gives its statement the same answer in any order. `before` is the word before it."""
+    """Return whether a subquery gives the outer statement the same answer in any order.
+
+    `before` is the word before the subquery.
+    """
     top = {query[position]: position for position in reversed(list(query.at_top()))}
     if before == "EXISTS":
         return True
@@ -86,9 +89,9 @@ def _is_deterministic(query: Words, before: str, find: FindTable) -> bool:
 
 
 def _selects_one_row(query: Words, at: int, find: FindTable, *, is_aggregate: bool) -> bool:
-    """Return whether a subquery finds one row by its key, or one group by the column that it is grouped by.
+    """Return whether a subquery finds one row by its key, or one group by the grouping column.
 
-    From position `at`, it must read `FROM table alias WHERE alias.column = (value)`, as Django writes it.
+    From position `at`, the subquery must read `FROM table alias WHERE alias.column = (value)`, in Django's spelling.
     """
     table_at, alias_at, where_at, qualifier_at, dot_at, column_at, equals_at, value_at = range(at + 1, at + 9)
     alias, column = query.text(alias_at), query.text(column_at)
@@ -112,11 +115,11 @@ def name_at(words: Words, position: int) -> str:
 
 
 def with_clock_read(sql: str, words: Words, calls: Iterator[range], literal: Callable[[str], str]) -> str:
-    """Return the statement with the origin's time in it.
+    """Return the statement with the origin's time written in.
 
     Args:
         calls: The token positions of each expression that gives the current time, in order.
-        literal: Evaluates such an expression, and returns its value as SQL.
+        literal: Evaluates such an expression, and returns the value as SQL.
     """
     values: dict[str, str] = {}
     last = next(token for token in reversed(words.tokens) if token.text != ";" or token.kind != TokenKind.OTHER)

@@ -21,10 +21,10 @@ from raftlog.testing.inline import Inline, with_replicated
 class RaftInlineMixin:
     """Applies commands immediately in a TestCase or TransactionTestCase, including in setUpTestData().
 
-    List it before Django's class in the bases. It adds the replicated alias to the class's `databases`.
+    List the mixin before Django's class in the bases. The mixin adds the replicated alias to the class's `databases`.
 
     Attributes:
-        raft_inline: The Inline shared by the tests of the class. It is reset before each test.
+        raft_inline: The Inline shared by the tests of the class. The object is reset before each test.
     """
 
     raft_inline: Inline

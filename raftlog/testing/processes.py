@@ -5,7 +5,7 @@
         leader = cluster.wait_for_leader(timeout=10)
         cluster[leader].kill()
 
-Each node has a subdirectory of `directory` with its log, its SQLite database, and its output (node.log). The nodes stop
+Each node has a subdirectory of `directory` with its log, SQLite database and output (node.log). The nodes stop
 when the `with` block or this process ends. On Linux, they stop even if this process is killed (PR_SET_PDEATHSIG).
 """
 
@@ -135,7 +135,7 @@ class NodeProcess:
         """Run a management command with this node's settings, and return its combined stdout and stderr.
 
         Raises:
-            RaftlogError: The command failed. The message includes its output.
+            RaftlogError: The command failed. The message includes the command's output.
             subprocess.TimeoutExpired: The command did not finish within `timeout` seconds.
         """
         done = subprocess.run(
@@ -153,12 +153,16 @@ class NodeProcess:
         return output
 
     def start(self) -> None:
-        """Start the process, appending its output to `log_file`. Raises RaftlogError if it is already running."""
+        """Start the process, appending its output to `log_file`.
+
+        Raises RaftlogError if the process is already running.
+        """
         if self.is_running:
             raise RaftlogError(f"{self.node_id} is already running (pid {self.pid}): stop() or kill() it first")
         self.directory.mkdir(parents=True, exist_ok=True)
         with self.log_file.open("ab") as output:
-            # The node gets a session of its own, so that Ctrl-C in the terminal reaches only this process.
+            # The node gets a process session (setsid) of its own, so that Ctrl-C in the terminal reaches only this
+            # process.
             self.process = subprocess.Popen(
                 ending_with_caller(*self.command, "raft", "run"),
                 env=self.environment,
@@ -218,7 +222,10 @@ class NodeProcess:
             self._client = None
 
     def client(self) -> NodeClient:
-        """Return a client for the node's local socket. It connects on first use, and reconnects after a restart."""
+        """Return a client for the node's local socket.
+
+        The client connects on first use, and reconnects after a restart.
+        """
         if self._client is None:
             self._client = connect(self.settings)
         return self._client
@@ -280,7 +287,7 @@ class ProcessCluster:
         variables |= {"DJANGO_SETTINGS_MODULE": settings_module} | dict(environment or {})
         variables["PYTHONPATH"] = os.pathsep.join(filter(None, [str(Path.cwd()), os.environ.get("PYTHONPATH")]))
         self.directory = directory
-        self.nodes: dict[str, NodeProcess] = {}  # by ID, whether running or not; new_node() adds to it
+        self.nodes: dict[str, NodeProcess] = {}  # by ID, whether running or not; new_node() adds to this
         for name in names:
             home = directory / name
             raw = {**shared, "NODE_ID": name, "DATA_DIR": str(home / "raft"), **(node_options or {}).get(name, {})}
@@ -288,7 +295,10 @@ class ProcessCluster:
         atexit.register(self.kill_all)
 
     def new_node(self, name: str) -> NodeProcess:
-        """Prepare and return another node, without starting it. It lists the others as MEMBERS and needs `raft add`."""
+        """Prepare and return another node, without starting it.
+
+        The node lists the others as MEMBERS and needs `raft add`.
+        """
         (port,) = free_ports(1)
         any_node = next(iter(self))
         home = self.directory / name
@@ -318,7 +328,10 @@ class ProcessCluster:
         return [node for node in self if node.is_running]
 
     def migrate(self, timeout: float = 300) -> None:
-        """Run `migrate` on one node; a raftlog ENGINE replicates it. Allows `timeout` seconds for each step."""
+        """Run `migrate` on one node; a raftlog ENGINE replicates the migrations.
+
+        Allows `timeout` seconds for each step.
+        """
         self.wait_for_leader(timeout)
         self.running[0].manage("migrate", "--verbosity=0", "--skip-checks", timeout=timeout)
 
@@ -327,7 +340,7 @@ class ProcessCluster:
             node.start()
 
     def close(self) -> None:
-        """Send SIGTERM to all nodes at once, and SIGKILL to those that do not end."""
+        """Send SIGTERM to all nodes at once, and SIGKILL to the ones that do not end."""
         atexit.unregister(self.kill_all)
         try:
             for node in self.running:
@@ -365,7 +378,8 @@ class ProcessCluster:
         """Poll the nodes' statuses until they satisfy a condition, and return them.
 
         Args:
-            reached: Called with a dictionary that maps each node ID to its status, or to None if it does not respond.
+            reached: Called with a dictionary that maps each node ID to its status, or to None if that node does not
+                respond.
             timeout: The number of seconds to wait.
             what: A description of the condition, for the error message.
 
@@ -393,8 +407,8 @@ class ProcessCluster:
     def wait_all_applied(self, timeout: float = 30, *, index: int | None = None) -> int:
         """Wait until every running node has applied all committed entries, and at least entry `index`.
 
-        While writes continue, some node is always behind. After a few seconds of that, the entries that were committed
-        at first are enough.
+        While writes continue, some node is always behind. After a few seconds of such lag, the entries that were
+        committed at first are enough.
 
         Returns the index of the last committed entry. Raises ProcessTimeout after `timeout` seconds.
         """

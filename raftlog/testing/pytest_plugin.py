@@ -1,7 +1,7 @@
 """The pytest plugin that provides the raft_inline and raft_cluster fixtures (docs/howto/testing.md).
 
-pytest loads it automatically. Django is imported only inside the fixtures, so that other projects in the same
-environment can run their tests without it.
+pytest loads the plugin automatically. Django is imported only inside the fixtures, so that other projects in the same
+environment can run their tests without Django.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 class PytestDjango:
-    """With pytest-django, the test database comes from its fixture `db`."""
+    """With pytest-django, the test database comes from that package's fixture `db`."""
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:

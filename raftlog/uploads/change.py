@@ -20,10 +20,10 @@ Action = Literal["write", "save", "discard", "delete"]
 
 
 class FileChange(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
-    """One step of an upload, or a deletion. Its result is the name of an errno, or "".
+    """One step of an upload, or a deletion. The result is the name of an errno, or "".
 
     "write" stores a chunk, "save" stores the last chunk and gives the file its name, and "discard" abandons the upload.
-    After a "save" has failed, it can be repeated with another name.
+    After a "save" has failed, the step can be repeated with another name.
     """
 
     action: Action

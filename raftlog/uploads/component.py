@@ -1,4 +1,4 @@
-"""The node component that applies FILE entries. It never waits for the database (rule: files)."""
+"""The node component that applies FILE entries. The component never waits for the database (rule: files)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from raftlog.utils.log_fields import log_fields
 logger = logging.getLogger("raftlog.apply")
 
 RETRY_INTERVAL: Final = 0.5  # seconds between attempts at an entry that this host's disk has refused
-PURGE_INTERVAL: Final = 1.0  # seconds after a change until the contents that it has replaced are freed
+PURGE_INTERVAL: Final = 1.0  # seconds after a change until the contents that the change has replaced are freed
 CHECK_INTERVAL: Final = 3.0  # the least seconds between two comparisons of MEDIA_ROOT with the catalog
 CHECK_REST: Final = 100  # the ratio of the time between two comparisons to the time that one takes
 MAX_SHOWN: Final = 20  # changed files in one answer
@@ -40,12 +40,12 @@ STOP_DELAY: Final = 1.0  # seconds for which a stopping node lets its database c
 
 
 class Files(Component):
-    """Runs the `files` and `media-check` threads. Create it before the RaftServer starts. Raises StorageError."""
+    """Runs the `files` and `media-check` threads. Create this before the RaftServer starts. Raises StorageError."""
 
     def __init__(self, settings: Settings, service: RaftServer, database_index: int) -> None:
         super().__init__(settings.node_id, service.died)
         self._state = state = service.state
-        self.problem = ""  # why the next entry cannot be applied. Only the thread changes it
+        self.problem = ""  # why the next entry cannot be applied. Only the thread changes this
         self._changed: dict[str, Any] | None = None  # the last result of the `media-check` thread
         # Guards the fields below, and any change of `state.files.index` other than advance().
         self._lock = threading.Lock()
@@ -133,7 +133,7 @@ class Files(Component):
             pause = min(max(CHECK_INTERVAL, CHECK_REST * (clock.monotonic() - began_at)), STEP_TIMEOUT / 2)
 
     def install(self, path: Path, section: FilesSection) -> None:
-        """Replace the files with those of a snapshot. Called by the apply thread. Raises SnapshotError, OSError."""
+        """Replace the files with the files of a snapshot. Called by the apply thread. Raises SnapshotError, OSError."""
         with self._lock:
             self._machine.close()
             unpack_files(self._machine.media, path, section, had_files=self._machine.exists)
@@ -146,7 +146,7 @@ class Files(Component):
         """Remove the names of deleted files from the catalog. Called by the apply thread. Raises SnapshotError."""
         with self._lock:
             try:
-                if self.problem:  # an entry may be half applied, and repeating it needs what _tidy() would free
+                if self.problem:  # an entry may be half applied, and repeating the entry needs what _tidy() would free
                     raise OSError(self.problem)
                 self._tidy()
                 self._machine.vacuum()

@@ -1,6 +1,6 @@
 """One host's MEDIA_ROOT, and the contents that it keeps in DATA_DIR while they have no name there.
 
-Each method is durable when it returns, and can be repeated after a crash at any point. None of them decides a result:
+Each method is durable on return, and can be repeated after a crash at any point. None of them decides a result:
 whatever is in the way was not put there by raftlog, and is moved aside. Symbolic links are never followed.
 
 Methods raise OSError. Only one thread at a time may change anything.
@@ -26,7 +26,8 @@ from raftlog.raft.log.filesystem import RealFileSystem, sync_file
 from raftlog.uploads.change import CHUNK_BYTES, LOST_AND_FOUND, TEMPORARY, parents_of
 
 DIRECTORY: Final = "files"  # in DATA_DIR
-# Files that only keep a directory in version control or hide its contents from that, and so arrive with the code.
+# Files that only keep a directory in version control or hide its contents from version control, and so arrive with the
+# code.
 _PLACEHOLDERS: Final = frozenset({b".gitkeep", b".gitignore", b".hgkeep", b".keep", b".placeholder", b".empty"})
 
 _file_system = RealFileSystem()
@@ -35,7 +36,7 @@ _file_system = RealFileSystem()
 def local_storages() -> Iterator[Any]:
     """Yield each of STORAGES that is a FileSystemStorage. Others may be slow to create."""
     for alias, options in settings.STORAGES.items():
-        with contextlib.suppress(Exception):  # Django reports it when the storage is used
+        with contextlib.suppress(Exception):  # Django reports the error when the storage is used
             if issubclass(import_string(options["BACKEND"]), FileSystemStorage):
                 yield storages[alias]
 
@@ -117,7 +118,10 @@ class Media:
             _link(self.path(name), kept)
 
     def open(self, content: int, name: bytes | None) -> BinaryIO | None:
-        """Open `content`, which has or had `name`, while files change. Return None if it was removed by hand."""
+        """Open `content`, which has or had `name`, while files change.
+
+        Return None if the content was removed by hand.
+        """
         kept, file = self.contents / str(content), None
         if name is not None and stat.S_ISREG(self.mode_of(name)):
             with contextlib.suppress(FileNotFoundError, IsADirectoryError, NotADirectoryError):
@@ -198,7 +202,7 @@ def _finish_directory(path: Path, mode: int | None) -> None:
     try:
         own_as_directory(descriptor, str(path))
         if mode is not None:
-            with contextlib.suppress(PermissionError):  # another user has created it
+            with contextlib.suppress(PermissionError):  # another user has created the directory
                 os.chmod(descriptor, mode & 0o7777 | stat.S_IRWXU | os.fstat(descriptor).st_mode & stat.S_ISGID)
     finally:
         os.close(descriptor)

@@ -1,4 +1,7 @@
-"""Proposes FILE entries. This works inside any transaction, because it never waits for the database (rule: files)."""
+"""Proposes FILE entries.
+
+This works inside any transaction, because such an entry never waits for the database (rule: files).
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,8 @@ class FileOutcomeUnknown(OutcomeUnknown):
 def _propose(change: FileChange) -> Outcome:
     """Block until this host has applied the change. Raises NotProposed, FileOutcomeUnknown."""
     try:
-        # The session is not opened, which would wait for the database. The catalog tracks its sequence numbers.
+        # The client session is not opened, which would wait for the database. The catalog tracks the session's sequence
+        # numbers.
         session, timeout = propose.current_session(), propose.limits().timeout
         with Wait(WaitEvent.FILES):
             pending = session.submit(encode_change(change), timeout, FILE)
@@ -45,7 +49,8 @@ def _propose(change: FileChange) -> Outcome:
             return outcome
         if outcome.status != UNKNOWN:
             raise proposal_failure(outcome)
-        session.mark_resolved(pending.sequence)  # nobody will ask for it, and it must not overtake a later change
+        # Nobody will ask for the result, and the entry must not overtake a later change.
+        session.mark_resolved(pending.sequence)
         name, reason = os.fsdecode(change.name), refusal_of(outcome)[1]
         if change.action == "write":
             raise NotProposed(f"the file was not saved: {reason}. Try again")
@@ -70,11 +75,11 @@ class Upload:
     """A context manager that sends one file, of which one chunk at a time is in memory. Methods raise like delete()."""
 
     def __init__(self, options: FileChange, size: int = 0) -> None:
-        """`size` is the expected number of bytes, if it is known. A file without room is then refused at once."""
+        """`size` is the expected number of bytes, if known. A file without room is then refused at once."""
         self._size = size
         self._next = options  # the entry that would save the file now
         self._is_saved = False
-        self._is_noted = False  # whether the cluster may have kept a part of it
+        self._is_noted = False  # whether the cluster may have kept a part of the file
 
     def __enter__(self) -> Upload:
         return self
@@ -83,7 +88,7 @@ class Upload:
         if not self._is_noted:
             return
         is_over = self._is_saved
-        # If the cluster is unavailable, waiting for it again would only delay the error, so the node takes over.
+        # If the cluster is unavailable, waiting again would only delay the error, so the node takes over.
         if not is_over and not isinstance(error, ProposalError):
             with contextlib.suppress(ProposalError):
                 _propose(FileChange("discard", upload=self._next.upload))
@@ -107,7 +112,7 @@ class Upload:
         self._next.data = bytes(held)
 
     def save(self, name: bytes, path: str) -> None:
-        """After FileExistsError, call it again with another name."""
+        """After FileExistsError, call this again with another name."""
         self._send(replace(self._next, name=name), path)
         self._is_saved = True
 

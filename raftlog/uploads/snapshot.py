@@ -1,8 +1,8 @@
 """The replicated files in a snapshot, exactly as they were at the snapshot's index (rule: files).
 
-The attachment is a sequence of frames, each a length and that many bytes. It has three lists, each ended by an empty
-frame: the catalog's results, its files, and their contents. A content is a header and its chunks, ended in the same
-way. Unlike a tar file, this can hold a file whose size changes while it is read.
+The attachment is a sequence of frames, each a length and that many bytes. The attachment has three lists, each ended by
+an empty frame: the catalog's results, the catalog's files, and their contents. A content is a header and its chunks,
+ended in the same way. Unlike a tar file, this can hold a file whose size changes during the read.
 
 Any process may pack, while the node applies entries. Only a stopped node, or the node itself, may unpack or adopt.
 """
@@ -142,7 +142,7 @@ def _write_list(file: IO[bytes], frames: Iterable[bytes]) -> None:
 
 
 def unpack_files(media: Media, path: Path, section: FilesSection, *, had_files: bool) -> None:
-    """Make MEDIA_ROOT and the catalog those of a verified snapshot. Raises SnapshotError, OSError; repeat it then.
+    """Replace MEDIA_ROOT and the catalog from a verified snapshot. Raises SnapshotError, OSError; repeat the call then.
 
     Nothing happens if neither the snapshot nor this host (`had_files`) has ever had replicated files.
     """
@@ -219,7 +219,10 @@ def _is_temporary(name: bytes) -> bool:
 
 
 def check_root(media: Media) -> None:
-    """Create MEDIA_ROOT. Raises OSError unless the node can use it, and it holds nothing else of the project's."""
+    """Create MEDIA_ROOT.
+
+    Raises OSError unless the node can use it, and the directory holds nothing else of the project's.
+    """
     media.make_root()
     root = media.root.resolve()
     if not os.access(root, os.R_OK | os.W_OK | os.X_OK):
@@ -238,7 +241,10 @@ def check_root(media: Media) -> None:
 
 
 def existing_files(media: Media) -> Iterator[tuple[bytes, os.stat_result]]:
-    """Yield what is in MEDIA_ROOT, except links to files. Raises SnapshotError if it cannot be replicated, OSError."""
+    """Yield what is in MEDIA_ROOT, except links to files.
+
+    Raises SnapshotError if that content cannot be replicated, OSError.
+    """
     for name, found in media.walk():
         if _is_temporary(name) or (stat.S_ISLNK(found.st_mode) and not media.path(name).is_dir()):
             continue

@@ -70,7 +70,7 @@ class FileMachine:
         with self.catalog:
             self._one("UPDATE position SET applied = max(applied, ?)", entry.index)
             if self._one("SELECT 1 FROM results WHERE session = ? AND below > ?", session, sequence):
-                at, result = 0, "ETIMEDOUT"  # its caller no longer waits
+                at, result = 0, "ETIMEDOUT"  # the entry's caller no longer waits
             elif known := self._one(
                 "SELECT entry, result FROM results WHERE session = ? AND sequence = ?", session, sequence
             ):
@@ -92,7 +92,8 @@ class FileMachine:
         if change.action == "delete":
             return name_error(change.name) or self._delete(change.name, entry.index)
         if change.offset > (self._one("SELECT size FROM files WHERE content = ?", change.upload) or (0,))[0]:
-            return "ETIMEDOUT" if change.upload else "EINVAL"  # it would leave a gap, which looks like a damaged disk
+            # The change would leave a gap, which looks like a damaged disk.
+            return "ETIMEDOUT" if change.upload else "EINVAL"
         if not change.upload:
             self._one("INSERT INTO files VALUES (?, NULL, 0, ?, NULL, NULL)", content, entry.log_time)
         elif not self._one("SELECT 1 FROM files WHERE content = ? AND name IS NULL AND removed IS NULL", content):
@@ -177,7 +178,8 @@ class FileMachine:
     def purge(self, index: int) -> bool:
         """Free what only a snapshot from before `index` would need, and return whether nothing is left to free.
 
-        Do not call this while an entry may be half applied, because repeating it needs the contents that it has kept.
+        Do not call this while an entry may be half applied, because repeating that entry needs the contents that were
+        kept.
         """
         try:
             with locked(self.media.directory.parent, fcntl.LOCK_EX | fcntl.LOCK_NB):

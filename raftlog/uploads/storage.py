@@ -31,9 +31,10 @@ __all__ = ["ReplicatedStorage"]
 class ReplicatedStorage(FileSystemStorage):
     """A FileSystemStorage whose files are replicated to MEDIA_ROOT on every host.
 
-    It takes the same arguments. `location` must be MEDIA_ROOT or a directory under it. `save()` and `delete()` return
-    once a majority has stored the change and this host has applied it. They may be called inside `atomic()`, and are
-    not rolled back with it. Methods that read see every change that has returned on any host.
+    The class takes the same arguments. `location` must be MEDIA_ROOT or a directory under that directory. `save()` and
+    `delete()` return once a majority has stored the change and this host has applied the change. They may be called
+    inside `atomic()`, and are not rolled back with the transaction. Methods that read see every change that has
+    returned on any host.
 
     In addition to the errors of FileSystemStorage, the methods raise:
 
@@ -138,7 +139,7 @@ class ReplicatedStorage(FileSystemStorage):
                 except FileExistsError:
                     name = self.get_available_name(name)
                     refused.append(name)
-                    if refused.count(name) > 2:  # it was removed by hand here, and other hosts still have it
+                    if refused.count(name) > 2:  # the file was removed by hand here, and other hosts still have it
                         name = self.get_alternative_name(*os.path.splitext(name))
                     path = self.path(name)
 
@@ -171,7 +172,7 @@ class ReplicatedStorage(FileSystemStorage):
         return bool(settings.MEDIA_ROOT) and Path(self.location).is_relative_to(os.path.abspath(settings.MEDIA_ROOT))
 
     def _name_in_log(self, path: str) -> bytes:
-        """Return the name relative to MEDIA_ROOT, or raise if this thread must not write to it."""
+        """Return the name relative to MEDIA_ROOT, or raise if this thread must not write to that name."""
         if in_command.get():
             raise _in_command()
         if not self._is_in_media_root():

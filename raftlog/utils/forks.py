@@ -4,8 +4,8 @@ Before a fork, the process loads its node and then pauses its transactions, its 
 because a transaction needs the node to commit, and a stopping node uses the database. Python's own handlers would run
 in an order that depends on imports. After the fork, each module resets the state that the child inherited.
 
-uWSGI forks in C and by default runs none of Python's fork hooks. A child therefore compares its process id before it
-uses the database or the node, and uWSGI's master stops its threads after each use instead of before the fork.
+uWSGI forks in C and by default runs none of Python's fork hooks. A child therefore compares its process id before using
+the database or the node, and uWSGI's master stops its threads after each use instead of before the fork.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ DATABASE: Final = 3
 
 
 class Pause(NamedTuple):
-    """The forking thread calls `begin` before the fork, and `end` after it in the parent."""
+    """The forking thread calls `begin` before the fork, and `end` after the fork in the parent."""
 
     begin: Callable[[], None]
     end: Callable[[], None]
 
 
-# Order -> pause, where LOADING comes first. A module adds its own when it is imported.
+# Order -> pause, where LOADING comes first. A module adds its own pause on import.
 pauses: Final[dict[int, Pause]] = {}
 # Each function returns whether the forking thread is in a write transaction, in which case nothing can be paused.
 in_write_transaction: Final[list[Callable[[], bool]]] = []
@@ -42,7 +42,7 @@ _forking = threading.local()  # .begun: the pauses that this thread has begun fo
 def _before_fork() -> None:
     notice()
     _forking.begun = []
-    for order in range(LOADING, DATABASE + 1):  # the node adds its own pause when it is loaded
+    for order in range(LOADING, DATABASE + 1):  # the node adds its own pause on loading
         if order in pauses:
             _forking.begun.append(pauses[order])
             pauses[order].begin()
@@ -77,7 +77,7 @@ def notice() -> None:
 
 
 class NodeUse(ContextDecorator):
-    """Wraps each use of the node. When uWSGI's master leaves the last one, it calls `stoppers`."""
+    """Wraps each use of the node. When uWSGI's master leaves the last use, this calls `stoppers`."""
 
     def __init__(self) -> None:
         self.stoppers: list[Callable[[], None]] = []  # each ends the threads of one module

@@ -23,7 +23,10 @@ class SecretString(str):
 
 
 def key_without_secrets(key: Iterable[Any]) -> list[Any]:
-    """Keep only the integers of a primary key. Any other value may be a credential, as the key of a session is."""
+    """Keep only the integers of a primary key.
+
+    Any other value may be a credential, as the key of a Django session is.
+    """
     return [value if isinstance(value, int) else OMITTED for value in key]
 
 

@@ -147,7 +147,7 @@ def test_a_refused_proposal_raises_the_error_that_the_node_named(nails, name, ki
 
 def test_a_command_is_not_proposed_if_its_session_cannot_be_opened(node):
     node.answer_unknown = lambda payloads: True
-    with pytest.raises(NoLeader, match="no session could be opened within"):
+    with pytest.raises(NoLeader, match="no client session could be opened within"):
         commands.add_item.with_options(timeout=0.5).propose(name="nail")
     node.answer_unknown = lambda payloads: False
     assert commands.add_item.propose(name="nail")
@@ -337,7 +337,7 @@ def test_a_host_that_may_lag_does_not_take_an_unknown_session_for_an_ended_one(n
     with pytest.raises(OutcomeUnknown, match="not yet applied on this host"):
         raftlog.outcome(proposal_id)
     nails.confirms = lambda: (nails.machine.last_applied, "")
-    with pytest.raises(SessionExpired, match="its session has ended"):
+    with pytest.raises(SessionExpired, match="its client session has ended"):
         raftlog.outcome(proposal_id)
 
 

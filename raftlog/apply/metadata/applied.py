@@ -1,4 +1,4 @@
-"""Apply metadata: one row with the log position, recent row versions and recent sessions (rule: apply metadata).
+"""Apply metadata: one row with the log position, recent row versions and recent client sessions (rule: apply metadata).
 
 An apply transaction writes this row once, whatever its entries did. Older versions (versions.py) and sessions
 (sessions.py) are stored in tables, collectively called the checkpoint. Readers check the row first, then the
@@ -7,8 +7,8 @@ checkpoint.
 The entry that overfills a section of the row moves that section to the checkpoint, regardless of batch boundaries. No
 apply result depends on where a version or session is stored, and a crash leaves nothing to replay.
 
-This module has no models, because backends are imported before Django's apps are loaded. It has no state, and its
-functions run in the thread of the connection passed to them.
+This module has no models, because backends are imported before Django's apps are loaded. The module has no state, and
+its functions run in the thread of the connection passed to them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ OTHER_APPLIER_ADVICE: Final = (
     "database and restart this node"
 )
 # Ends a frequent query of the row. While a long transaction holds a snapshot, PostgreSQL keeps every old version of the
-# row. With the applied index as its key, the current version is found without reading those.
+# row. With the applied index as the row's key, the current version is found without reading the old ones.
 CURRENT_ROW: Final = "ORDER BY applied_index DESC LIMIT 1"
 # `versions` (of rows and tables) is NULL until one of raftlog's backends has used the database. See
 # tables.AppliedIndex for the other columns.
@@ -72,7 +72,7 @@ def read_applied(connection: Any) -> Applied:
 
 
 def write_applied(cursor: Any, before: Applied, after: Applied, versions: bytes) -> None:
-    """Write the row in the entries' transaction. Raises ApplyStopped if it is not at `before`."""
+    """Write the row in the entries' transaction. Raises ApplyStopped if the row is not at `before`."""
     cursor.execute(
         "UPDATE raftlog_appliedindex SET cluster_id = %s, applied_index = %s, applied_term = %s, log_time = %s,"
         " fingerprint = %s, sessions = %s, feature_version = %s,"

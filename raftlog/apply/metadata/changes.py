@@ -5,9 +5,9 @@ batch. `raftlog_changefeed` records the index after which the feed is complete. 
 excluded from snapshots and fingerprints.
 
 Snapshots, pruning and periods with the feed disabled leave gaps. The transaction that creates a gap also advances
-`began_after`, so that readers notice it.
+`began_after`, so that readers notice the gap.
 
-The feed contains row keys and the names of changed columns, but no values. Readers fetch those from the row.
+The feed contains row keys and the names of changed columns, but no values. Readers fetch the values from the row.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ ORDER BY c.last_index"""
 
 
 class Group(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
-    """The same operation on rows of one table. `columns` are those updated, and `keys` the rows' keys as stored."""
+    """The same operation on rows of one table. `columns` are the ones updated, and `keys` the rows' keys as stored."""
 
     operation: int
     table: str
@@ -76,12 +76,15 @@ _decoder = msgspec.msgpack.Decoder(list[EntryChanges])
 
 
 class ChangeCollector:
-    """Collects what one entry changes, in order. It belongs to one TransactionEntry, and to its thread."""
+    """Collects what one entry changes, in order.
+
+    A collector belongs to one TransactionEntry, and to that entry's thread.
+    """
 
     def __init__(self) -> None:
         self.groups: list[Group] = []  # in the order of the changes. Changes: add(), finish()
         self.rows = 0  # how many rows were added
-        self._tables: set[str] = set()  # those that add_table() has added
+        self._tables: set[str] = set()  # the ones that add_table() has added
         # end_call() moves the changes of each call here, and resets the fields above.
         self._of_calls: list[Group] = []
         self._call = 0  # the position of the last call that has ended
@@ -154,7 +157,7 @@ class ChangeCollector:
 
 
 class FeedWriter:
-    """Writes the feed of one database. Only the apply thread uses it, so it needs no lock.
+    """Writes the feed of one database. Only the apply thread uses it, so no lock is needed.
 
     `bound` is roughly how many entries the feed retains. 0 disables the feed.
     """
@@ -167,7 +170,7 @@ class FeedWriter:
     def begin(self, connection: BaseDatabaseWrapper, applied_index: int) -> None:
         """Continue the feed of the database, or begin one after `applied_index`. Opens a transaction.
 
-        With a bound of 0 the feed is off, and its old rows are removed.
+        With a bound of 0 the feed is off, and the old rows are removed.
         """
         with transaction.atomic(using=connection.alias), connection.cursor() as cursor:
             for statement in FEED_TABLES:
@@ -182,7 +185,7 @@ class FeedWriter:
             self._count(cursor, applied_index)
 
     def restart(self, cursor: Any, index: int) -> None:
-        """Empty the feed in the caller's transaction, because the entries after `index` do not follow from it."""
+        """Empty the feed in the caller's transaction, because the entries after `index` do not follow from the feed."""
         if self.bound:
             cursor.execute("DELETE FROM raftlog_changefeed")
             cursor.execute("DELETE FROM raftlog_change")

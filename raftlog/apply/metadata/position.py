@@ -18,10 +18,10 @@ LOST: Final = (
 def check_position(machine: object, log: RaftLog, cluster_id: str, *, may_be_ahead: bool = False) -> None:
     """Reject a database that does not match a position in this node's log (rule: log position).
 
-    This only reads and takes no lock. `raft run` appends the next steps to its errors.
+    This only reads and takes no lock. `raft run` appends the next steps to this function's errors.
 
     Args:
-        machine: Its position() is the database's. A machine without that method persists nothing.
+        machine: The machine's position() is the database's. A machine without that method persists nothing.
         may_be_ahead: The log was repaired, and the node is fetching the missing entries again.
     """
     position = getattr(machine, "position", None)

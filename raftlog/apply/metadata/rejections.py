@@ -1,6 +1,6 @@
 """The committed write sets that took no effect (rule: rejected entries).
 
-The log and the archive do not say whether apply has rejected an entry, and a session forgets its results. Apply
+The log and the archive do not say whether apply has rejected an entry, and a client session forgets its results. Apply
 therefore adds a row to `raftlog_rejection` in the entry's transaction. The table is replicated state: it is identical
 on every host, and snapshots and backups contain it. An entry that takes effect costs nothing.
 
@@ -44,12 +44,12 @@ class Rejections(NamedTuple):
     reasons: dict[int, str]
 
     def covers(self, index: int, *, has_calls: bool) -> bool:
-        """Whether an entry of that range has taken effect unless it is in `reasons`."""
+        """Whether an entry of that range has taken effect unless the entry is in `reasons`."""
         return index <= self.applied_index and (has_calls or index >= self.applied_index - KEPT_ENTRIES)
 
 
 def record_if_rejected(cursor: Any, index: int, payload: bytes, result: Result) -> None:
-    """Call this with the result of each write set, in its transaction."""
+    """Call this with the result of each write set, in the write set's transaction."""
     if result.status == APPLIED and result.at == index:
         return
     outline = decode_outline(payload)
@@ -69,7 +69,7 @@ def _reason(index: int, result: Result) -> str:
 
 
 def read_rejections(connection: Any, first: int, last: int, *, only_calls: bool = False) -> Rejections:
-    """Read the rejections from index `first` to `last` through a Django connection. Raises its errors."""
+    """Read the rejections from index `first` to `last` through a Django connection. Raises the connection's errors."""
     with connection.cursor() as cursor:
         cursor.execute(_READ, [int(only_calls), first, last])
         rows = cursor.fetchall()

@@ -2,9 +2,9 @@
 
     value(i) = BLAKE2b-128(msgpack [value(i - 1), index, status, essence, differences])
 
-Transactions, which include those of commands, and schema changes update it; other entries and duplicates do not.
-`essence` is the entry's result. For a failure it is the kind without the message, because messages differ between
-library versions. `differences` is how much the entry changed the checksum of each table.
+Transactions, which include the ones of commands, and schema changes update the value; other entries and duplicates do
+not. `essence` is the entry's result. For a failure `essence` is the kind without the message, because messages differ
+between library versions. `differences` is how much the entry changed the checksum of each table.
 
 The value is updated in the entry's transaction and does not depend on batching, so two nodes with different values at
 the same index have different rows or results.
@@ -43,7 +43,7 @@ def essence(kind: int, status: int, result: bytes) -> bytes:
 
 
 def extend(value: bytes, index: int, status: int, essence: bytes, differences: bytes) -> bytes:
-    """The running hash after an entry, from the one before it."""
+    """The running hash after an entry, from the hash before that entry."""
     return blake2b(_encode((value, index, status, essence, differences)), digest_size=HASH_BYTES).digest()
 
 
@@ -57,7 +57,7 @@ def decode_differences(differences: bytes) -> dict[str, bytes]:
 
 
 class Link(msgspec.Struct, frozen=True, gc=False):
-    """The running hash after one entry, and the differences that led to it."""
+    """The running hash after one entry, and the differences that led to that hash."""
 
     index: int
     value: bytes
@@ -69,12 +69,13 @@ class History:
     """The running hash at each index from `first_index` to `last_index`. One thread extends it, any thread reads it."""
 
     def __init__(self, index: int, value: bytes) -> None:
-        self._lock = threading.Lock()  # held for each change, and to read `_links`; the indices are read without it
+        # Held for each change, and to read `_links`; the indices are read without the lock.
+        self._lock = threading.Lock()
         self.first_index = self.last_index = index
         self._links = [Link(index, value, b"")]  # by rising index; the first one is at first_index
 
     def extend(self, links: list[Link], last_index: int) -> None:
-        """Record that entries up to `last_index` were applied. `links` are those that changed the value."""
+        """Record that entries up to `last_index` were applied. `links` are the entries that changed the value."""
         with self._lock:
             self._links += links
             self.last_index = last_index
@@ -88,12 +89,15 @@ class History:
         return None if link is None else link.value
 
     def differences_at(self, index: int) -> dict[str, bytes]:
-        """Return how much entry `index` changed each table's checksum. Empty if it changed none or is too old."""
+        """Return how much entry `index` changed each table's checksum.
+
+        Empty if that entry changed none or is too old.
+        """
         link = self._link_at(index)
         return {} if link is None or link.index != index else decode_differences(link.differences)
 
     def has_failed_at(self, index: int) -> bool:
-        """Whether entry `index` failed here. False: it was applied, or is not remembered."""
+        """Whether entry `index` failed here. False: the entry was applied, or is not remembered."""
         link = self._link_at(index)
         return link is not None and link.index == index and link.has_failed
 
@@ -114,10 +118,10 @@ def first_difference(
 ) -> tuple[int, bool]:
     """Find the first index at which two histories differ, given that they differ at `differing`.
 
-    Returns the index and whether it is exact. An inexact index is the oldest that both nodes retain.
+    Returns the index and whether that index is exact. An inexact index is the oldest that both nodes retain.
 
     A binary search works because each value depends on all earlier ones, so histories never converge again. `ours` and
-    `theirs` return None for an index that the node no longer retains, and the search continues after it.
+    `theirs` return None for an index that the node no longer retains, and the search continues after that index.
     """
     low, exact = first_index - 1, False  # not known to be identical
     high = differing

@@ -29,13 +29,13 @@ from raftlog.raft.server.ports import APPLIED, REFUSED, UNKNOWN, Outcome
 SESSION_TTL: Final = 24 * 3600 * 1_000_000  # microseconds of log time without an entry, after which a session expires
 MAX_SESSIONS: Final = 16_384  # beyond this, the session that has been idle longest is evicted
 MAX_SEQUENCE: Final = 2**63 - 1  # what the databases can store
-MAX_RESULTS: Final = 65_536  # stored results of one session. Its client acknowledges those that it has received
+MAX_RESULTS: Final = 65_536  # stored results of one session. The client acknowledges the ones that it has received
 MAX_RECENT_BYTES: Final = 2_500  # beyond this, recent sessions move to the checkpoint, so the row fits in one page
 
-_UNKNOWN_SESSION: Final = "its session is unknown, or has expired"
+_UNKNOWN_SESSION: Final = "its client session is unknown, or has expired"
 
 NONE_RESULT: Final = msgspec.msgpack.encode(None)
-# Each open session has a row. `opened_by` names its program and host, for display.
+# Each open session has a row. `opened_by` names the session's program and host, for display.
 SESSION_TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS raftlog_clientsession (session {bytes} NOT NULL PRIMARY KEY, opened_index bigint NOT "
     "NULL, last_log_time bigint NOT NULL, acknowledged_below bigint NOT NULL, opened_by text NOT NULL){options}",
@@ -58,10 +58,10 @@ class Session(msgspec.Struct, array_like=True):
     """A process that proposes. Changes: Sessions._store()."""
 
     opened_index: int
-    last_log_time: int  # of its newest entry; the session expires by it
+    last_log_time: int  # of the session's newest entry; the session expires by this time
     acknowledged_below: int  # every lower sequence number was answered, and its result discarded
     last_stored: int  # the checkpoint has no result of a higher sequence
-    results: dict[int, Result] = {}  # those since the checkpoint, by sequence; none is acknowledged
+    results: dict[int, Result] = {}  # the results since the checkpoint, by sequence; none is acknowledged
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -110,12 +110,13 @@ class Sessions:
         below = _acknowledged_below(session, header)
         at_most = len(session.results) + max(session.last_stored + 1 - below, 0)
         if at_most >= MAX_RESULTS and self.count_results(header.session, session, below) >= MAX_RESULTS:
-            return refused(f"{MAX_RESULTS} results of its session are not acknowledged")
+            return refused(f"{MAX_RESULTS} results of its client session are not acknowledged")
         return None
 
     def _store(self, session: Session, header: ClientHeader, log_time: int, result: Result | None) -> None:
         below = _acknowledged_below(session, header)
-        if result is not None and header.sequence >= below:  # a later call of its group may have acknowledged it
+        # A later call of its group may have acknowledged the result.
+        if result is not None and header.sequence >= below:
             session.results[header.sequence] = result
         if below > session.acknowledged_below:
             session.results = {known: kept for known, kept in session.results.items() if known >= below}
@@ -128,7 +129,8 @@ class Sessions:
     def open(self, session_id: bytes, index: int, log_time: int, program: bytes = b"") -> Result:
         """Apply an OPEN_SESSION entry. If the session is open already, only its `last_log_time` moves.
 
-        Expired sessions and fragments are also removed here, at an entry, so that it is the same on every node.
+        Expired sessions and fragments are also removed here, at an entry, so that the removal is the same on every
+        node.
         """
         self._checkpoint()
         self._remove("WHERE last_log_time < %s", log_time - SESSION_TTL)
@@ -172,7 +174,7 @@ class Sessions:
     def outcome_after_snapshot(self, key: bytes) -> Outcome | None:
         """Like outcome(), but UNKNOWN if the session is gone, because a refusal would imply that nothing was done."""
         if any(key[16:]) and self.find(key[:16]) is None:
-            return Outcome(key, UNKNOWN, 0, refused("its session has ended while this node was behind").result)
+            return Outcome(key, UNKNOWN, 0, refused("its client session ended while this node was behind").result)
         return self.outcome(key)
 
     def count(self) -> int:

@@ -3,7 +3,7 @@
 `BaseApplier.apply` runs inside the caller's open transaction, which may contain other entries. The result depends only
 on the state that earlier entries left, never on a setting. An entry whose result is not APPLIED changes nothing.
 
-An applier has no lock, and is used only by its connection's thread.
+An applier has no lock, and is used only by the connection's thread.
 """
 
 from __future__ import annotations
@@ -63,17 +63,17 @@ class BaseApplier(ABC):
         self.rows = rows
         self.versions = versions
         self.fragments = FragmentStore(cursor, versions.schema_prefix, versions.placeholder, **reading)
-        self.log_time = 0  # that of the entry, if a node applies it. The backend's port sets it
-        # Raises Refused unless a worker's transaction may commit. The node's Dispatcher sets it for each entry.
+        self.log_time = 0  # the entry's, if a node applies it. The backend's port sets this
+        # Raises Refused unless a worker's transaction may commit. The node's Dispatcher sets this for each entry.
         self.admit_group: Callable[[CallGroup], None] = lambda group: None
         # These describe the last entry (see the methods of TransactionPort). apply() sets them.
         self.effects: tuple[bytes, list[Group]] = b"", []
-        # Why it was rejected, unless an entry since its base explains that. This database, or the one where the
-        # transaction ran, then doesn't match the log.
+        # Why the entry was rejected, unless another one since its base explains the rejection. This database, or
+        # the one where the transaction ran, then doesn't match the log.
         self.unexplained: Unexplained | None = None
         self.upkeep: list[UpkeepStatement] = []  # applied since the last TransactionPort.take_upkeep()
-        self.has_replayed = False  # whether it ran a large statement, whose result the other hosts must confirm
-        self.has_origin = False  # whether PostgreSQL's primary has run it
+        self.has_replayed = False  # whether the entry ran a large statement, whose result the other hosts must confirm
+        self.has_origin = False  # whether PostgreSQL's primary has run the transaction
         self.has_committed = False  # whether this host is that primary, and its server has committed the transaction
 
     @property
@@ -143,11 +143,11 @@ class BaseApplier(ABC):
             # The primary commits its transaction without reading the steps.
             apply_result = self.malformed(error, is_certain=not self.has_origin)
         except InvalidEntry:
-            self._roll_back(saved)  # so that the entries before it can be committed
+            self._roll_back(saved)  # so that the entries before this one can be committed
             raise
         except (Refused, self.connection.Error) as error:
             apply_result = error.apply_result if isinstance(error, Refused) else self.apply_result_of(error)
-            if saved or entry.is_certified:  # only then may it have changed rows
+            if saved or entry.is_certified:  # only then may the entry have changed rows
                 self._roll_back(saved)
             if apply_result.kind is ApplyStatus.REFUSED:
                 self.unexplained = entry.other_result() or Unexplained("", None, str(error), is_refusal=True)
@@ -194,7 +194,7 @@ class BaseApplier(ABC):
 
     @abstractmethod
     def apply_result_of(self, error: Any) -> ApplyResult:
-        """Convert a driver error into the result that every node reaches, or re-raise it if it is not deterministic."""
+        """Convert a driver error into the result that every node reaches, or re-raise a nondeterministic error."""
 
     @abstractmethod
     def transaction_for(self, write_set: WriteSet) -> AbstractContextManager[None]:

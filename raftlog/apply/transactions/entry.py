@@ -12,7 +12,7 @@ from raftlog.apply.transactions.results import ApplyResult, Unexplained
 class BaseEntry(ABC):
     """One entry while it is applied. After run(), the applier calls finish() and other_result(), or unexplained()."""
 
-    # Whether run() has found that the log allows the entry. Before that, it has changed no rows.
+    # Whether run() has found that the log allows the entry. Before then, the entry has changed no rows.
     is_certified: bool
 
     @abstractmethod
@@ -25,8 +25,8 @@ class BaseEntry(ABC):
 
     @abstractmethod
     def other_result(self) -> Unexplained | None:
-        """Describe the rows or definitions that could not be made equal to those of the origin, if there are any."""
+        """Describe the rows or definitions that could not be made equal to the ones of the origin, if there are any."""
 
     @abstractmethod
     def unexplained(self, reason: str, row: tuple[str, tuple[Any, ...]] | None) -> Unexplained | None:
-        """Describe why run() was refused, unless an earlier entry explains that. `row` is that of Refused."""
+        """Describe why run() was refused, unless an earlier entry explains the refusal. `row` is that of Refused."""

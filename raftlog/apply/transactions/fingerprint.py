@@ -1,7 +1,7 @@
 """A table's fingerprint is one number that summarizes all its rows, in any order (rule: fingerprints).
 
-It is the sum of the row hashes, modulo 2**128. Apply keeps it current by subtracting the hash of each old row and
-adding that of each new one, and a full scan verifies it. The functions are stateless.
+The fingerprint is the sum of the row hashes, modulo 2**128. Apply keeps the sum current by subtracting the hash of each
+old row and adding that of each new one, and a full scan verifies the sum. The functions are stateless.
 """
 
 from __future__ import annotations

@@ -58,9 +58,9 @@ def columns_to_set(table_schema: TableSchema, values: Sequence[Any]) -> tuple[in
 class StepBuilder:
     """Turns captured changes into steps by grouping consecutive changes, hashing old rows and merging updates.
 
-    An update is merged into an earlier change of the same row unless it changes a key or unique column, where order
-    matters (rule: order of changes). The steps of a large transaction are encoded part by part, and nothing is merged
-    across parts. Only the committing thread uses a builder.
+    An update is merged into an earlier change of the same row unless the update changes a key or unique column, where
+    order matters (rule: order of changes). The steps of a large transaction are encoded part by part, and nothing is
+    merged across parts. Only the committing thread uses a builder.
     """
 
     def __init__(self, table_schemas: Mapping[int, TableSchema]) -> None:
@@ -71,10 +71,10 @@ class StepBuilder:
         self._size = 0  # of the changes in `steps`
         self.parts = Spool()  # the earlier parts, encoded
         self.flags = 0  # for the write set
-        self.read_tables: set[str] = set()  # those that replayed statements depend on
-        # (table, key) -> the last change of the row, if a later update may be merged into it
+        self.read_tables: set[str] = set()  # the tables that replayed statements depend on
+        # (table, key) -> the last change of the row, if a later update may be merged into that change
         self._mergeable: dict[tuple[Any, ...], tuple[tuple[int, ...] | None, list[Any]]] = {}
-        # (table, key) of each row that this write set has changed. Its next change needs no hash of the old row.
+        # (table, key) of each row that this write set has changed. The row's next change needs no hash of the old row.
         self._touched: set[tuple[Any, ...]] = set()
         self.changes_anything = False  # False if every update set existing values, so no entry is needed
 

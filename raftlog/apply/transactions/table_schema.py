@@ -1,6 +1,6 @@
 """Describes a table for capture and certification: its columns, key, unique columns and foreign keys.
 
-Each vendor reads these descriptions from its own catalog, and subclasses TableSchema to add its SQL.
+Each vendor reads these descriptions from its own catalog, and subclasses TableSchema to add the vendor's SQL.
 
 The *image* of a row is the list of its stored columns in declared order, without generated columns.
 """
@@ -68,8 +68,8 @@ class Lookup(NamedTuple):
     columns: tuple[str, ...]
     positions: tuple[int, ...]
     is_unique: bool
-    prefix: tuple[str, ...]  # what precedes the values in its keys; nothing for the primary key
-    first_id: int  # the row ID (row_ids.py) for the integer 0, if it has one column
+    prefix: tuple[str, ...]  # what precedes the values in the lookup's keys; nothing for the primary key
+    first_id: int  # the row ID (row_ids.py) for the integer 0, if the lookup has one column
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -97,7 +97,7 @@ class TableSchema:
     # The key, if it is comparable, and the other lookups.
     primary: Lookup | None = field(init=False)
     lookups: tuple[Lookup, ...] = field(init=False)
-    # Those of the key and the unique indexes, or none unless each of them has one.
+    # The lookups of the key and the unique indexes, or none unless each of them has one.
     unique_lookups: tuple[Lookup, ...] = field(init=False)
     # The UPDATE OF columns of triggers that fill a virtual table, or None if the table has no such triggers.
     watched: frozenset[int] | None = field(default=None, kw_only=True)

@@ -28,13 +28,13 @@ class TableVersions(NamedTuple):
     changed: int
     schema_changed: int
     fingerprint: bytes
-    # The entry that changed rows without hashing them, or 0 if `fingerprint` covers all rows. Otherwise it is only the
-    # sum of the changes after that entry, until the background scan has summed the rest.
+    # The entry that changed rows without hashing them, or 0 if `fingerprint` covers all rows. Otherwise the fingerprint
+    # is only the sum of the changes after that entry, until the background scan has summed the rest.
     unhashed: int = 0
 
     # The remaining fields serve certification. On PostgreSQL they are always 0, and have no columns.
 
-    # Any row may have changed up to this entry: it wrote or locked too many, or their versions are pruned.
+    # Any row may have changed up to this entry: the entry wrote or locked too many, or their versions are pruned.
     all_rows: int = 0
     # The term of the leader whose sequence gave the newest keys, or 0 if the table's own counter did. No entry after
     # `other_keys` has inserted keys from elsewhere.
@@ -47,7 +47,7 @@ class TableVersions(NamedTuple):
 
     @property
     def unhashed_since(self) -> int:
-        """Remainder.since. It covers schema changes, because one may give this name to another table."""
+        """Remainder.since. The value covers schema changes, because one may give this name to another table."""
         return self.unhashed and max(self.unhashed, self.schema_changed)
 
     def remainder(self, total: bytes) -> Remainder:
@@ -67,7 +67,7 @@ class Recent(msgspec.Struct, array_like=True):
     # The versions set since the last checkpoint.
     tables: dict[str, TableVersions] = {}
     rows: dict[str, dict[int, int]] = {}  # SQLite: by table and ID
-    # PostgreSQL: the primary, and the transactions that Abort entries have rolled back in its epoch.
+    # PostgreSQL: the primary, and the transactions that Abort entries have rolled back in the primary's epoch.
     primary: Primary | None = None
     aborted: tuple[str, ...] = ()
 
@@ -83,26 +83,27 @@ class BaseVersions(ABC):
     to close(), which is safe because only one connection applies entries at a time. Call forget() after a rollback.
 
     A reader outside a transaction reads the metadata row first, so a concurrent checkpoint can only make the versions
-    that it sees newer.
+    that the reader sees newer.
     """
 
     vendor: str
     placeholder: str
     schema_prefix: str  # qualifies the names of raftlog's tables, such as "main."
-    current_row = ""  # applied.CURRENT_ROW, where the database needs it
+    current_row = ""  # applied.CURRENT_ROW, where the database needs that clause
     # The statements that create the checkpoint. raftlog_tables has the name, and then fields of TableVersions in order.
     checkpoint_tables: tuple[str, ...]
 
     def __init__(self, cursor: Any) -> None:
         self._cursor = cursor
-        self.unhashed: Unhashed = {}  # until the backend's port takes it. A rollback leaves it, which costs a scan
+        self.unhashed: Unhashed = {}  # until the backend's port takes this. A rollback leaves this, which costs a scan
         self.forget()
 
     def forget(self) -> None:
         """Discard all versions held in memory."""
-        # The recent versions that this transaction will write, or None if it has applied nothing.
+        # The recent versions that this transaction will write, or None if the transaction has applied nothing.
         self._open: Recent | None = None
-        # The versions that close() adds to the checkpoint. They are newer than it, but older than the recent ones.
+        # The versions that close() adds to the checkpoint. They are newer than the checkpoint, but older than the
+        # recent ones.
         self._due = Recent()
 
     def make_tables(self, fingerprints: Callable[[], Mapping[str, bytes]]) -> None:

@@ -1,11 +1,11 @@
-"""The body of a transaction's entry: its row changes, and the state that it is based on.
+"""The body of a transaction's entry: its row changes, and the state that the transaction is based on.
 
-A write set is encoded as msgpack arrays without field names. On SQLite its `steps` preserve the order of capture, so
+A write set is encoded as msgpack arrays without field names. On SQLite the `steps` preserve the order of capture, so
 that, for example, two unique values that were swapped through NULL can be swapped again. On PostgreSQL they hold the
 net changes. Changes of the same kind to one table share a step, so a bulk insert costs little more than its values.
 
-A row's hash is the 16-byte BLAKE2b of its image as a msgpack array, with integers in their shortest form and 64-bit
-floats. Test vectors are in tests/apply/transactions/test_write_set.py.
+A row's hash is the 16-byte BLAKE2b of the row's image as a msgpack array, with integers in their shortest form and
+64-bit floats. Test vectors are in tests/apply/transactions/test_write_set.py.
 
 Rules: bounded messages, certification, order of changes, net changes.
 """
@@ -27,14 +27,15 @@ HASH_BYTES: Final = 16
 # Flags of a write set
 FOREIGN_KEYS_OFF: Final = 1  # ran under PRAGMA foreign_keys = OFF: no foreign key is checked
 FAST_PATH: Final = 4  # did not run before, so new rows have no keys and a constraint may fail (rule: insert fast path)
-SOLE_WRITER: Final = 8  # had the cluster's write lock from BEGIN on, so no rows may have changed since its base
-HAS_STATEMENTS: Final = 16  # it has Statement steps, so it is a schema entry
-HAS_REPLAYS: Final = 32  # it has Replay steps
-HAS_NOTIFICATIONS: Final = 64  # it has Notifications steps
-CHANGES_PRIMARY: Final = 128  # its step is a Primary
-NEEDS_ONLY_PRIMARY: Final = 256  # its caller does not wait for its own host to apply it (rule: primary first)
+SOLE_WRITER: Final = 8  # had the cluster's write lock from BEGIN on, so no rows may have changed since the base
+HAS_STATEMENTS: Final = 16  # the write set has Statement steps, so it is a schema entry
+HAS_REPLAYS: Final = 32  # the write set has Replay steps
+HAS_NOTIFICATIONS: Final = 64  # the write set has Notifications steps
+CHANGES_PRIMARY: Final = 128  # the write set's step is a Primary
+NEEDS_ONLY_PRIMARY: Final = 256  # the caller does not wait for its own host to apply the entry (rule: primary first)
 
-# The status of a call that the worker has not run, because its session has a result for it already, or refuses it.
+# The status of a call that the worker has not run, because the call's client session has a result already, or refuses
+# the call.
 SKIPPED: Final = -1
 
 # Characters in the fields of an Actor
@@ -56,7 +57,7 @@ def row_hash(image: Sequence[Any]) -> bytes:
 class Assigned(tuple[Any, ...]):
     """Both images of an update that set some of TableSchema.watched, possibly to their existing values."""
 
-    columns: set[int]  # the watched positions that the update has set. Capture sets it once
+    columns: set[int]  # the watched positions that the update has set. Capture sets this once
 
 
 INSERT: Final = 0
@@ -72,7 +73,7 @@ class Altered(msgspec.Struct, array_like=True, frozen=True):
     sum: bytes | None
     # (position, value) of each column that has one value in all rows.
     constants: list[tuple[int, Any]] = []
-    # Positions of columns, and their values in `rows`, each of which begins with its key.
+    # Positions of columns, and their values in `rows`, each of which begins with the row's key.
     columns: list[int] = []
     rows: list[list[Any]] = []
     # Whether `rows` contains the complete images of all rows in the table.
@@ -85,10 +86,12 @@ class StatementResult(msgspec.Struct, array_like=True, frozen=True):
     """PostgreSQL: what a statement has done on the primary, and must do on every host (rule: same definitions)."""
 
     major_version: int  # of the primary's server
-    definitions: dict[str, bytes]  # a digest of each object that it has changed, by name. It is empty for a dropped one
+    # A digest of each object that the statement has changed, by name. The digest is empty for a dropped one.
+    definitions: dict[str, bytes]
     added_tables: list[str]  # the tables that are replicated from now on
-    inputs: list[Altered]  # small tables that its code has used, as they were before it
-    outputs: list[Altered]  # the tables and materialized views whose rows it has computed, as they were after it
+    inputs: list[Altered]  # small tables that the statement's code has used, as they were before the statement
+    # The tables and materialized views whose rows the statement has computed, as they were afterwards.
+    outputs: list[Altered]
 
 
 class Statement(msgspec.Struct, array_like=True, frozen=True, tag=3):
@@ -109,9 +112,9 @@ class SequenceSet(msgspec.Struct, array_like=True, frozen=True, tag=4):
 
 
 class Primary(msgspec.Struct, array_like=True, frozen=True, tag=5):
-    """PostgreSQL: the member whose server runs the transactions, and a libpq connection string for it (rule: primary).
+    """PostgreSQL: the member whose server runs transactions, and the server's libpq connection string (rule: primary).
 
-    `epoch` is the index of the entry that chose it. In that entry's step, it is the epoch that ends.
+    `epoch` is the index of the entry that chose the primary. In that entry's step, `epoch` is the epoch that ends.
     """
 
     node_id: str
@@ -120,7 +123,7 @@ class Primary(msgspec.Struct, array_like=True, frozen=True, tag=5):
 
 
 class Abort(msgspec.Struct, array_like=True, frozen=True, tag=16):
-    """PostgreSQL: rolls back a prepared transaction that has no entry so far, and rejects any later entry of it."""
+    """PostgreSQL: rolls back a prepared transaction that has no entry so far, and rejects any that follows."""
 
     gid: str
 
@@ -179,7 +182,7 @@ Upkeep = Statistics | UpkeepStatement
 
 
 class Selection(msgspec.Struct, array_like=True, frozen=True):
-    """A statement's WHERE clause, which is "" if it has none, and the position of the clause's first parameter."""
+    """A statement's WHERE clause, or "" if there is none, and the position of the clause's first parameter."""
 
     where: str
     first_parameter: int
@@ -193,13 +196,14 @@ class Replay(msgspec.Struct, array_like=True, frozen=True, tag=8):
     sql: str
     parameters: Any
     settings: dict[str, str]  # as in Statement
-    # The other tables that its result depends on.
+    # The other tables that the statement's result depends on.
     reads: list[str]
-    # The proof: how many rows it changed on the origin, and a checksum of these columns of those rows.
+    # The proof: how many rows the statement changed on the origin, and a checksum of these columns of those rows.
     columns: list[int]
     count: int = 0
     checksum: int = 0
-    # SQLite: the statement's WHERE clause, if the keys of its rows are enough for the proof. `columns` is then unused.
+    # SQLite: the statement's WHERE clause, if the keys of the selected rows are enough for the proof. `columns` is then
+    # unused.
     selection: Selection | None = None
 
 
@@ -237,7 +241,7 @@ Captured = (
 )
 
 
-# Steps of a write set. `table` is a position in its `tables`.
+# Steps of a write set. `table` is a position in the write set's `tables`.
 
 
 class Inserts(msgspec.Struct, array_like=True, tag=0):
@@ -248,7 +252,7 @@ class Inserts(msgspec.Struct, array_like=True, tag=0):
 
 
 class Updates(msgspec.Struct, array_like=True, tag=1):
-    """Each row has the old key, the old row's hash (empty if this write set wrote it) and the values of `columns`."""
+    """Each row has the old key, the old hash (empty if this write set wrote the row) and the values of `columns`."""
 
     table: int
     columns: list[int]
@@ -258,7 +262,7 @@ class Updates(msgspec.Struct, array_like=True, tag=1):
 
 
 class Deletes(msgspec.Struct, array_like=True, tag=2):
-    """Each row has the key and the old row's hash (empty if this write set wrote it)."""
+    """Each row has the key and the old row's hash (empty if this write set wrote the row)."""
 
     table: int
     rows: list[list[Any]]
@@ -330,18 +334,18 @@ class Actor(msgspec.Struct, array_like=True, frozen=True):
 class CallRecord(msgspec.Struct, array_like=True, frozen=True):
     """One call of a command, and how it has ended."""
 
-    header: bytes  # of the caller's payload, with its session and sequence number
+    header: bytes  # of the caller's payload, with the client session and sequence number
     name: str
-    # The rest of that payload, for display. It is empty if it is large and the entry has fragments.
+    # The rest of that payload, for display. The field is empty if the payload is large and the entry has fragments.
     body: bytes
     status: int  # APPLIED, FAILED or SKIPPED
     result: bytes  # as in an Outcome
-    is_repeat: bool = False  # whether the function did not run, because its idempotency key had a result
+    is_repeat: bool = False  # whether the function did not run, because the call's idempotency key had a result
     kept_actor: Actor | None = None  # that of `body`, if that has been dropped. See actor_of()
 
     @property
     def is_scheduled(self) -> bool:
-        """Whether no session has proposed it."""
+        """Whether no client session has proposed the call."""
         return is_scheduled(self.header)
 
 
@@ -374,20 +378,20 @@ class CallGroup(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Origin(msgspec.Struct, array_like=True, frozen=True):
-    """PostgreSQL: the transaction on the primary, and what every host records about it.
+    """PostgreSQL: the transaction on the primary, and what every host records about that transaction.
 
-    The primary's own apply commits that transaction without seeing its rows, so it could not compute the rest.
+    The primary's own apply commits that transaction without seeing the rows, so apply could not compute the rest.
     """
 
     epoch: int
     gid: str
-    differences: dict[str, bytes]  # by table: how much its fingerprint changes
-    replayed: list[str]  # the tables of its large statements
+    differences: dict[str, bytes]  # by table: how much the table's fingerprint changes
+    replayed: list[str]  # the tables of the transaction's large statements
     changes: bytes  # the encoded groups for the change feed
 
 
 class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
-    """One transaction. `base` is the applied index of the state that it saw."""
+    """One transaction. `base` is the applied index of the state that the transaction saw."""
 
     format: int
     base: int
@@ -399,14 +403,14 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     # Rows that were read by key, whether or not they existed, as (position in tables, *key). A query by other columns
     # is stored as (position, columns, *values) and (position,). See table_schema.Lookup.
     read_rows: list[list[Any]]
-    # The tables that its statements altered, created or dropped.
+    # The tables that the transaction's statements altered, created or dropped.
     altered: list[Altered] = []
     allocated: list[KeyOrigin] = []
     # If set, the steps, `read_rows` and `altered` are in these fragments instead.
     fragments: Fragments | None = None
     origin: Origin | None = None
     group: CallGroup | None = None
-    actor: Actor | None = None  # a group has none, because each of its calls has its own
+    actor: Actor | None = None  # a group has none, because each call has its own actor
 
     @classmethod
     def of_steps(cls, steps: list[Step], *, flags: int = 0) -> WriteSet:
@@ -423,7 +427,7 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
 
     @property
     def needs_own_transaction(self) -> bool:
-        """Whether it may take long, so that it must not be repeated when another entry of its batch fails."""
+        """Whether the entry may take long, and so must not be repeated when another entry of its batch fails."""
         return bool(self.flags & (HAS_STATEMENTS | HAS_REPLAYS | CHANGES_PRIMARY)) or self.fragments is not None
 
     @property
@@ -529,7 +533,7 @@ def _first_number(encoded: Any) -> int:
 
 
 def reservation(step: Checksum) -> bytes:
-    """Return the body of a RESERVE entry. It has no base, so it never conflicts."""
+    """Return the body of a RESERVE entry. The entry has no base, so it never conflicts."""
     return encode_write_set(WriteSet.of_steps([step]))
 
 

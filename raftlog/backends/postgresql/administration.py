@@ -78,7 +78,10 @@ class DatabaseAdministration(Administration):
         return f"no checksum failures; {len(indexes)} indexes agree with their tables", problems
 
     def blocking_sessions(self, pids: list[str]) -> dict[str, list[str]]:
-        """The sessions are on the primary's server. The query runs in a transaction, so that it is sent there too."""
+        """The database sessions are on the primary's server.
+
+        The query runs in a transaction, so that it is sent there too.
+        """
         with transaction.atomic(self.alias), self.connection.cursor() as cursor:
             cursor.execute("SELECT pid::text, pg_blocking_pids(pid)::text[] FROM unnest(%s::int[]) AS pid", [pids])
             return dict(cursor.fetchall())
@@ -154,7 +157,7 @@ class DatabaseAdministration(Administration):
         return [f"a copy of DATABASES[{self.alias!r}] is now in {target} (restore it with pg_restore)"]
 
     def _dump(self, data_dir: Path, stamp: str) -> Path:
-        """Dump the database into a file beside the data directory, and return its path."""
+        """Dump the database into a file beside the data directory, and return the file's path."""
         name = Path(str(self.connection.settings_dict["NAME"])).name
         target = data_dir.absolute().with_name(f"{name}.before-{stamp}.dump")
         target.parent.mkdir(parents=True, exist_ok=True)

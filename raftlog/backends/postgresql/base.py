@@ -67,7 +67,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         before = self._is_direct, self._has_node_role
         self._is_direct = self._has_node_role = False
         try:
-            return self.get_connection_params()  # a project's subclass may override it
+            return self.get_connection_params()  # a project's subclass may override that method
         finally:
             self._is_direct, self._has_node_role = before
 
@@ -132,7 +132,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return self._is_replicated and self.connection is not None and self.connection.closed
 
     def ensure_connection(self) -> None:
-        """Reconnect after a failover, unless the application relied on session state, such as a temporary table.
+        """Reconnect after a failover, unless the application relied on state such as a temporary table.
 
         Any other lost connection fails until it is closed, as on the stock backend (rule: sessions).
         """
@@ -156,7 +156,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         super().close_if_unusable_or_obsolete()
 
     def _savepoint_rollback(self, sid: str) -> None:
-        """Leave a conflict to the next statement or the commit. atomic() would swallow it, and roll back silently."""
+        """Leave a conflict to the next statement or the commit. atomic() would hide the conflict and roll back."""
         with contextlib.suppress(TransactionConflict):
             super()._savepoint_rollback(sid)  # type: ignore[misc]
 
@@ -167,8 +167,9 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return port
 
     def configure_for_apply(self) -> None:
-        vars(self).pop("pg_version", None)  # Django caches it across connections, but the server may have been upgraded
-        # If a crash of the server lost entries, the node would confirm reads that miss them until it noticed.
+        # Django caches the version across connections, but the server may have been upgraded.
+        vars(self).pop("pg_version", None)
+        # If a crash of the server lost entries, the node would confirm reads that miss them until the node noticed.
         with self.cursor() as cursor:
             cursor.execute("SET synchronous_commit = local")
 
@@ -196,7 +197,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     @property
     def pool(self) -> Any:
         pool: Any = None if self._is_direct else super().pool
-        if pool is not None and not issubclass(pool.connection_class, guarded.Connection):  # it is not open yet
+        if pool is not None and not issubclass(pool.connection_class, guarded.Connection):  # the pool is not open yet
             pool.connection_class = combined(pool.connection_class, guarded.Connection)
         return pool
 
@@ -209,11 +210,12 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def _close(self) -> None:
         if self.connection is not None and self.pool:
-            # The pool would miss a transaction that is open on the primary, because it sees only the local session.
+            # The pool would miss a transaction that is open on the primary, because the pool sees only the local
+            # database session.
             with contextlib.suppress(psycopg.Error):
                 self.connection.rollback()
-            self.local_transaction.router.is_pid_known = False  # the next user has not asked for it
-            if self.connection.closed:  # the pool replaces it, without ending raftlog's part of it
+            self.local_transaction.router.is_pid_known = False  # the next user has not asked for the PID
+            if self.connection.closed:  # the pool replaces the connection, without ending raftlog's part
                 self.local_transaction.close()
         super()._close()  # type: ignore[misc]
 

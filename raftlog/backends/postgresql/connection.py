@@ -35,9 +35,9 @@ class GuardedCursor:
     _own_adapters: AdaptersMap | None = None  # as the application has made them, once a session has needed others
 
     def use_session(self, session: Session) -> None:
-        """Run the next statement in this session. A named cursor also fetches from it."""
+        """Run the next statement in this database session. A named cursor also fetches from it."""
         psycopg_internals.move_cursor(self, session.connection)
-        if session.status is TransactionStatus.INERROR:  # it could not look up the OIDs of types
+        if session.status is TransactionStatus.INERROR:  # the session could not look up the OIDs of types
             return
         own_adapters = self._own_adapters or self.adapters
         adapters = session.adapters_for_server(own_adapters)
@@ -107,7 +107,7 @@ class Connection(WatchedConnection, psycopg_internals.HookedConnection):
     The session on the primary has this class too, and shares `local_transaction`.
     """
 
-    # DatabaseWrapper sets these two once it has connected. ApplyPort replaces the interceptor while it applies the log.
+    # DatabaseWrapper sets these two after connecting. ApplyPort replaces the interceptor while applying the log.
     local_transaction: Transaction
     interceptor: StatementInterceptor
 
@@ -198,7 +198,7 @@ class Connection(WatchedConnection, psycopg_internals.HookedConnection):
 
     @contextmanager
     def _looking_up_type(self) -> Iterator[None]:
-        """Let psycopg read the catalog of this host's server, as pgvector's register_vector() has it do.
+        """Let psycopg read the catalog of this host's server, as pgvector's register_vector() has psycopg do.
 
         The adapters that are then registered work on the primary too (sessions/type_oids.py).
         """

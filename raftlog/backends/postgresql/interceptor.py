@@ -1,4 +1,4 @@
-"""Decides where and how each statement of a connection runs. The modules in execution/ then run it.
+"""Decides where and how each statement of a connection runs. The modules in execution/ then run the statement.
 
 A query outside a transaction reads this host's own copy. Everything else runs on the primary's server, which has every
 commit. This runs in the connection's thread, without a lock.
@@ -91,7 +91,7 @@ class StatementInterceptor:
         info = describe(self._text_of(query))
         if info.refusal:
             raise NotReplicable(info.refusal)
-        if info.word != "COPY":  # psycopg would run the statement before it complains
+        if info.word != "COPY":  # psycopg would run the statement before complaining
             raise NotReplicable("cursor.copy() takes a single COPY statement; run anything else with cursor.execute()")
 
         transaction = self.transaction
@@ -205,7 +205,7 @@ class StatementInterceptor:
         self._route_in_transaction(call)
 
         # An application may use an advisory lock to protect something outside the database, without ever committing.
-        # It must therefore not be told that it has the lock by a server that is no longer the primary.
+        # The application must therefore not be told that it has the lock by a server that is no longer the primary.
         has_first_lock = Effect.LOCK in effects.in_session and not current.session.has_lock  # perhaps from a function
         if has_first_lock or any("advisory" in name for name in info.calls):
             transaction.router.confirm_lock(current.begun)
@@ -245,7 +245,7 @@ class StatementInterceptor:
 class ApplyingInterceptor(StatementInterceptor):
     """Takes the place of StatementInterceptor while a connection applies the log (apply_port.py).
 
-    It sends the state machine's statements to this host's server unchanged.
+    This class sends the state machine's statements to this host's server unchanged.
     """
 
     def execute(
@@ -260,7 +260,7 @@ class ApplyingInterceptor(StatementInterceptor):
         return self.transaction.local
 
     def _note_settings_changed(self, session: Session, info: StatementInfo) -> None:
-        """Do nothing, because there is no second session to copy the settings to."""
+        """Do nothing, because there is no second database session to copy the settings to."""
 
     def _run_as_only_statement(self, call: Call) -> None:
         self._run_in_transaction(call)

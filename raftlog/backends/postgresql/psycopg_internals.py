@@ -1,6 +1,6 @@
 """Everything that raftlog does with psycopg's private attributes and undocumented modules.
 
-psycopg may change these in any release. tests/backends/postgresql/test_psycopg_internals.py fails if it does.
+psycopg may change these in any release. tests/backends/postgresql/test_psycopg_internals.py fails after such a change.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def set_logged_query(cursor: Any, text: bytes) -> None:
 
 
 def encoding_of(cursor: psycopg.Cursor[Any]) -> str:
-    """Return the encoding of the cursor's session, faster than `connection.info` does."""
+    """Return the encoding of the cursor's database session, faster than `connection.info` does."""
     encoding: str = cursor.connection.pgconn._encoding
     return encoding
 
@@ -88,7 +88,7 @@ def set_adapters(cursor: Any, adapters: AdaptersMap) -> None:
 
 
 def forget_declaration(cursor: Any) -> None:
-    """Make a named cursor ask whether it still exists on the server before it sends CLOSE."""
+    """Make a named cursor ask whether it still exists on the server before sending CLOSE."""
     cursor._described = False
 
 

@@ -37,7 +37,7 @@ class DatabaseAdministration(Administration):
 
     @contextmanager
     def querying(self) -> Iterator[Query]:
-        if not self._path.exists():  # the node has not created it yet, or the database is in memory
+        if not self._path.exists():  # the node has not created the file yet, or the database is in memory
             yield lambda sql: []
             return
         # Only a writable connection can roll back the journal that a killed process has left.
@@ -74,7 +74,7 @@ class DatabaseAdministration(Administration):
         adopt_database(str(self._path))
 
     def allow_writes(self) -> None:
-        """A new connection can write if the file's permissions allow it."""
+        """A new connection can write if the file's permissions allow writes."""
 
     def drop_own_objects(self, statements: Sequence[str]) -> None:
         """raftlog's functions and triggers are not stored in the file."""

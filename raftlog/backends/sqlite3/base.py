@@ -43,13 +43,14 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     features_class = overrides.DatabaseFeatures
     introspection_class = overrides.DatabaseIntrospection
     ops_class = overrides.DatabaseOperations
-    # Whether to create a missing database file, which only the node does. open_apply_port() sets it permanently.
+    # Whether to create a missing database file, which only the node does. open_apply_port() sets this permanently.
     _makes_file = False
     _aborted_in = ""  # the last savepoint that could not be rolled back to
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        # This is Django's default. pytest-django applies it under xdist only if ENGINE is literally Django's own.
+        # This is Django's default. pytest-django applies the default under xdist only if ENGINE is literally Django's
+        # own.
         test = self.settings_dict.get("TEST", {})
         self.settings_dict["TEST"] = {**test, "NAME": test.get("NAME") or ":memory:"}
 
@@ -75,7 +76,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             return super().get_new_connection(conn_params)  # type: ignore[no-any-return]
         self._opened_with = (log_for(self.alias), self.settings_dict["NAME"], dict(self.settings_dict["OPTIONS"]))
         while not self._makes_file and (transaction := idle_pool.take(self._opened_with)) is not None:
-            # The application may have kept the raw connection, and changed its settings after Django's close().
+            # The application may have kept the raw connection, and changed the connection's settings after Django's
+            # close().
             if not transaction.has_lost_its_file() and transaction.is_reusable():
                 return transaction.connection
             transaction.close()
@@ -174,7 +176,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             self.connection.execute("PRAGMA temp_store = FILE")
 
     def begin_filling(self) -> None:
-        """If the database file does not exist yet, keep applications away from it until end_filling().
+        """If the database file does not exist yet, keep applications away from the file until end_filling().
 
         Files left by an earlier database are removed, because SQLite would assume that they belong to the new one.
         """
@@ -197,7 +199,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def enable_constraint_checking(self) -> None:
         """Enable foreign keys without waiting for a leader.
 
-        Django calls this after a migration has committed, so an error here would make it seem to have failed.
+        Django calls this after a migration has committed, so an error here would make the migration seem to have
+        failed.
         """
         with local_reads():
             super().enable_constraint_checking()
@@ -230,7 +233,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             return automatic_keys(self.local_transaction, table, count)
 
     def rule_out_conflicts(self) -> None:
-        """Take the cluster's write lock now if the transaction has written without it."""
+        """Take the cluster's write lock now if the transaction has written without that lock."""
         if self.connection is None:
             return
         transaction = self.local_transaction

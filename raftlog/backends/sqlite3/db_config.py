@@ -55,7 +55,10 @@ def _configure(connection: sqlite3.Connection, option: int, *, on: bool) -> None
 
 @lru_cache(maxsize=1)
 def can_switch_triggers_off() -> bool:
-    """Return whether switch_triggers() works here. It needs SQLite 3.35, which leaves TEMP triggers enabled."""
+    """Return whether switch_triggers() works here.
+
+    That function needs SQLite 3.35, which leaves TEMP triggers enabled.
+    """
     if sqlite3.sqlite_version_info < (3, 35):
         return False
     if sys.version_info >= (3, 12):
@@ -67,7 +70,7 @@ def can_switch_triggers_off() -> bool:
 
 @lru_cache(maxsize=1)
 def _library() -> Any:
-    """Return the SQLite library that the sqlite3 module uses, or None if it does not export its functions."""
+    """Return the SQLite library that the sqlite3 module uses, or None if the library does not export its functions."""
     import _sqlite3
 
     try:

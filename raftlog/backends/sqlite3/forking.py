@@ -1,12 +1,12 @@
 """Delays a fork until no other thread is inside SQLite or in a writing transaction.
 
 SQLite's mutexes and part of its lock state live in process memory, which a fork copies unchanged. The child has no
-thread to release them, so it would hang or find the database permanently locked. A node that is running temporarily in
+thread to release them, and so would hang or find the database permanently locked. A node that is running temporarily in
 this process is stopped before the fork (node/one_voter.py).
 
-The operating system's file locks stay with the parent, so the child closes its copies of all connections before it
-opens one. Otherwise, once the parent exits, another process would consider the database's shared memory file unused and
-reinitialize it while the child is using it.
+The operating system's file locks stay with the parent, so the child closes its copies of all connections before opening
+one. Otherwise, once the parent exits, another process would consider the database's shared memory file unused and
+reinitialize the file while the child is using it.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def _before_fork() -> None:
     own = _own_transactions()
 
     def stays_outside_sqlite(transaction: Transaction) -> bool:
-        # A thread that is waiting outside SQLite must take `fork_lock` to re-enter it.
+        # A thread that is waiting outside SQLite must take `fork_lock` to re-enter SQLite.
         return transaction.lock.is_outside_sqlite or transaction in own or _try_lock(transaction)
 
     if not _wait_for_all(list(transactions), stays_outside_sqlite):

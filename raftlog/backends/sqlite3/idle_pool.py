@@ -20,11 +20,11 @@ MAX_IDLE: Final = 16  # for all databases together
 
 
 class _IdleConnection(NamedTuple):
-    settings: object  # what it was opened with
+    settings: object  # what the connection was opened with
     transaction: Transaction
 
 
-# The idle connections, newest last. Hold `fork_lock` to change it, except in a forked child.
+# The idle connections, newest last. Hold `fork_lock` to change the list, except in a forked child.
 _idle: list[_IdleConnection] = []
 
 
@@ -46,7 +46,10 @@ def take(settings: object) -> Transaction | None:
 
 @atexit.register
 def close_all(keep: int = 0) -> None:
-    """Close all but the newest `keep` connections. Closing a database's last one empties its write-ahead log."""
+    """Close all but the newest `keep` connections.
+
+    Closing a database's last one empties that database's write-ahead log.
+    """
     with fork_lock:
         surplus = [_idle.pop(0) for _ in range(len(_idle) - keep)]
     for idle in surplus:

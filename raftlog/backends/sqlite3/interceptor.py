@@ -43,7 +43,7 @@ from raftlog.sql.statements import StatementKind
 
 MAX_STATEMENTS: Final = 4096  # the size of the StatementInfo cache
 MAX_ROWS_AHEAD: Final = 1_000  # a query with more rows keeps its snapshot, and so needs all tables to be fresh
-# raftlog carries out these statements itself, so it must also call the application's authorizer for them. Each has the
+# raftlog carries out these statements itself, and so must also call the application's authorizer for them. Each has the
 # action and the first argument that SQLite would pass.
 _AUTHORIZER_ACTIONS: Final = {
     StatementKind.BEGIN: (sqlite3.SQLITE_TRANSACTION, "BEGIN"),
@@ -63,9 +63,9 @@ class StatementInterceptor(ABC):
         self.alias = alias
         self.fast_insert = FastInsert(transaction)
         self._writer = Writer(transaction)
-        # Whether statements are replicated as SQL, as a table copy is. DatabaseWrapper.replaying() sets it.
+        # Whether statements are replicated as SQL, as a table copy is. DatabaseWrapper.replaying() sets this.
         self.replays_next = False
-        self._statements: dict[str, StatementInfo] = {}  # by text; only the connection's thread uses it
+        self._statements: dict[str, StatementInfo] = {}  # by text; only the connection's thread uses this
 
     def execute(self, cursor: GuardedCursor, sql: str, parameters: Parameters) -> None:
         info = self._statements.get(sql) or self._describe(sql)
@@ -101,7 +101,8 @@ class StatementInterceptor(ABC):
         transaction = self.transaction
         transaction.raise_if_dead()
         if transaction.state in (State.IDLE, State.BEGUN) and not self._is_in_node():
-            transaction.wait_until_fresh(lambda lease: 0)  # it reads only the schema, whose changes mark everything
+            # The statement reads only the schema, whose changes mark everything.
+            transaction.wait_until_fresh(lambda lease: 0)
         with transaction.internal():
             cursor.run(sql, parameters)
             cursor.read_ahead()
@@ -137,7 +138,8 @@ class StatementInterceptor(ABC):
         if isinstance(info, PragmaInfo) and info.sets_temp_store:
             # A change of temp_store silently drops the TEMP triggers, and later writes would not be captured.
             if transaction.state is not State.IDLE:
-                return ""  # skip it: the open transaction needs its triggers, and the setting only affects speed
+                # Skip the PRAGMA: the open transaction needs its triggers, and the setting only affects speed.
+                return ""
             with transaction.internal():
                 transaction.capture.drop_all()
         return sql
@@ -166,7 +168,10 @@ class StatementInterceptor(ABC):
 
     @contextmanager
     def reading_directly(self) -> Iterator[None]:
-        """Wrap a method of the connection that reads the database without a statement. It may read any table."""
+        """Wrap a method of the connection that reads the database without a statement.
+
+        The method may read any table.
+        """
         transaction = self.transaction
         with transaction.lock:
             if transaction.state is State.IDLE:
@@ -225,7 +230,7 @@ class ProposingInterceptor(StatementInterceptor):
 
     def _execute(self, cursor: GuardedCursor, sql: str, parameters: Parameters, info: StatementInfo) -> None:
         transaction, kind = self.transaction, info.kind
-        # A schema editor runs a PRAGMA after its commit. If it has lost the lock by then, its changes are still
+        # A schema editor runs a PRAGMA after its commit. If the editor has lost the lock by then, its changes are still
         # committed, so the PRAGMA must not raise WriteLockLost.
         needs_no_lock = kind is StatementKind.OTHER and transaction.state is State.IDLE
         if kind is not StatementKind.COMMIT and kind is not StatementKind.ROLLBACK and not needs_no_lock:
@@ -248,7 +253,10 @@ class ProposingInterceptor(StatementInterceptor):
         self.transaction.begin(is_immediate=is_immediate)
 
     def _read(self, cursor: GuardedCursor, sql: str, parameters: Parameters, info: StatementInfo) -> None:
-        """Run a statement that appears not to write. It still may: SpatiaLite's functions change the schema."""
+        """Run a statement that appears not to write.
+
+        The statement may write anyway: SpatiaLite's functions change the schema.
+        """
         transaction = self.transaction
         is_of_connection = isinstance(info, PragmaInfo) and info.is_of_connection
         if transaction.state is not State.IDLE:
@@ -270,8 +278,8 @@ class ProposingInterceptor(StatementInterceptor):
         authorizer.preparing = info
         failure = self._try_run(cursor, sql, parameters)
         if authorizer.refusal and self._reload_virtual_tables():
-            # A virtual table prepares writes to its shadow tables when it is opened. The authorizer refuses those if it
-            # does not know about the table yet.
+            # A virtual table prepares writes to its shadow tables on being opened. The authorizer refuses those writes
+            # if the authorizer does not know about the table yet.
             failure = self._try_run(cursor, sql, parameters)
         if authorizer.refusal and info.kind is StatementKind.READ:  # a function in the query has tried to write
             self._run_as_schema_change(cursor, sql, parameters, info)
@@ -311,7 +319,7 @@ class ProposingInterceptor(StatementInterceptor):
             return self._read_tables.marks(info.names, info.relations)
 
     def _try_run(self, cursor: GuardedCursor, sql: str, parameters: Parameters) -> sqlite3.Error | None:
-        """Run the statement, and return its error instead of raising it."""
+        """Run the statement, and return any error instead of raising it."""
         self.transaction.authorizer.refusal = ""
         try:
             cursor.run(sql, parameters)

@@ -1,4 +1,4 @@
-"""The SQLite backend's overrides of Django's classes, in addition to those in raftlog/backends/overrides.py.
+"""The SQLite backend's overrides of Django's classes, in addition to the ones in raftlog/backends/overrides.py.
 
 These run in the connection's thread. The StatementInterceptor takes the connection's lock for them.
 """
@@ -149,7 +149,7 @@ class SQLInsertCompiler(compiler.SQLInsertCompiler):
         return statements
 
     def _sql_with_keys(self) -> Any:
-        """Temporarily add the primary key to the query's fields. pre_save_val() supplies its values."""
+        """Temporarily add the primary key to the query's fields. pre_save_val() supplies the key's values."""
         query: Any = self.query
         field = query.get_meta().auto_field
         if field is None or field in query.fields or query.raw:

@@ -1,17 +1,17 @@
 """The database section of a SQLite snapshot, written and read with SQLite's backup API (rule: installed snapshots).
 
 A snapshot is created in one read transaction on a separate connection. In WAL mode this blocks no writer, although the
-WAL grows until it ends.
+WAL grows until the transaction ends.
 
 To install one, a single transaction writes the pages into the existing file under the host's write lock. Transactions
 that are already open keep reading the old data. After a crash, the file holds either the old or the new data. A new
-file, which no application may open yet, uses a rollback journal meanwhile, so that its pages are written only once.
+file, which no application may open yet, uses a rollback journal meanwhile, so that the pages are written only once.
 
-A snapshot is first converted in a file next to the database if it has a different page size, or if its indexes may
-hold values computed by another SQLite release.
+A snapshot is first converted in a file next to the database if the snapshot has a different page size, or if the
+snapshot's indexes may hold values computed by another SQLite release.
 
-The backup API copies pages rather than rows, so it preserves rowids, which VACUUM INTO may change. This matters because
-nodes identify rows by rowid in tables without a primary key.
+The backup API copies pages rather than rows, and so preserves rowids, which VACUUM INTO may change. This matters
+because nodes identify rows by rowid in tables without a primary key.
 
 These functions are stateless. They run on the caller's thread and open their own connections.
 """
@@ -48,7 +48,7 @@ from raftlog.snapshots.space import Need, Size, require_space
 
 STEP_PAGES: Final = 1_024  # copied by one call of the backup API, after which progress is reported
 BUSY_TIMEOUT_MS: Final = 60_000
-READERS_TIMEOUT_MS: Final = 2_000  # how long a vacuum waits for readers of the old pages before it returns
+READERS_TIMEOUT_MS: Final = 2_000  # how long a vacuum waits for readers of the old pages before returning
 PROGRESS_STEPS: Final = 20_000  # SQLite virtual machine steps between reports of progress
 
 # The change feed is local to this node.
@@ -111,7 +111,8 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
         _copy(_with_page_size_of(alias, target, source, path, stack), target, on_progress)
         if is_file:
             target.execute("PRAGMA journal_mode = WAL").fetchall()
-            # The WAL is as large as the snapshot now. This frees its space, unless a reader still needs the old state.
+            # The WAL is as large as the snapshot now. This frees the WAL's space, unless a reader still needs the old
+            # state.
             target.execute("PRAGMA busy_timeout = 0")
             target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
         return read_position(target, name, sqlite3.OperationalError)
@@ -136,7 +137,7 @@ def replace(
 
 
 def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool) -> Position:
-    """Restore into a scratch file, check its tables and indexes, and remove it. Raises SnapshotError, OSError."""
+    """Restore into a scratch file, check its tables and indexes, and remove the file. Raises SnapshotError, OSError."""
     scratch = _beside(_database_name(alias), path, f"scratch-{os.getpid()}")
     with (
         _as_snapshot_errors(f"the snapshot {path} cannot be restored on this host"),
@@ -190,11 +191,11 @@ def make_durable(alias: str) -> int:
         (index,) = connection.execute("SELECT applied_index FROM raftlog_appliedindex WHERE id = 1").fetchone()
         if _is_in_memory(name):
             return int(index)
-        # Sync the WAL first. Its pages are part of the database even if a reader blocks the checkpoint below.
+        # Sync the WAL first. The WAL's pages are part of the database even if a reader blocks the checkpoint below.
         if (wal := Path(f"{name}-wal")).exists():
             make_durable_file(wal)
         connection.execute("PRAGMA busy_timeout = 0")
-        # A checkpoint syncs the WAL and then the database. This code must not open the database file to sync it:
+        # A checkpoint syncs the WAL and then the database. This code must not open the database file for a sync:
         # closing the descriptor would drop the locks of all connections of this process (POSIX).
         connection.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchall()
         return int(index)
@@ -253,7 +254,8 @@ def _tables_with_computed_keys(connection: sqlite3.Connection) -> list[str]:
 def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iterator[Path]:
     """Copy the snapshot's database to `staged` and rebuild its computed indexes. Remove the copy on exit.
 
-    SQLite finds a row's index entry by recomputing it, so an entry from another release can look like corruption.
+    SQLite finds a row's index entry by recomputing the entry, so an entry from another release can look like
+    corruption.
     """
     with _scratch(staged):
         with _connect_bare(path, "ro") as source, _connect_bare(staged, "rw") as target:
@@ -275,7 +277,7 @@ def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iter
 
 @contextlib.contextmanager
 def _scratch(path: Path) -> Iterator[Path]:
-    """Create an empty database file, replacing one that a killed process has left. Remove it on exit."""
+    """Create an empty database file, replacing one that a killed process has left. Remove the file on exit."""
 
     def remove() -> None:
         for suffix in ("", "-wal", "-shm", "-journal"):

@@ -27,7 +27,8 @@ def lock(
 
     Args:
         name: 1 to 200 characters.
-        ttl: Seconds until the lock is freed if its holder dies, at least 1. It is renewed every third of that time.
+        ttl: Seconds until the lock is freed if its holder dies, at least 1. The lock is renewed every third of that
+            time.
         wait: Seconds to wait for the lock, first come, first served. None waits forever and 0 does not wait.
         on_lost: Called with the lease, in the renewer thread, if the lock is lost during the block.
         label: Identifies the holder in `manage.py raft locks`. Defaults to the host, program and process ID.

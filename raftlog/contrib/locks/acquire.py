@@ -1,7 +1,8 @@
 """The decisions in one attempt to acquire a lock: what to propose, when to retry and when to give up. api.py waits.
 
-A waiter joins a queue in the log and keeps its place by repeating its request periodically. In between, it polls the
-lock's rows in the local database, which costs no log entry, to see when the lock is handed over or becomes free.
+A waiter joins a queue in the log and keeps its place by repeating its request periodically. In between, the waiter
+polls the lock's rows in the local database, which costs no log entry, to see when the lock is handed over or becomes
+free.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ FRONT: Final = 3
 # Seconds between polls for the first waiter. The others poll up to SLOWEST times less often.
 SHORTEST_POLL, LONGEST_POLL = 0.02, 0.05
 SLOWEST: Final = 6
-# After the queue has moved, waiters poll sooner: after this many seconds, or this fraction of the time since it moved.
+# After the queue has moved, waiters poll sooner: after this many seconds, or this fraction of the time since the queue
+# moved.
 QUICKEST_POLL: Final = 0.004
 SLOWING: Final = 0.2
 SHORTEST_ASK: Final = 0.2  # seconds between speculative proposals
@@ -78,7 +80,7 @@ def first_seen(owner: str, renewed: int) -> float:
     `renewed` is the locks' counter at the last renewal of the claim of `owner`, so each renewal gets a new time.
 
     Claims expire by the lock clock, which stops while there is no leader. With one voter and no node process, that is
-    nearly always. Waiters therefore time claims themselves and report those that went a whole lifetime unrenewed.
+    nearly always. Waiters therefore time claims themselves and report the ones that went a whole lifetime unrenewed.
     """
     return float(clock.monotonic())
 
@@ -98,7 +100,7 @@ class Attempt:
         self.owner = uuid.uuid4().hex  # identifies this attempt in the log
         now = clock.monotonic()
         self._deadline = None if wanted.wait is None else now + wanted.wait
-        # Whether it joins the queue, which it does unless wait=0.
+        # Whether the attempt joins the queue, which it does unless wait=0.
         self._queues = wanted.wait is None or wanted.wait > 0
         self._ask_at = now  # when to ask again regardless of what the rows show
         self._asked_at = now  # when the last request ended, or the attempt started
@@ -184,7 +186,7 @@ class Attempt:
         )
 
     def failed(self, error: Exception) -> None:
-        """Handle a failed request. Raises `error` if `wait` is 0, and LockNotAcquired if it has expired."""
+        """Handle a failed request. Raises `error` if `wait` is 0, and LockNotAcquired if `wait` has expired."""
         self._asked_at = clock.monotonic()
         self._ask_at = self._asked_at + SHORTEST_ASK
         if not self._queues:

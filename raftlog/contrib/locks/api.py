@@ -27,7 +27,10 @@ os.register_at_fork(after_in_child=_held.clear)
 
 
 class Holding:
-    """The context manager for one block that holds a lock. Only the thread or task that enters it may use it."""
+    """The context manager for one block that holds a lock.
+
+    Only the thread or task that enters the block may use this object.
+    """
 
     _lease: Lease  # set once the lock is held
     _key: tuple[int, int, str]  # in _held, from the start of the wait until the end of the block

@@ -1,7 +1,7 @@
 """The commands behind locks. They read only their context and the tables, and never a host's clock.
 
-A lock is a semaphore with a limit of 1. Each attempt to acquire it has a random ID, its `owner`, so a repeated request
-does not create a second claim. Commands run one at a time, in the leader's worker.
+A lock is a semaphore with a limit of 1. Each attempt to acquire a lock has a random ID, the `owner`, so a repeated
+request does not create a second claim. Commands run one at a time, in the leader's worker.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ def acquire(
     label: str = "",
     silent: dict[str, int] | None = None,
 ) -> dict[str, int]:
-    """Hold the lock for `ttl` microseconds, or queue for it for `queue_ttl` microseconds (not at all if 0).
+    """Hold the lock for `ttl` microseconds, or queue for `queue_ttl` microseconds (not at all if 0).
 
     A holder that repeats the request keeps its token, and a waiter keeps its place.
 
     Args:
-        silent: Claims that the caller saw unchanged for their whole lifetime by its own clock, as owner -> counter at
-            the last renewal. They are deleted unless they have been renewed since.
+        silent: Claims that the caller saw unchanged for their whole lifetime by the caller's own clock, as owner ->
+            counter at the last renewal. They are deleted unless they have been renewed since.
 
     Returns:
         The token (0 if not held), the lock clock, and the number of waiters ahead of this owner.
@@ -99,7 +99,7 @@ def release(context: CommandContext, *, owners: list[str]) -> int:
 
 @command(name="raftlog_locks.force_release", auto_idempotency_key=False)
 def force_release(*, name: str, token: int = 0) -> int:
-    """Revoke a lock from all its holders, or from the one with this token. Return how many lost it."""
+    """Revoke a lock from all its holders, or from the one with this token. Return how many lost the lock."""
     held = Claim.objects.filter(name=name, token__isnull=False)
     return (held.filter(token=token) if token else held).delete()[0]
 

@@ -1,7 +1,7 @@
 """The holder's side of a lock: its fencing token, and how long the lock is guaranteed to be held.
 
 Locks expire by the lock clock, which runs at most 10% faster than real time. The holder counts on its own clock, from
-*before* it sent the request or renewal, so it stops well before the lock can expire.
+*before* sending the request or renewal, so the holder stops well before the lock can expire.
 """
 
 from __future__ import annotations
@@ -31,7 +31,8 @@ class Lease:
 
     Attributes:
         name: The name of the lock.
-        token: The fencing token, which increases with each holder across all hosts. Pass it to the protected resource.
+        token: The fencing token, which increases with each holder across all hosts. Pass the token to the protected
+            resource.
         ttl: The lock's time to live, in seconds.
     """
 
@@ -43,9 +44,9 @@ class Lease:
         self.token = token
         self.ttl = ttl
         self._guard = threading.Lock()  # protects the next three fields
-        self._sure_until = sent_at + ttl * SURE  # by clock.monotonic(); renewed() only moves it forward
+        self._sure_until = sent_at + ttl * SURE  # by clock.monotonic(); renewed() only moves this time forward
         self._lost = ""  # why the lock was lost, which is final, or "" if no loss has been noticed
-        self._on_lost = on_lost  # reset to None once it has been called
+        self._on_lost = on_lost  # reset to None once the function has been called
         self._pid = os.getpid()
 
     def __repr__(self) -> str:
@@ -53,8 +54,8 @@ class Lease:
 
     @property
     def remaining(self) -> float:
-        """Seconds for which the lock is guaranteed to be held without another renewal, or 0.0 if it is lost."""
-        if not self.is_mine:  # a thread of the parent may have held _guard when it forked
+        """Seconds for which the lock is guaranteed to be held without another renewal, or 0.0 if the lock is lost."""
+        if not self.is_mine:  # a thread of the parent may have held _guard at the fork
             return 0.0
         with self._guard:
             return self._remaining()
@@ -66,7 +67,7 @@ class Lease:
 
     @property
     def is_mine(self) -> bool:
-        """Whether this process acquired it. False in a forked child."""
+        """Whether this process acquired the lock. False in a forked child."""
         return os.getpid() == self._pid
 
     def check(self) -> None:
@@ -112,8 +113,8 @@ class Lease:
 def guard(resource: str, token: int) -> None:
     """Record that the holder of `token` is changing `resource`, unless a later holder already has.
 
-    Call it in the transaction or command that changes the resource, so that the check and the change commit together.
-    The token is stored in a row, so two transactions that pass the check concurrently conflict.
+    Call this function in the transaction or command that changes the resource, so that the check and the change commit
+    together. The token is stored in a row, so two transactions that pass the check concurrently conflict.
 
     Args:
         resource: A name of your choice, of up to 200 characters.

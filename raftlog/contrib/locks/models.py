@@ -18,15 +18,15 @@ NAME_LENGTH = 200
 class LockClock(ReplicatedModel):
     """A single row that sums the log time that has passed within each leader's term.
 
-    The time between terms does not count, because a new leader's log time starts at its wall clock, which may be ahead
-    and would expire all locks at once. As a result, this clock never runs more than 10% faster than real time.
+    The time between terms does not count, because a new leader's log time starts at that leader's wall clock, which may
+    be ahead and would expire all locks at once. As a result, this clock never runs more than 10% faster than real time.
     """
 
     # tick() stores the term and log time of its call, and adds to `elapsed`, which never decreases.
     term: models.BigIntegerField[int, int] = models.BigIntegerField()
     log_time: models.BigIntegerField[int, int] = models.BigIntegerField()
     elapsed: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
-    # The number of ticks so far. Tickets and fencing tokens are values of it.
+    # The number of ticks so far. Tickets and fencing tokens are values of this counter.
     counter: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
 
     def __str__(self) -> str:
@@ -34,7 +34,7 @@ class LockClock(ReplicatedModel):
 
 
 class Claim(ReplicatedModel):
-    """One attempt to acquire a lock or a semaphore, which is either waiting in the queue or holding it."""
+    """One attempt to acquire a lock or a semaphore, which is either waiting in the queue or holding the lock."""
 
     # LockClock.counter when the claim was created, which orders the queue.
     ticket: models.BigIntegerField[int, int] = models.BigIntegerField(primary_key=True)
@@ -48,9 +48,9 @@ class Claim(ReplicatedModel):
     ttl: models.BigIntegerField[int, int] = models.BigIntegerField()
     queue_ttl: models.BigIntegerField[int, int] = models.BigIntegerField()
     expires_at: models.BigIntegerField[int, int] = models.BigIntegerField(db_index=True)
-    # LockClock.counter when it was last renewed.
+    # LockClock.counter when the claim was last renewed.
     renewed: models.BigIntegerField[int, int] = models.BigIntegerField()
-    # When it acquired the lock or started waiting.
+    # When the claim acquired the lock or started waiting.
     since: models.DateTimeField[datetime, datetime] = models.DateTimeField()
 
     def __str__(self) -> str:
@@ -63,7 +63,7 @@ class Claim(ReplicatedModel):
 
 
 class NewestToken(ReplicatedModel):
-    """The newest fencing token that a protected resource has seen. `locks.guard()` only ever increases it."""
+    """The newest fencing token that a protected resource has seen. `locks.guard()` only ever increases the token."""
 
     resource: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH, primary_key=True)
     token: models.BigIntegerField[int, int] = models.BigIntegerField()
@@ -75,7 +75,7 @@ class NewestToken(ReplicatedModel):
 class Done(ReplicatedModel):
     """A step that was completed under a lock and must not be repeated (`raft lock --once KEY`)."""
 
-    # LockClock.counter when it was recorded.
+    # LockClock.counter when the token was recorded.
     number: models.BigIntegerField[int, int] = models.BigIntegerField(primary_key=True)
     name: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH)
     key: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH)

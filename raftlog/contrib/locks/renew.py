@@ -23,7 +23,7 @@ ANSWER_GRACE: Final = 1.0  # seconds that a proposal may take beyond its timeout
 
 
 class Renewer:
-    """The locks of this process. Thread-safe. Its thread starts with the first lock."""
+    """The locks of this process. Thread-safe. The thread starts with the first lock."""
 
     def __init__(self) -> None:
         self._start_over()
@@ -34,7 +34,7 @@ class Renewer:
         self._changed = threading.Condition()
         # Owner -> the lease and when to renew it, by clock.monotonic().
         self._kept: dict[str, tuple[Lease, float]] = {}
-        # Owner -> when to stop trying to release its claim.
+        # Owner -> when to stop trying to release that owner's claim.
         self._given_up: dict[str, float] = {}
         # None until the first lock, and again if the thread has died.
         self._thread: threading.Thread | None = None
@@ -60,7 +60,7 @@ class Renewer:
             self._kept.pop(lease.owner, None)
 
     def release_later(self, owner: str, seconds: float) -> None:
-        """Release a claim in the background, trying for the `seconds` until it expires anyway."""
+        """Release a claim in the background, trying for the `seconds` until the claim expires anyway."""
         with self._condition():
             self._given_up[owner] = clock.monotonic() + seconds
             self._wake()
@@ -78,7 +78,7 @@ class Renewer:
         self._changed.notify_all()
 
     def _main(self) -> None:
-        """Body of the thread, which alone runs the methods below. If it dies, all locks count as lost."""
+        """Body of the thread, which alone runs the methods below. If the thread dies, all locks count as lost."""
         try:
             while True:
                 self._notice_losses()
@@ -117,7 +117,7 @@ class Renewer:
             )
 
     def _due(self) -> dict[str, Lease]:
-        """Return the leases to renew now, by owner. Once one is due, those that are due soon share its entry."""
+        """Return the leases to renew now, by owner. Once one is due, the ones that are due soon share that entry."""
         with self._changed:
             now = clock.monotonic()
             if now < self._retry_at or all(at > now for _, at in self._kept.values()):
@@ -138,7 +138,7 @@ class Renewer:
                 with self._changed:
                     if owner in self._kept:
                         self._kept[owner] = (lease, sent_at + lease.ttl / 3)
-            elif owner in self._kept:  # otherwise it was released meanwhile
+            elif owner in self._kept:  # otherwise the lock was released meanwhile
                 self._lose(lease, "it had expired or been revoked when it was renewed")
 
     def _release(self) -> None:

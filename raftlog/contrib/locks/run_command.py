@@ -25,14 +25,14 @@ TELL_INTERVAL: Final = 0.1  # seconds between messages to the supervisor
 
 
 class Stopped(BaseException):
-    """A signal arrived while this process was waiting for the lock. Signals.received has its number."""
+    """A signal arrived while this process was waiting for the lock. Signals.received has the signal's number."""
 
 
 class Signals:
     """Handles SIGTERM, SIGINT and SIGHUP inside its block, in the main thread.
 
-    It remembers the first signal and forwards all of them to the running command, except for Ctrl-C in a terminal,
-    which reaches the command directly.
+    This object remembers the first signal and forwards all of them to the running command, except for Ctrl-C in a
+    terminal, which reaches the command directly.
     """
 
     def __init__(self) -> None:
@@ -74,10 +74,10 @@ def has_terminal() -> bool:
 
 
 def run_under(lease: Lease, command: Sequence[str], signals: Signals, *, say: Callable[[str], None]) -> int:
-    """Run a command and return its exit code, 128 + N if signal N killed it, or LOST if the lock was lost.
+    """Run a command and return its exit code, 128 + N if signal N killed the command, or LOST if the lock was lost.
 
-    The command gets the token in RAFTLOG_FENCING_TOKEN and the lock's name in RAFTLOG_LOCK. Without a terminal it runs
-    in its own process group, so its children are terminated with it. With a terminal they are not.
+    The command gets the token in RAFTLOG_FENCING_TOKEN and the lock's name in RAFTLOG_LOCK. Without a terminal the
+    command runs in its own process group, so its children are terminated too. With a terminal they are not.
     """
     read_end, write_end = os.pipe()
     os.set_blocking(write_end, False)

@@ -1,12 +1,14 @@
 """The process between `raft lock` and its command, which terminates the command before anyone else gets the lock.
 
-It is a single-threaded script without site-packages. Its parent repeatedly sends it, over a pipe, the deadline until
-which the lock is guaranteed. If the parent is paused, killed or partitioned, the deadline stops advancing, and the
-supervisor sends SIGTERM shortly before it and SIGKILL when it arrives. The clock keeps running while the host sleeps.
+The supervisor is a single-threaded script without site-packages. The parent repeatedly sends the supervisor, over a
+pipe, the deadline until which the lock is guaranteed. If the parent is paused, killed or partitioned, the deadline
+stops advancing, and the supervisor sends SIGTERM shortly before the deadline and SIGKILL at the deadline. The clock
+keeps running while the host sleeps.
 
     supervisor.py PIPE GRACE GROUP COMMAND...
 
-The exit code is the command's, 128 + N if signal N killed it, or LOST if the supervisor terminated it.
+The exit code is the command's, 128 + N if signal N killed the command, or LOST if the supervisor terminated the
+command.
 """
 
 import ctypes
@@ -52,12 +54,15 @@ class Deadline:
 
 
 class Supervisor:
-    """Supervises one command. If `group` is true, it gets its own process group, which is signalled as a whole."""
+    """Supervises one command.
+
+    If `group` is true, the command gets its own process group, which is signalled as a whole.
+    """
 
     def __init__(self, command: list[str], grace: float, group: bool) -> None:
         self.grace = grace
         self.group = group
-        self.kill_at: float | None = None  # when SIGKILL is due; check() sets it once, as it sends SIGTERM
+        self.kill_at: float | None = None  # when SIGKILL is due; check() sets this once, with SIGTERM
         self.child = subprocess.Popen(command, process_group=0 if group else None, preexec_fn=die_with_parent)
 
     def send(self, number: int) -> None:
@@ -68,7 +73,7 @@ class Supervisor:
                 self.child.send_signal(number)
 
     def pass_on(self, number: int) -> None:
-        """Forward a signal, except Ctrl-C to a command in our own process group, which has already received it."""
+        """Forward a signal, except Ctrl-C to a command in our own process group, which got Ctrl-C directly."""
         with suppress(ProcessLookupError):
             if number != signal.SIGINT or os.getpgid(self.child.pid) != os.getpgrp():
                 self.send(number)
@@ -117,7 +122,7 @@ def main(pipe: int, grace: float, group: bool, command: list[str]) -> int:
     except OSError as error:
         sys.stderr.write(f"{command[0]}: {error.strerror}. Check the command's name, its mode, and PATH\n")
         return NOT_STARTED
-    if signal.SIGINT in signal.sigpending():  # it may have arrived before the command existed
+    if signal.SIGINT in signal.sigpending():  # the signal may have arrived before the command existed
         supervisor.send(signal.sigwait([signal.SIGINT]))
     for number in PASSED_ON:
         signal.signal(number, lambda received, _: supervisor.pass_on(received))

@@ -22,7 +22,8 @@ def claims_of(name: str) -> list[Claim]:
 def listing() -> list[dict[str, Any]]:
     """Return all claims that this host knows of, grouped by lock, with holders before waiters.
 
-    `expires_in` is in seconds from the last command on any lock, because the lock clock only advances with those.
+    `expires_in` is in seconds from the last command on any lock, because the lock clock only advances with those
+    commands.
     """
     require_tables(LABEL)
     clock = LockClock.objects.filter(pk=1).first()
@@ -41,10 +42,10 @@ def listing() -> list[dict[str, Any]]:
 
 
 def force_release(name: str, token: int = 0) -> int:
-    """Revoke a lock from all its holders, or from the one with this token. Return how many lost it.
+    """Revoke a lock from all its holders, or from the one with this token. Return how many lost the lock.
 
-    A holder only notices at its next renewal, within a third of its ttl, and until then two processes may hold the
-    lock. Use this only if the holder is gone.
+    A holder only notices at its next renewal, within a third of the lock's ttl, and until then two processes may hold
+    the lock. Use this only if the holder is gone.
     """
     require_tables(LABEL)
     return commands.force_release.propose(name=name, token=token)

@@ -1,11 +1,12 @@
 """`manage.py raft SUBCOMMAND`: dispatches to a subcommand, or lists them all if none is given.
 
 Each module in raftlog.management.raft is a subcommand, and its docstring is the help text. `add_arguments(parser)` adds
-its options. `run(options, output)` does the work on the main thread and returns the exit code, or None for 0. A
-subcommand that depends on a contrib app names it in REQUIRED_APP.
+the subcommand's options. `run(options, output)` does the work on the main thread and returns the exit code, or None for
+0. A subcommand that depends on a contrib app names that app in REQUIRED_APP.
 
 Subcommands read this host's database as it is, because they must work during an outage. One that runs the project's
-code sets FRESH_READS. One that prints the project's data sets PRINTS_DATA, so that `manage.py` in it is not reworded.
+code sets FRESH_READS. One that prints the project's data sets PRINTS_DATA, so that `manage.py` in that data is not
+reworded.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class Command(BaseCommand):
     help = "Runs and administers this host's raftlog node. Use `raft SUBCOMMAND --help` for details."
     requires_system_checks: list[str] = []  # `run` and `check` run them; `status` must work in any state
 
-    _wanted = ""  # the argument after `raft`; if it is not a subcommand, all subcommands are loaded
+    _wanted = ""  # the argument after `raft`; if that argument is not a subcommand, all subcommands are loaded
 
     def run_from_argv(self, argv: list[str]) -> None:
         self._wanted = "".join(argv[2:3])
@@ -93,7 +94,7 @@ class Command(BaseCommand):
 
 
 def find_subcommands(wanted: str = "") -> dict[str, Any]:
-    """Map names to subcommand modules. If `wanted` is one of them, only it is imported, for a faster start."""
+    """Map names to subcommand modules. If `wanted` is one of them, only that module is imported, for a faster start."""
     modules = {module.name.replace("_", "-"): module.name for module in pkgutil.iter_modules(raft.__path__)}
     names = [wanted] if wanted in modules else sorted(modules)
     return {name: import_module(f"{raft.__name__}.{modules[name]}") for name in names}

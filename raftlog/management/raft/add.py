@@ -1,11 +1,13 @@
 """Add nodes to the cluster. They join as learners and become voters once they have caught up.
 
-First start the new node with an empty data directory and database. In its settings, NODE_ID is its name, ADDRESS is
-where its peers reach it, MEMBERS lists the current members, and SECRET_KEYS matches theirs. It then waits to be added.
+First start the new node with an empty data directory and database. In the new node's settings, NODE_ID is the node's
+name, ADDRESS is where peers reach the node, MEMBERS lists the current members, and SECRET_KEYS matches theirs. The node
+then waits to be added.
 
-Adding a node never costs the cluster its majority, because the node only counts once it has caught up. If it makes no
+Adding a node never costs the cluster its majority, because the node only counts after catching up. If the node makes no
 progress for 30 seconds, the change is abandoned. Making, sending and installing a snapshot count as progress, and the
-command waits until the node has the database. It first checks that the leader and the new host have the disk space.
+command waits until the node has the database. The command first checks that the leader and the new host have the disk
+space.
 
 Without arguments, every node in MEMBERS that is not yet a member is added in a single change.
 

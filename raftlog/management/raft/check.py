@@ -1,16 +1,16 @@
 """Check that this host's node can run and reach its peers, without changing anything.
 
-Checks the settings, the data directory, the database with its role and pooler, and the port. It also contacts every
-other member using this host's secret key, which reveals a wrong key, cluster name or address. A peer that is down is
-only a warning, because nodes are started one at a time. So is anything that it finds and raftlog does not replicate,
-such as files beside the database and local caches.
+Checks the settings, the data directory, the database with its role and pooler, and the port. The command also contacts
+every other member using this host's secret key, which reveals a wrong key, cluster name or address. A peer that is down
+is only a warning, because nodes are started one at a time. So is anything found that raftlog does not replicate, such
+as files beside the database and local caches.
 
 With PostgreSQL and several members, each host whose node is running connects to the other members' servers. The lines
 that a server's postgresql.conf and pg_hba.conf lack are printed below the table. The hosts also compare the
 definitions of their tables and other objects.
 
-The primary's server has a session for each connection of every host. To check that max_connections is enough for your
-busiest moment, pass --processes and --threads. Otherwise only the connections that are open now are counted.
+The primary's server has a database session for each connection of every host. To check that max_connections is enough
+for your busiest moment, pass --processes and --threads. Otherwise only the connections that are open now are counted.
 
 exit codes:
   0  all checks passed

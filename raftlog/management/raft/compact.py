@@ -2,7 +2,7 @@
 
 Use this to free disk space, or after you have deleted data that must not remain in the log. The databases are not
 changed. `raft log` can no longer show the removed entries, and a node that is down will need a snapshot if it has
-missed any. Entries that a running follower or the archive still needs are removed once it has them.
+missed any. Entries that a running follower or the archive still needs are removed once they have arrived there.
 
 examples:
   manage.py raft compact
@@ -63,7 +63,7 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 
 def compact(settings: Settings, address: str, index: int) -> dict[str, Any]:
-    """Ask a node to remove the entries up to `index`, and describe its log as it was just before."""
+    """Ask a node to remove the entries up to `index`, and describe the log just before that."""
     try:
         status = fetch_status(settings, address)
         ask(settings, "compact_log", {"index": index}, target=address, timeout=5.0)

@@ -1,10 +1,10 @@
 """Compare the data on all nodes by hashing every replicated table.
 
-Each node takes a snapshot of its database and hashes every row of it, without blocking writes. For each difference, the
+Each node takes a snapshot of its database and hashes every row, without blocking writes. For each difference, the
 report shows the table, the keys, both values and the entry at which they diverged. Values that each host computes
 locally are compared too: generated columns, index expressions and materialized views.
 
-Without --tables, each node also lists the replicated files that were removed, added or resized in its MEDIA_ROOT
+Without --tables, each node also lists the replicated files that were removed, added or resized in the node's MEDIA_ROOT
 without the storage. Their contents are not compared. On PostgreSQL, the definitions of all objects are compared too.
 
 examples:

@@ -1,10 +1,10 @@
-"""Create a cluster from an existing database, with this host as its first member.
+"""Create a cluster from an existing database, with this host as the cluster's first member.
 
 You only need this for a database that Django created without raftlog; if the databases are empty, just start the nodes.
-Back up the database, change its ENGINE to raftlog's, stop every process that uses it, and run this command on its host.
-Your rows stay where they are, and raftlog's own tables are created next to them. If STORAGES has a
-ReplicatedStorage, the files in MEDIA_ROOT are adopted too. Before it asks for confirmation, the command lists what it
-finds that will not be replicated, such as files beside the database and local caches.
+Back up the database, change its ENGINE to raftlog's, stop every process that uses the database, and run this command on
+the database's host. Your rows stay where they are, and raftlog's own tables are created next to them. If STORAGES has a
+ReplicatedStorage, the files in MEDIA_ROOT are adopted too. Before asking for confirmation, the command lists what will
+not be replicated, such as files beside the database and local caches.
 
 MEMBERS lists all hosts and is the same on each of them. The other hosts start with empty data directories and
 databases, and wait until `raft add` adds them. They then receive a snapshot of the database.
@@ -155,7 +155,7 @@ def next_steps(settings: Settings) -> list[dict[str, str]]:
         except (RaftlogError, OSError):
             steps.append(raft_step(node_id, "run"))
             continue
-        if cluster_id:  # otherwise it is already waiting to be added
+        if cluster_id:  # otherwise the node is already waiting to be added
             steps.append({"on": node_id, "run": STOP})
             steps += [raft_step(node_id, "recover --rejoin"), raft_step(node_id, "run")]
     return [*steps, raft_step(here, "add")] if others else steps

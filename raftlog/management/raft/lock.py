@@ -5,7 +5,8 @@ exit code. The lock can still be lost if there is no majority for most of --ttl.
 SIGTERM and then SIGKILL before another process can acquire the lock, even if this process is stopped or killed. The
 fencing token is passed in RAFTLOG_FENCING_TOKEN. SIGTERM, SIGHUP and SIGINT are forwarded.
 
-With --once, one of many containers runs a deployment step, while the others wait for it to finish and then skip it:
+With --once, one of many containers runs a deployment step, while the others wait for it to finish and then skip
+the step:
 
   manage.py raft lock deploy --once "$RELEASE" -- python manage.py migrate
 
@@ -14,7 +15,7 @@ created first (`migrate raftlog_locks`). Migrations delay renewals, so --ttl mus
 longest single migration.
 
 examples:
-  manage.py raft lock nightly --wait 0 -- python manage.py report     skip it if another host is running it
+  manage.py raft lock nightly --wait 0 -- python manage.py report     skip the report if another host is running it
   manage.py raft lock import --ttl 30 -- ./import.sh
 
 exit codes:
@@ -94,7 +95,7 @@ def run(options: dict[str, Any], output: Output) -> int:
         except Stopped:  # exiting also cancels the pending lock request
             return 128 + signals.received
         try:
-            # This host has applied the log at least up to the entry that gave it the lock.
+            # This host has applied the log at least up to the entry that gave this process the lock.
             if key and Done.objects.filter(name=lease.name, key=key).exists():
                 say(f"{key!r} is already done")
                 return 0

@@ -1,10 +1,10 @@
 """List locks with their holders, waiters, fencing tokens and expiry, or force one to be released.
 
 The list is read from this host's database. `expires in` is relative to the most recent lock operation, because the lock
-clock only advances with those. A negative value means that the next process to ask will get the lock.
+clock only advances with those operations. A negative value means that the next process to ask will get the lock.
 
---release NAME takes the lock away from its holder, which notices at its next renewal, within a third of its TTL. Until
-then, two processes may hold the lock, so only do this if the holder is gone or fencing tokens protect your data.
+--release NAME takes the lock away from its holder, which notices at its next renewal, within a third of the lock's TTL.
+Until then, two processes may hold the lock, so only do this if the holder is gone or fencing tokens protect your data.
 
 examples:
   manage.py raft locks

@@ -5,7 +5,7 @@ a voter automatically once it has caught up.
 
 columns:
   priority   the eligible voter with the highest priority becomes the leader (raft update ID --priority N)
-  may lead   "no" if its disk is full or stalled, or its database does not match the log (see raft status)
+  may lead   "no" if the member's disk is full or stalled, or its database does not match the log (see raft status)
 
 examples:
   manage.py raft members

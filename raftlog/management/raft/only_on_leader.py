@@ -1,10 +1,10 @@
 """Keep a command running on exactly one host, chosen by an election of its own.
 
 Start this on every host, under systemd, supervisor or in a container. One host runs the command while the others wait.
-When the command exits, either a waiting host takes over or this one restarts it. If the host dies, another starts the
-command within about --ttl seconds. A host that is cut off loses its leadership: its command receives SIGTERM and then
-SIGKILL before another host can win, even if this process is stopped or killed. RAFTLOG_FENCING_TOKEN holds a token that
-increases with every run.
+When the command exits, either a waiting host takes over or this one restarts the command. If the host dies, another
+starts the command within about --ttl seconds. A host that is cut off loses its leadership: that host's command receives
+SIGTERM and then SIGKILL before another host can win, even if this process is stopped or killed. RAFTLOG_FENCING_TOKEN
+holds a token that increases with every run.
 
 For cron jobs, see `raft lock --once KEY`, which runs a command once per key.
 

@@ -5,8 +5,8 @@ nodes first. Without --execute, this is a dry run that shows what each survivor 
 done.
 
 The survivor with the most recent log becomes the only voter of a cluster with a new ID, and the other survivors then
-join it with empty data directories. Nodes of the old cluster that come back are rejected because they have the old ID,
-but they can rejoin in the same way.
+join that cluster with empty data directories. Nodes of the old cluster that come back are rejected because they have
+the old ID, but they can rejoin in the same way.
 
 examples:
   manage.py raft recover --report > b.json                 on b: describe its log; copy the file to a
@@ -68,7 +68,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         return
     others = [read(path) for path in options["survivor"]]
     if options["execute"] and local.configuration.recovered_from and local.configuration_index == local.last_index:
-        # An earlier run completed its last step, but may have been killed before reporting it.
+        # An earlier run completed its last step, but may have been killed before reporting that step.
         output.line(f"Already done: the new cluster's id is {local.cluster_id}. Then:", style="green")
         output.show(render_steps(steps := next_steps(local, others)))
         output.result({"done": True, "cluster_id": local.cluster_id, "steps": steps})
@@ -108,7 +108,7 @@ def rejoin(settings: Settings, options: dict[str, Any], output: Output) -> None:
 
 
 def refuse_if_alive(plan: Plan, settings: Settings, timeout: float) -> None:
-    """Raise SurvivorError if a lost member responds at its address in the log or in MEMBERS."""
+    """Raise SurvivorError if a lost member responds at that member's address in the log or in MEMBERS."""
     lost = [(node_id, plan.configuration.servers[node_id].address) for node_id in plan.lost]
     moved = [(node_id, settings.members[node_id]) for node_id in plan.lost if node_id in settings.members]
     for node_id, address in dict.fromkeys(lost + moved):

@@ -2,12 +2,12 @@
 
 Stop the node first, and investigate the cause of the damage.
 
-The log is damaged if the node fails to start with LogDamaged, or if its status says so. Without --execute, this is a
-dry run that shows what is damaged, which entries are lost and what would be done. With --execute, the damaged files are
-saved in DATA_DIR/damaged-… and the log is truncated before the first damaged entry. Then start the node as usual.
-Because it may have acknowledged the lost entries, it neither votes nor counts toward the majority until it has fetched
-them again, which requires the other nodes to elect a leader. Meanwhile, `raft status` shows it as repairing. A log
-cannot be repaired if a majority of the nodes, or the only node, has lost part of it.
+The log is damaged if the node fails to start with LogDamaged, or if the node's status says so. Without --execute, this
+is a dry run that shows what is damaged, which entries are lost and what would be done. With --execute, the damaged
+files are saved in DATA_DIR/damaged-… and the log is truncated before the first damaged entry. Then start the node as
+usual. Because it may have acknowledged the lost entries, it neither votes nor counts toward the majority until
+they have been fetched again, which requires the other nodes to elect a leader. Meanwhile, `raft status` shows the node
+as repairing. A log cannot be repaired if a majority of the nodes, or the only node, has lost part of that log.
 
 The database has diverged if `raft status` or `raft digest` says so. Stop the application on this host as well. When the
 node starts, it rebuilds the database from its own log, which is verified first, or from a healthy peer's snapshot. The
@@ -173,7 +173,7 @@ def describe_leader(settings: Settings, others: list[str], timeout: float) -> st
 
 
 def repair_database(settings: Settings, output: Output, options: dict[str, Any]) -> dict[str, Any]:
-    """Move the database aside so that the node rebuilds it at startup, and return a summary.
+    """Move the database aside so that the node rebuilds the database at startup, and return a summary.
 
     With --from-peers, the log is first compacted up to the last applied entry, which forces the node to fetch a
     snapshot from a peer. Raises CommandError if nothing was done.

@@ -1,10 +1,10 @@
 """Replace a member whose host or data directory is gone with a new node.
 
 If the new node has a different ID, this is a single change: the old member leaves at the moment the new one becomes a
-voter. If it has the same ID, the old incarnation is removed first, because a node with an empty data directory has
-forgotten its votes. The new node then catches up and becomes a voter.
+voter. If the new node has the same ID, the old incarnation is removed first, because a node with an empty data
+directory has forgotten its votes. The new node then catches up and becomes a voter.
 
-Start the new node first, as for `raft add`, with the current members in its MEMBERS.
+Start the new node first, as for `raft add`, with the current members in the new node's MEMBERS.
 
 examples:
   manage.py raft replace c ws://10.0.0.3:8000                 the same ID, with an empty data directory

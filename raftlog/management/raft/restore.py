@@ -1,8 +1,8 @@
 """Create a new cluster from a backup and its archived entries, with this host as the first node.
 
-The new cluster has a different ID, so it rejects nodes of the old cluster and does not have what they wrote after the
-backup. When the node starts, it applies the archived entries like any other log. The other hosts then join with empty
-data directories and databases, through `raft add`.
+The new cluster has a different ID, so it rejects nodes of the old cluster and does not have what they wrote
+after the backup. When the node starts, it applies the archived entries like any other log. The other hosts then
+join with empty data directories and databases, through `raft add`.
 
 By default, the whole archive is applied. For point-in-time recovery, --to-time and --to-index set the last entry to
 restore. An entry's time is the log time that its leader assigned. A time without an offset is interpreted in TIME_ZONE.
@@ -94,7 +94,7 @@ def run(options: dict[str, Any], output: Output) -> None:
 def source(
     settings: Settings, goal: Goal, keys: Keys, options: dict[str, Any], output: Output
 ) -> Iterator[tuple[Path, Entries]]:
-    """Yield the path of a local copy of the snapshot, and a function that reads the entries after it."""
+    """Yield the path of a local copy of the snapshot, and a function that reads the entries after the snapshot."""
     if options["file"]:
         yield Path(options["file"]), lambda header: iter(())
         return

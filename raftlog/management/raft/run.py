@@ -1,8 +1,8 @@
 """Run this host's node, which replicates the log, applies it to the database and serves the site.
 
-The node serves the project's ASGI_APPLICATION on the address that its peers use. It runs until SIGTERM or Ctrl-C, and a
-leader transfers leadership before it stops. Run one node per host; other processes (gunicorn, Celery, the shell) send
-their writes through it.
+The node serves the project's ASGI_APPLICATION on the address that the node's peers use. The node runs until SIGTERM or
+Ctrl-C, and a leader transfers leadership before stopping. Run one node per host; other processes (gunicorn, Celery, the
+shell) send their writes through that node.
 
 examples:
   manage.py raft run                        use the RAFTLOG settings
@@ -55,7 +55,7 @@ from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
 
-# Maps each startup error to the condition in operations/status/conditions.py that explains how to fix it.
+# Maps each startup error to the condition in operations/status/conditions.py that explains how to fix that error.
 CONDITIONS: Final[dict[type, str]] = {
     AddressInUse: "address_in_use",
     DatabaseExchanged: "database_unusable",
@@ -67,7 +67,7 @@ CONDITIONS: Final[dict[type, str]] = {
 
 
 JSON_HELP = ""  # no --json option
-FRESH_READS = True  # it serves the project's ASGI application
+FRESH_READS = True  # this subcommand serves the project's ASGI application
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -140,8 +140,8 @@ def condition_of(error: Exception) -> str:
 def site_application() -> Any:
     """Return the project's ASGI application as `raft run` serves it.
 
-    With DEBUG and staticfiles, it also serves static files, like runserver. If the admin is installed, it also serves
-    the WebSocket that keeps the admin's cluster pages up to date.
+    With DEBUG and staticfiles, the application also serves static files, like runserver. If the admin is installed, the
+    application also serves the WebSocket that keeps the admin's cluster pages up to date.
     """
     path = getattr(django_settings, "ASGI_APPLICATION", None)
     application = import_string(path) if path else get_asgi_application()

@@ -5,10 +5,10 @@ list of members is read from the log in DATA_DIR.
 
 A voter is up if it responds, is in contact with the leader and reports no problem; one that hangs or has diverged is
 not. Problems are listed below the table, with the commands that fix them and the host to run each on. The admin's
-Cluster page shows the same information, and --json includes it as "conditions".
+Cluster page shows the same information, and --json includes the problems as "conditions".
 
 On PostgreSQL, a line names the primary, whose server runs all transactions ("primary" in --json). Each node
-keeps checking that it can commit there, and reports it if it cannot.
+keeps checking that it can commit there, and reports any failure.
 
 Another line names the hosts that hold a read lease, and says why the others do not ("lease" of each member in --json).
 
@@ -138,7 +138,7 @@ def cells_of(row: MemberReport) -> dict[str, Any]:
 
 
 def links(report: ClusterReport) -> list[RenderableType]:
-    """A table of which node can connect to which, unless all can. A dash means that it is unknown."""
+    """A table of which node can connect to which, unless all can. A dash means that the result is unknown."""
     rows = report.members
     if not any(error for row in rows for error in row.reaches.values()):
         return []
@@ -152,7 +152,7 @@ def links(report: ClusterReport) -> list[RenderableType]:
 
 
 def releases(report: ClusterReport) -> list[Text]:
-    """A line for each database release, with the hosts that have it."""
+    """A line for each database release, with the hosts that have that release."""
     hosts: dict[str, list[str]] = {}
     for row in report.members:
         if row.database:

@@ -1,11 +1,11 @@
-"""Compare log time with the members' clocks, or set it back if it is far ahead.
+"""Compare log time with the members' clocks, or set log time back if it is far ahead.
 
-Commands see log time as context.now; idempotency keys, sessions and `restore --to-time` use it too. It follows the
-clocks of a majority, so one wrong clock has no effect. If a majority's clocks were ahead and have been corrected, log
-time stays ahead and runs at half speed until they agree again.
+Commands see log time as context.now; idempotency keys, client sessions and `restore --to-time` use it too. Log time
+follows the clocks of a majority, so one wrong clock has no effect. If a majority's clocks were ahead and have been
+corrected, log time stays ahead and runs at half speed until they agree again.
 
 --set-back corrects log time immediately, by appending a log entry. As a result:
-  - context.now is earlier than it was in previous commands. Dates in your own tables are unchanged.
+  - context.now is earlier than in previous commands. Dates in your own tables are unchanged.
   - Idempotency keys from the affected period are kept longer. None expires early.
   - `restore --to-time` stops before the first entry with a later time. To restore to a point within the affected
     period, use --to-index.

@@ -1,10 +1,11 @@
-"""Rewrite the database of each host in turn, which returns its free space to the operating system.
+"""Rewrite the database of each host in turn, which returns the database's free space to the operating system.
 
 On SQLite this is a VACUUM that preserves rowids, and needs free disk space for two copies of the remaining data. On
-PostgreSQL it is VACUUM (FULL, ANALYZE), which needs space for a copy of the largest table.
+PostgreSQL this is VACUUM (FULL, ANALYZE), which needs space for a copy of the largest table.
 
-While a host is vacuumed it applies no entries, so its requests wait and may time out. It fails its health check and
-hands leadership to another voter. The other hosts keep serving, and the next one begins once this one has caught up.
+A host that is being vacuumed applies no entries, so its requests wait and may time out. The host fails its health check
+and hands leadership to another voter. The other hosts keep serving, and the next one begins once this one has caught
+up.
 
 examples:
   manage.py raft vacuum

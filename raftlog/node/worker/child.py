@@ -1,8 +1,8 @@
 """The main function of a worker's process: an application process that runs the batches that its node sends.
 
 At a call's time limit, the node sends TIME_LIMIT_SIGNAL. The handler raises an exception, which may leave any library
-in an inconsistent state. So the process then runs no more calls: it releases its locks, finishes the hooks of the calls
-that have committed, and exits. The node kills it if the function does not let the exception pass.
+in an inconsistent state. So the process then runs no more calls: it releases its locks, finishes the hooks of
+the calls that have committed, and exits. The node kills the process if the function does not let the exception pass.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from raftlog.node.worker.progress import Progress, RunningCall
 from raftlog.raft.server.calls import Call, CallBatch
 from raftlog.utils import clock
 
-TIME_LIMIT_SIGNAL: Final = signal.SIGXCPU  # unlike SIGALRM, no library uses it
+TIME_LIMIT_SIGNAL: Final = signal.SIGXCPU  # unlike SIGALRM, no library uses this signal
 HEARTBEAT_INTERVAL: Final = 0.25  # seconds
 
 _decode_batch = msgspec.msgpack.Decoder(CallBatch).decode
@@ -73,7 +73,7 @@ class CallWatch:
     def __init__(self, progress: Progress, stack_pipe: int) -> None:
         self.is_interrupted = False
         self._progress = progress
-        self._running: tuple[RunningCall, GroupPort] | None = None  # the heartbeat thread reads it too
+        self._running: tuple[RunningCall, GroupPort] | None = None  # the heartbeat thread reads this too
         self._stopping = threading.Event()
         signal.signal(TIME_LIMIT_SIGNAL, self._on_signal)
         # These write the stack from C, so they work even if a function never returns to the interpreter.

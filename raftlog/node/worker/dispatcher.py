@@ -33,7 +33,7 @@ class CommandDispatcher(Component):
         self._state = server.state
         self._worker = worker
         self._queue = server.state.proposals.calls = CallQueue()
-        self._batch: CallBatch | None = None  # the one that the worker has. Any thread may read it
+        self._batch: CallBatch | None = None  # the one that the worker has. Any thread may read this
         self.add_thread("commands", self._main, step_timeout=2 * MAX_TIME_LIMIT)
 
     def running(self) -> list[Activity]:
@@ -50,7 +50,7 @@ class CommandDispatcher(Component):
     def finish(self, timeout: float) -> None:
         """Before the node stops, wait for the worker's batch and hooks, which may need the node to commit.
 
-        Leadership is transferred first, so that new calls need not wait for that.
+        Leadership is transferred first, so that new calls need not wait for those hooks.
         """
         if self._worker.has_hooks_to_lose:
             self._server.hand_over()
@@ -101,7 +101,7 @@ class CommandDispatcher(Component):
 
     def _note_problem(self, problem: str, *, is_lasting: bool) -> None:
         """Every change of leader fails a batch or two, so only a lasting problem is a warning."""
-        if is_lasting:  # a scheduled call has no deadline, and its table may be the problem
+        if is_lasting:  # a scheduled call has no deadline, and the calls' table may be the problem
             with self._state.monitor:
                 self._queue.remove_scheduled()
         text = "commands could not commit, and will be run again: %s. If this continues, run `manage.py raft status`"

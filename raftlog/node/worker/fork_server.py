@@ -1,6 +1,6 @@
-"""A process that forks command workers for a node. `raft run` forks it before it starts any thread.
+"""A process that forks command workers for a node. `raft run` forks the fork server before starting any thread.
 
-A worker therefore starts within milliseconds, and has the code that its node was started with, even after a release
+A worker therefore starts within milliseconds, and has the code that the node was started with, even after a release
 has replaced the files. The fork server kills its workers when the node's process ends, however that happens, because a
 command in an endless loop would otherwise keep its locks.
 """
@@ -49,9 +49,11 @@ class ForkServer:
         return pid
 
     def end(self, pid: int) -> int:
-        """Kill a worker and its children, if they still run. Returns its exit code, or its signal as a negative number.
+        """Kill a worker and its children, if they still run.
 
-        Until this call, no other process can get its ID.
+        Returns the worker's exit code, or the signal as a negative number.
+
+        Until this call, no other process can get the worker's ID.
         """
         return self._request(pid, [])
 

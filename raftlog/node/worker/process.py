@@ -1,4 +1,4 @@
-"""The node's side of a worker that is a child process. Unlike a thread, it can be stopped, and it may crash."""
+"""The node's side of a worker that is a child process. Unlike a thread, a process can be stopped, and may crash."""
 
 from __future__ import annotations
 
@@ -34,9 +34,10 @@ from raftlog.utils.log_fields import log_fields
 logger = logging.getLogger("raftlog.commands")
 
 CHECK_INTERVAL: Final = 0.05  # seconds between checks of a running call
-GRACE: Final = 1.0  # seconds after a time limit in which the worker may release its locks, before it is killed
+GRACE: Final = 1.0  # seconds after a time limit in which the worker may release its locks, before being killed
 SIGNAL_INTERVAL: Final = 0.4  # seconds after which the function is interrupted again, because its cleanup may wait too
-MAX_SILENCE: Final = 5  # seconds for which none of its threads may run between two calls, for example because of a hook
+# Seconds for which none of the worker's threads may run between two calls, for example because of a hook.
+MAX_SILENCE: Final = 5
 HOOK_TIME: Final = 60.0  # seconds that a replaced worker has for its hooks
 MAX_REPLACED: Final = 8  # workers that are still running hooks. Beyond this, the oldest is killed
 _STACK_BYTES: Final = 64 << 10
@@ -49,7 +50,7 @@ class _Child:
 
     def __init__(self, fork_server: ForkServer) -> None:
         self._fork_server = fork_server
-        self.kill_at = inf  # once it is replaced
+        self.kill_at = inf  # once the worker is replaced
         ours, theirs = socket.socketpair()
         with ours, theirs:
             ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("@ll", MAX_SILENCE, 0))
@@ -87,14 +88,14 @@ class _Child:
 
 
 class ProcessWorker(Worker):
-    """Create it before the process has threads, and call close() last. The first batch starts a worker's process."""
+    """Create this before the node has threads, and call close() last. The first batch starts a worker's process."""
 
     def __init__(self, settings: Settings) -> None:
         self.progress = Progress()
         self._proposal_timeout = settings.proposal_timeout
         self._fork_server = ForkServer(partial(child.main, settings, self.progress))
         self._child: _Child | None = None
-        self._replaced: list[_Child] = []  # those that only finish their hooks, oldest first
+        self._replaced: list[_Child] = []  # workers that only finish their hooks, oldest first
         self._deadline = inf
 
     def close(self) -> None:
@@ -142,7 +143,7 @@ class ProcessWorker(Worker):
                         overdue, signal_at = running, clock.monotonic() + SIGNAL_INTERVAL
                         os.kill(process.pid, child.TIME_LIMIT_SIGNAL)
                 elif clock.monotonic() > self._deadline or (running is None and self.progress.silent_for > MAX_SILENCE):
-                    self.progress.running = None  # it is not the call's fault
+                    self.progress.running = None  # the end of the process is not the call's fault
                     return self._after_end(process, batch, None, may_finish_hooks=False)
             report = _decode_report(process.channel.recv_bytes())
         except (EOFError, OSError, msgspec.DecodeError):
@@ -177,7 +178,7 @@ class ProcessWorker(Worker):
                 "@command(time_limit=…)"
             )
         failure = report_stopped(codec.name_of_command(call.payload[HEADER_BYTES:]), kind, what, stack)
-        # The failure is committed even if its caller has given up, so that outcome() finds it.
+        # The failure is committed even if the call's caller has given up, so that outcome() finds the result.
         deadline = max(call.deadline, clock.monotonic() + self._proposal_timeout)
         return Report([replace(call, failure=failure, deadline=deadline)])
 

@@ -1,7 +1,8 @@
 """The node's `scheduler` thread, which adds scheduled calls to the leader's queue when they are due.
 
-The thread only reads, and what it has read may be out of date, because the worker checks each call again in its
-transaction (rule: scheduled calls). It queries the table when an entry has changed it, and otherwise sleeps.
+The thread only reads, and its information may be out of date, because the worker checks each call again in its
+transaction (rule: scheduled calls). The thread queries the table when an entry has changed the table, and otherwise
+sleeps.
 """
 
 from __future__ import annotations
@@ -41,13 +42,13 @@ class Scheduler(Component):
         super().__init__(server.state.raft.node_id, server.died)
         self._state = server.state
         self._alias = alias
-        self.failed_calls = 0  # as of the last query, and 0 on a follower. Any thread may read it
+        self.failed_calls = 0  # as of the last query, and 0 on a follower. Any thread may read this
         # What the last query has found, and in which term. Only this thread uses these fields.
         self._next_time = inf  # log time of the earliest waiting call
         self._term = 0
         self._read_at = -inf
         self._has_table = False
-        self._has_changed = False  # whether an entry has changed the table since. The monitor guards it
+        self._has_changed = False  # whether an entry has changed the table since. The monitor guards this
         server.state.entry_watch = EntryWatch(scheduled.may_change, self._note_change)
         self.add_thread("scheduler", self._main)
 
@@ -122,7 +123,10 @@ class Scheduler(Component):
 
 
 def warn_that_nothing_is_scheduled(server: RaftServer) -> None:
-    """For a process that only acts as the node briefly. It may be in the middle of a migration, so it runs no calls."""
+    """For a process that only acts as the node briefly.
+
+    Such a process may be in the middle of a migration, so it runs no calls.
+    """
 
     def warn() -> None:
         server.state.entry_watch = None

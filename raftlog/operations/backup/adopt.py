@@ -2,7 +2,7 @@
 
 To adopt a database, entry 1 of the log creates a single-node cluster and is applied like any other entry. raftlog's
 tables are created next to the project's, whose existing rows become the state at entry 1. The log begins after that
-entry, as if it had been compacted, so a joining node receives a snapshot that includes those rows.
+entry, as if the entry had been compacted, so a joining node receives a snapshot that includes those rows.
 
 Nothing is proposed during an adoption. An interrupted adoption starts over with the same cluster ID.
 
@@ -62,7 +62,7 @@ def earlier_log(settings: Settings, applied_index: int) -> str:
 
 
 def has_begun(settings: Settings) -> bool:
-    """Return whether an adoption has begun. Call it only if there is no earlier log, which also has a cluster ID."""
+    """Return whether an adoption has begun. Call this only if there is no earlier log, which also has a cluster ID."""
     try:
         return bool(load_metadata(RealFileSystem(), str(settings.data_dir)).cluster_id)
     except FileNotFoundError:
@@ -70,7 +70,7 @@ def has_begun(settings: Settings) -> bool:
 
 
 def count_files(settings: Settings) -> int:
-    """Return the number of files that adopt() would replicate. Raises SnapshotError or OSError if it could not."""
+    """Return the number of files that adopt() would replicate. Raises SnapshotError or OSError if adopt() could not."""
     if not is_configured():
         return 0
     check_root(media := Media(settings.data_dir, django_settings.MEDIA_ROOT))

@@ -2,9 +2,9 @@
 
     magic (8), CRC32 of the rest (4, little-endian), signature of the Piece (32), Piece in msgpack
 
-A piece is either read in full or rejected. It records the term of the entry before its first one, which together with
-the index proves that it follows a given piece or snapshot (Log Matching, §5.3).
-The functions are stateless and run on the caller's thread.
+A piece is either read in full or rejected. A piece records the term of the entry before its first one, which together
+with the index proves that the piece follows a given piece or snapshot (Log Matching, §5.3). The functions are stateless
+and run on the caller's thread.
 """
 
 from __future__ import annotations

@@ -25,7 +25,8 @@ def move_aside(settings: Settings) -> Iterator[str]:
     """Clear this host's data directory and database, yielding a line for each step. The node must be stopped.
 
     The directory is moved first, so after an interruption the node finds a database without a log and waits for repair.
-    In the other order, it would rebuild the old database from its log. Raises DirectoryInUse, OSError, DatabaseError.
+    In the other order, the node would rebuild the old database from its log. Raises DirectoryInUse, OSError,
+    DatabaseError.
     """
     stamp = now_stamp()
     yield from move_directory(settings, stamp)

@@ -49,7 +49,7 @@ def describe_applied(state: ConsensusState, store: LogStore, index: int) -> LogB
 
 
 def _with_log_time(store: LogStore, base: LogBase) -> LogBase:
-    """Return `base` with the exact log time of its entry, if that is still in the log."""
+    """Return `base` with the exact log time of the base's entry, if the entry is still in the log."""
     if base.index < store.first_index:
         return base
     run = store.read(base.index, base.index, 1).runs[0]
@@ -57,7 +57,10 @@ def _with_log_time(store: LogStore, base: LogBase) -> LogBase:
 
 
 def describe_here(settings: Settings) -> Describe:
-    """Return a Describe for processes other than the node. It asks the node or, if that is stopped, reads its log."""
+    """Return a Describe for processes other than the node.
+
+    The function asks the node or, if the node is stopped, reads the node's log.
+    """
 
     def describe(index: int, term: int) -> LogBase:
         try:
@@ -135,7 +138,8 @@ def verify_storage(
 ) -> tuple[SnapshotHeader, int]:
     """Verify the newest backup of any cluster with this name, and the archive after it, using a copy in `directory`.
 
-    Returns the backup's header, and the number of archived entries that follow it. Raises BackupError, WrongSignature.
+    Returns the backup's header, and the number of archived entries that follow the backup. Raises BackupError,
+    WrongSignature.
     """
     stores = stores_of(open_storage_named(alias), settings.cluster)
     found = [(snapshot, store) for store in stores for snapshot in store.snapshots()]

@@ -1,6 +1,6 @@
 """`raft restore`: builds the first node of a new cluster from a snapshot and the archived entries that follow it.
 
-The data directory is created as if its log had been compacted up to the snapshot. The archived entries are appended up
+The data directory is created as if the log had been compacted up to the snapshot. The archived entries are appended up
 to the goal, followed by a configuration with this node as the only voter. A sole voter commits its whole log, so the
 node applies these entries at startup like any others.
 
@@ -75,7 +75,8 @@ class Restored:
 def choose_snapshot(store: BackupStore, goal: Goal, name: str = "") -> StoredSnapshot:
     """The newest snapshot that is not beyond the goal. Raises BackupError.
 
-    A snapshot has no entries from after its creation. Its name gives that time in whole seconds, so a second is added.
+    A snapshot has no entries from after its creation. The snapshot's name gives that time in whole seconds, so a second
+    is added.
     """
     snapshots = [snapshot for snapshot in store.snapshots() if not name or snapshot.name == name]
     if not snapshots:
@@ -209,7 +210,7 @@ def restore(
     *,
     replace: bool = False,
 ) -> Restored:
-    """Create this host's data directory and database from the snapshot at `path` and the entries after it.
+    """Create this host's data directory and database from the snapshot at `path` and the entries after that snapshot.
 
     With `replace`, the old ones are moved aside once the new database is complete, and `note` is called for each. The
     caller must have run check_signature() and refuse_unusable(). Raises BackupError, WrongSignature,

@@ -73,7 +73,8 @@ class BackupStore:
     def save(self, name: str, source: BinaryIO) -> None:
         """Store all of `source` under `name`, replacing any existing (possibly incomplete) file.
 
-        An object store shows a file only once it is complete. On a file system, it is written under a temporary name.
+        An object store shows a file only once it is complete. On a file system, the file is written under a temporary
+        name.
         """
         whole, size = f"{self.directory}/{name}", source.seek(0, os.SEEK_END)
         target = f"{whole}.part" if isinstance(self.storage, FileSystemStorage) else whole
@@ -81,7 +82,7 @@ class BackupStore:
         with _errors(self.directory):
             if target != whole:
                 self._make_private_directory()
-            if self.storage.exists(target):  # else Django would store it under another name
+            if self.storage.exists(target):  # else Django would store the file under another name
                 self.storage.delete(target)
             saved = target
             try:

@@ -1,4 +1,4 @@
-"""Reads what `raft recover` needs to know about a surviving node, from its data directory or a report of it."""
+"""Reads what `raft recover` needs to know about a surviving node, from its data directory or from a report."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Survivor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     node_id: str
     cluster: str  # name
-    # From the newest configuration in its log, and from `metadata`. They differ if a recovery was interrupted.
+    # From the newest configuration in the node's log, and from `metadata`. They differ if a recovery was interrupted.
     cluster_id: str
     directory_cluster_id: str
     incarnation: str
@@ -37,7 +37,8 @@ class Survivor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     last_log_time: int
     configuration_index: int
     configuration: Configuration
-    # Its disk lost entries that it had acknowledged, and it has not fetched them again yet (consensus/recovery.py).
+    # The node's disk lost entries that the node had acknowledged, and the node has not fetched them again yet
+    # (consensus/recovery.py).
     is_recovering: bool = False
 
     @property
@@ -79,7 +80,7 @@ def read_directory(directory: str | os.PathLike[str]) -> Survivor:
 
 
 def other_members(settings: Settings) -> dict[str, str]:
-    """Return {ID: address} of the other members: those in MEMBERS, then those that only this host's log has."""
+    """Return {ID: address} of the other members: the ones in MEMBERS, then the ones that only this host's log has."""
     members = dict(settings.members)
     with suppress(SurvivorError):  # a new host has no log
         for node_id, server in read_directory(settings.data_dir).configuration.servers.items():

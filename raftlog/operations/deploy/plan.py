@@ -182,7 +182,7 @@ def _allowed_host() -> str:
 def _served(kind: str, settings: Settings, *, is_wanted: bool | None) -> Served | None:
     """Return what nginx serves for STATIC_URL or MEDIA_URL, if that is a path of this site.
 
-    By default, a path that the project routes is left to the project, because its view may check permissions.
+    By default, a path that the project routes is left to the project, because the project's view may check permissions.
     """
     if not (url := _path_of_site(kind)):
         return None

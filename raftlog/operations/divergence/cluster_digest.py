@@ -5,8 +5,8 @@ table sums are equal and their running hashes do not differ. Two nodes at differ
 still applying entries, only the log has changed their rows, and their running hashes at the lower index are equal. An
 unhashed table must have the same remainder on both (operations/divergence/scan.py).
 
-The reference is the node that matches the most voters. The others are compared with it row by row, and a row only
-counts as different if no entry after the lower of the two indexes has written it.
+The reference is the node that matches the most voters. The others are compared with the reference row by row, and a row
+only counts as different if no entry after the lower of the two indexes has written that row.
 
 Nodes with the same rows then compare the values they compute from them in the same way (rule: computed values).
 """
@@ -200,7 +200,7 @@ def describe_member(member: MemberDigest, identical: set[str], different: set[st
 
 
 def find_reference(done: list[MemberDigest], voters: list[str], leader_id: str) -> tuple[MemberDigest | None, set[str]]:
-    """Return the node that matches the most voters, and the nodes that match it."""
+    """Return the node that matches the most voters, and the nodes that match that node."""
     if not done:
         return None, set()
 
@@ -219,7 +219,7 @@ def find_reference(done: list[MemberDigest], voters: list[str], leader_id: str) 
 def are_identical(member: MemberDigest, other: MemberDigest) -> bool:
     lower, higher = sorted(int(each.status["index"]) for each in (member, other))
     here, there = member.hashes.get(lower), other.hashes.get(lower)
-    hashes_equal = here == there if here and there else None  # None: a node no longer remembers it
+    hashes_equal = here == there if here and there else None  # None: a node no longer remembers the hash
     if lower == higher:
         ours, theirs = ({name: t["sum"] for name, t in each.status["tables"].items()} for each in (member, other))
         return ours == theirs and hashes_equal is not False
@@ -268,7 +268,7 @@ def compare(
         ):
             continue
         rows: list[Data]
-        differs = at_one_index  # the sums prove it; at different indexes, only a differing row does
+        differs = at_one_index  # the sums prove a difference; at different indexes, only a differing row does
         try:
             found_rows = row_differences(member.ask_about_rows, reference.ask_about_rows, table)
             rows = [{"key": each.key, "reference": each.there, "node": each.here} for each in found_rows]

@@ -1,11 +1,11 @@
 """A thread that checks this node's database against its own log and against its peers (rule: fingerprints).
 
-Once a second, the *compare* thread asks each peer for its running hash and compares it with the local one at the same
-index. If they differ, it collects the hashes of all voters, and a node that disagrees with the majority has diverged.
-This thread also decides the outcome of entries that the apply thread is holding (apply/held.py).
+Once a second, the *compare* thread asks each peer for the peer's running hash and compares that hash with the local one
+at the same index. If they differ, the thread collects the hashes of all voters, and a node that disagrees with the
+majority has diverged. This thread also decides the outcome of entries that the apply thread is holding (apply/held.py).
 
-A diverged node stops serving: it refuses linearizable reads and proposals, and does not lead. It reports the first
-entry and the rows that differ, and applies no further entries, even after a restart.
+A diverged node stops serving: it refuses linearizable reads and proposals, and does not lead. The node reports the
+first entry and the rows that differ, and applies no further entries, even after a restart.
 """
 
 from __future__ import annotations
@@ -66,11 +66,12 @@ class Comparison(Component):
         self.divergence: Divergence | None = None
         # Peers that differ from this node and the majority, each with the reason. Written by the compare thread.
         self.differing: dict[str, str] = {}
-        # Peer -> the last index at which it had the same running hash. Written by the compare thread.
+        # Peer -> the last index at which that peer had the same running hash. Written by the compare thread.
         self.in_sync: dict[str, int] = {}
-        # If nodes differ and no majority is known to agree, a description of that. Written by the compare thread.
+        # If nodes differ and no majority is known to agree, a description of the difference. Written by the compare
+        # thread.
         self.undecided = ""
-        # Saves acknowledged writes that the majority has rejected. The node sets it before the threads start.
+        # Saves acknowledged writes that the majority has rejected. The node sets this before the threads start.
         self.save_lost_writes: SaveLostWrites = lambda indexes, reason: None
         # (history, index, peer): this database differs from the majority's from that entry on. Set by _diverged().
         self._overruled: tuple[History, int, str] | None = None
@@ -229,7 +230,8 @@ class Comparison(Component):
             self._watch.want_snapshot(history, index, reason)
             return
 
-        # No host has the transaction if the primary's server has lost it, or if that member has been removed.
+        # No host has the transaction if the primary's server has lost the transaction, or if that member has been
+        # removed.
         is_lost = primary.node_id == self._node_id and not primary.has_committed_here
         may_decide = is_lost or primary.node_id not in configuration.servers
         failing = {self._node_id, *(peer for peer, answer in answers.items() if answer["failed"])}
@@ -244,7 +246,7 @@ class Comparison(Component):
             )
 
     def _note_failure(self, held: Held, silent: list[str]) -> None:
-        """Report that a held entry's failure is final. A `silent` peer may have applied and acknowledged it."""
+        """Report that a held entry's failure is final. A `silent` peer may have applied and acknowledged the entry."""
         if self._failed_index == held.index or not held.cause.is_refusal:
             return
         self._failed_index = held.index
@@ -252,7 +254,7 @@ class Comparison(Component):
         fields = log_fields("entry_failed", node=self._node_id, index=held.index, reason=held.cause.summary)
         logger.warning("%s: %s. Its caller gets this error", self._node_id, text, extra=fields)
         if silent:
-            with suppress(OSError):  # save_lost_writes() has logged it, and the entry is still in the log
+            with suppress(OSError):  # save_lost_writes() has logged the error, and the entry is still in the log
                 self.save_lost_writes([held.index], f"{text}; {', '.join(silent)} may have acknowledged it")
 
     def _ask_all(self, index: int) -> dict[str, dict[str, Any]]:
@@ -261,7 +263,7 @@ class Comparison(Component):
     def _judge(
         self, history: History, index: int, answers: dict[str, dict[str, Any]], held: Held | None = None
     ) -> None:
-        """Find the value of the running hash at `index` that a majority of the voters has, and act on it."""
+        """Find the value of the running hash at `index` that a majority of the voters has, and act on that value."""
         watch, voters = self._watch, self._service.state.raft.configuration.all_voters
         mine = held.value if held is not None else history.value_at(index)
         is_all_known = all(answer["at"] is not None or answer["applied"] >= index for answer in answers.values())
@@ -289,7 +291,7 @@ class Comparison(Component):
             self._diverged(history, index, next(node for node in sorted(values) if values[node] == best))
 
     def _note(self, peer: str, text: str) -> None:
-        """Record how a peer differs from the majority. An empty `text` means that it does not."""
+        """Record how a peer differs from the majority. An empty `text` means no difference."""
         if text and peer not in self.differing:
             fields = log_fields("divergence_found", node=self._node_id, peer=peer, reason=text)
             logger.error(
@@ -308,7 +310,7 @@ class Comparison(Component):
         return sorted(self._service.state.raft.configuration.servers.keys() - {self._node_id})
 
     def _ask(self, peer: str, index: int) -> dict[str, Any] | None:
-        """Return the peer's fingerprint at `index`, or None if it does not respond."""
+        """Return the peer's fingerprint at `index`, or None if the peer does not respond."""
         try:
             answer: dict[str, Any] = self._ask_peer(peer, "fingerprint", {"index": index})
         except (RaftlogError, OSError):

@@ -1,10 +1,10 @@
 """Compares the definitions of all objects between PostgreSQL hosts (rule: same definitions).
 
-An entry verifies only the objects that it changes. Another program can change the schema on one server at any time, so
-the leader also compares all definitions once a minute, and so do `raft digest` and `raft check`.
+An entry verifies only the objects that the entry changes. Another program can change the schema on one server at any
+time, so the leader also compares all definitions once a minute, and so do `raft digest` and `raft check`.
 
 A difference is only reported. The host continues to serve, because an index or a privilege that an administrator has
-added may do no harm. An entry that it cannot apply for that reason makes it fetch a snapshot.
+added may do no harm. An entry that the host cannot apply for that reason makes the host fetch a snapshot.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ AskDefinitions = Callable[[str, dict[str, Any]], Any]
 class Definitions(msgspec.Struct, frozen=True):
     """The objects of one database."""
 
-    schema_index: int  # the last entry that has changed its schema
+    schema_index: int  # the last entry that has changed the node's schema
     major_version: int  # of PostgreSQL
     digests: dict[str, bytes]  # by the name of each object
 
@@ -101,7 +101,7 @@ def compare_definitions(ask: AskDefinitions, node_ids: Sequence[str]) -> Definit
 
 
 def compare_members(settings: Settings, addresses: Mapping[str, str]) -> DefinitionReport:
-    """Like compare_definitions(), for a subcommand. `addresses` has those of the members' nodes, by node ID."""
+    """Like compare_definitions(), for a subcommand. `addresses` has the addresses of the members' nodes, by node ID."""
 
     def ask_member(node_id: str, arguments: dict[str, Any]) -> Any:
         with closing(connect(settings, addresses[node_id], connect_timeout=CONNECT_TIMEOUT)) as client:
@@ -124,7 +124,7 @@ def _fetch(ask: AskDefinitions, node_ids: Sequence[str]) -> dict[str, Definition
 
 def _differences(found: Mapping[str, Definitions]) -> Iterator[DefinitionDifference]:
     names = {name for each in found.values() for name in each.digests}
-    # A table's name is shorter than those of its parts, so the likely cause comes first.
+    # A table's name is shorter than the names of its parts, so the likely cause comes first.
     for name in sorted(names, key=lambda name: (len(name), name)):
         owners = {node_id: each for node_id, each in found.items() if name in each.digests}
         should_exist = _most_common([node_id in owners for node_id in found])
@@ -150,7 +150,7 @@ class DefinitionCheck(Component):
         self._raft = service.state.raft
         self._read = read
         self._ask = ask
-        self._sentences: dict[str, str] = {}  # by node. The thread replaces it, and others read it without a lock
+        self._sentences: dict[str, str] = {}  # by node. The thread replaces the dict, and others read it without a lock
         self.add_thread("definitions", self._main)
 
     def status(self) -> dict[str, Any]:

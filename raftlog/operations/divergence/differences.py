@@ -37,7 +37,8 @@ CHUNK_BYTES: Final = 8 << 20
 FIRST_CHUNK: Final = 8  # rows
 MAX_ROWS: Final = 10  # maximum number of differing rows to report
 SHOWN: Final = 200  # maximum number of characters or bytes to show of a value
-COMPUTED: Final = " (computed)"  # table name suffix that selects its rows along with the values each host computes
+# Table name suffix that selects its rows along with the values each host computes.
+COMPUTED: Final = " (computed)"
 
 
 class Snapshot(Protocol):
@@ -48,7 +49,7 @@ class Snapshot(Protocol):
         """The last entry applied in this view. Raises a driver error if the database was never replicated."""
 
     def stored_fingerprints(self) -> dict[str, bytes]:
-        """Table -> the sum of its row hashes, as maintained by the apply thread. It is partial if unhashed."""
+        """Table -> the sum of its row hashes, as maintained by the apply thread. The sum is partial if unhashed."""
 
     def versions(self, table: str) -> TableVersions: ...
 
@@ -71,7 +72,7 @@ class Snapshot(Protocol):
     def image(self, table: str, key: list[Any]) -> list[Any] | None: ...
 
     def virtual_table_contents(self) -> Iterator[tuple[str, Iterator[Sequence[Any]], bool]]:
-        """Yield each table that hosts maintain locally, its contents, and whether it is intact."""
+        """Yield each table that hosts maintain locally, its contents, and whether the table is intact."""
 
     def computing_tables(self) -> list[str]:
         """Tables with values that each host computes for itself. Append COMPUTED to a name to read them."""
@@ -121,8 +122,8 @@ class DifferingRow(msgspec.Struct, frozen=True):
     """What the status and the node's log say about a RowDifference (rule: secrets). `raft digest` shows the values."""
 
     table: str
-    key: list[Any]  # only its integers
-    columns: list[str]  # those that differ
+    key: list[Any]  # only the key's integers
+    columns: list[str]  # the ones that differ
     missing: str = ""  # "here" or "there", if only one side has the row
 
     def __str__(self) -> str:
@@ -140,7 +141,7 @@ class ScanEnded(Exception):
 
 
 class GivesWay(Exception):
-    """A table's scan has to start over, because a schema change is waiting for it."""
+    """A table's scan has to start over, because a schema change is waiting for the scan."""
 
 
 def pausing(ended: threading.Event, rest: float, max_rest: float) -> Callable[[], None]:
@@ -165,7 +166,7 @@ def sum_rows(
 ) -> tuple[int, bytes]:
     """Return the number of rows between two keys, and the sum of their hashes.
 
-    `on_chunk` is called with the number of rows in each chunk. It may sleep, or raise to end the scan.
+    `on_chunk` is called with the number of rows in each chunk. The callback may sleep, or raise to end the scan.
     """
     total = count = 0
     limit = min(FIRST_CHUNK, CHUNK)
@@ -242,7 +243,7 @@ def answer_sum(reader: TableReader, arguments: dict[str, Any]) -> bytes:
 
 
 def answer_row(reader: TableReader, arguments: dict[str, Any]) -> dict[str, Any]:
-    """Return one row and its key, with secrets hidden, and an index by which it was last written."""
+    """Return one row and its key, with secrets hidden, and an index by which the row was last written."""
     table, key = arguments["table"], arguments["key"]
     with reader.snapshot() as snapshot:
         image = snapshot.image(table, key)
@@ -333,7 +334,7 @@ class Divergence(msgspec.Struct, frozen=True):
     """Describes how this node's database differs from the majority's. Also sent with the divergence_found signal."""
 
     node_id: str
-    # The first entry after which it differs. Unless `is_exact` is true, an older entry may be responsible.
+    # The first entry after which the database differs. Unless `is_exact` is true, an older entry may be responsible.
     index: int
     is_exact: bool
     # "transaction", "schema", BY_HAND or "unknown".
@@ -367,7 +368,8 @@ class Diagnoser:
     _reader: TableReader | None  # None if rows cannot be read
     _ask_peer: Callable[[str, str, dict[str, Any]], Any]  # (peer, request, arguments). Raises RaftlogError, OSError
     _peers: list[str]
-    _read_entry: Callable[[int], bytes | None]  # returns an entry's payload from this node's log, or None if it is gone
+    # Returns an entry's payload from this node's log, or None if the entry is gone.
+    _read_entry: Callable[[int], bytes | None]
     _is_late: Callable[[], bool]
 
     def _first_difference(self, index: int, peer: str) -> tuple[int, bool]:
@@ -393,7 +395,7 @@ class Diagnoser:
             tables = sorted(table for table in mine.keys() | theirs.keys() if mine.get(table) != theirs.get(table))
         else:
             tables = self._all_tables()
-        if self._is_changed_by_hand(tables):  # the entry only brought it to light
+        if self._is_changed_by_hand(tables):  # the entry only brought the difference to light
             return self._at_or_before(index, BY_HAND, tables, self._rows(tables, peer), peer)
         if not is_exact:
             return self._at_or_before(index, "unknown", [], self._rows(tables, peer), peer)
@@ -428,7 +430,7 @@ class Diagnoser:
         return Divergence(self._node_id, index, False, cause, tables, rows, peer)
 
     def _fingerprint(self, peer: str, index: int) -> dict[str, Any]:
-        """Return a peer's response about its running hash at `index`, or {} if it does not respond."""
+        """Return a peer's response about its running hash at `index`, or {} if the peer does not respond."""
         return self._asking(peer, lambda ask: ask("fingerprint", {"index": index})) or {}
 
     def _all_tables(self) -> list[str]:

@@ -1,9 +1,9 @@
 """The node's side of `raft digest`: hash the rows of all replicated tables in one snapshot.
 
-Each node opens a snapshot at its current position and hashes the rows. It then answers requests about them until it
-has been idle for a while. Entries continue to be applied in the meantime.
+Each node opens a snapshot at its current position and hashes the rows. The node then answers requests about them until
+it has been idle for a while. Entries continue to be applied in the meantime.
 
-The checksums are the same as those that the apply thread maintains, but are computed from the rows themselves.
+The checksums are the same as the ones that the apply thread maintains, but are computed from the rows themselves.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ ENDED: Final = "ended"
 DAMAGED: Final = b"damaged"  # replaces the expected checksum of a corrupt virtual table
 
 KEPT: Final = 60.0  # seconds that a snapshot is kept after the last request
-REST: Final = 0.5  # idle time after each chunk, relative to the time it took
+REST: Final = 0.5  # idle time after each chunk, relative to the time the chunk took
 MAX_REST: Final = 0.1  # seconds
 
 
@@ -64,7 +64,7 @@ class PinnedReader:
         return self.pinned
 
     def has_interrupted_commit(self) -> bool:
-        return False  # it has its snapshot already
+        return False  # the reader has its snapshot already
 
     @contextlib.contextmanager
     def snapshot(self) -> Iterator[Snapshot]:
@@ -87,14 +87,14 @@ class Digest(threading.Thread):
         super().__init__(name="raftlog-digest", daemon=True)
         self._reader = reader
         self._tables = tables
-        self.standing = standing  # why this node had diverged or stopped serving when the digest began, if it had
-        self.ended = threading.Event()  # Digests sets it to end the thread
+        self.standing = standing  # why this node had diverged or stopped serving when the digest began, if so
+        self.ended = threading.Event()  # Digests sets this to end the thread
         self._pause = pausing(self.ended, REST, MAX_REST)
-        self._asked_at = clock.monotonic()  # each request sets it, from its own thread
+        self._asked_at = clock.monotonic()  # each request sets this, from its own thread
         # This thread writes the fields below. Any thread may read them.
         self.state = HASHING
         self.error = ""  # why the digest failed, if it did
-        self.index = 0  # the snapshot's applied index, or 0 until it is open
+        self.index = 0  # the snapshot's applied index, or 0 until the snapshot is open
         self.rows = 0  # hashed so far
         self.found: dict[str, dict[str, Any]] = {}  # table -> row count, computed checksum and stored checksum
         self.computed: dict[str, dict[str, Any]] = {}  # the sums with what this host computes (rule: computed values)
@@ -128,7 +128,7 @@ class Digest(threading.Thread):
             self.state = ENDED
         except ScanEnded:
             self.state = ENDED
-        except Exception as error:  # noqa: BLE001  (of any driver; status() reports it)
+        except Exception as error:  # noqa: BLE001  (of any driver; status() reports the error)
             self.state, self.error = FAILED, error_without_values(f"{type(error).__name__}: {error}")
             logger.warning(
                 "a digest failed: %s. Fix the cause and run `manage.py raft digest` again",
@@ -166,7 +166,7 @@ class Digest(threading.Thread):
             self._count(0)
 
     def _count(self, rows: int) -> None:
-        """Count a chunk, then sleep in proportion to its duration so that the node's other threads get the GIL."""
+        """Count a chunk, then sleep in proportion to its duration so that other threads get the GIL."""
         self.rows += rows
         self._pause()
 
@@ -185,7 +185,7 @@ class Digests(Component):
         self._open_reader = open_reader
         self._standing = standing
         self._lock = threading.Lock()  # guards the two fields below
-        # The latest digest, if any, which may have ended, and its random ID.
+        # The latest digest, if any, which may have ended, and that digest's random ID.
         self._digest: Digest | None = None
         self._id = b""
 
@@ -231,6 +231,6 @@ class Digests(Component):
 
     @request("digest_end")
     def _end(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        with contextlib.suppress(RaftlogError):  # it is gone already
+        with contextlib.suppress(RaftlogError):  # the digest is gone already
             self._find(arguments).ended.set()
         return {}

@@ -1,7 +1,7 @@
 """Finds the writes that this host has applied and a majority has rejected (rule: always a result).
 
-A host acknowledges a write as soon as it has applied it. If the other hosts' databases reject that entry, the majority
-wins and a snapshot replaces this database. The write is saved first so that it does not vanish unnoticed.
+A host acknowledges a write as soon as the write is applied there. If the other hosts' databases reject that entry, the
+majority wins and a snapshot replaces this database. The write is saved first so that it does not vanish unnoticed.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from raftlog.operations.divergence.differences import Ask
 
 RESULTS: Final = "fingerprint_results"  # name of the request that answer_results() answers
 
-# Writes the entries with these indexes and the reason to a file, and reports it. Raises OSError.
+# Writes the entries with these indexes and the reason to a file, and reports the file. Raises OSError.
 SaveLostWrites = Callable[[list[int], str], None]
 
 

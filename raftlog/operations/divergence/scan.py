@@ -1,9 +1,10 @@
 """The background scan, which compares tables with their checksums (rule: fingerprints).
 
-It reads all tables at startup, after an outside change, and every hour. It also reads a table soon after an entry has
-left it *unhashed*. The checksum of such a table lacks a constant, the remainder, which is the same on all hosts with
-the same rows. A node that finds one remainder on a majority of the voters proposes it, and that entry completes the
-checksum everywhere. A host with other rows then differs from its own checksum, as it would after an edit.
+The scan reads all tables at startup, after an outside change, and every hour. The scan also reads a table soon after an
+entry has left that table *unhashed*. The checksum of such a table lacks a constant, the remainder, which is the same on
+all hosts with the same rows. A node that finds one remainder on a majority of the voters proposes that remainder, and
+that entry completes the checksum everywhere. A host with other rows then differs from its own checksum, as after an
+edit.
 """
 
 from __future__ import annotations
@@ -35,7 +36,8 @@ logger = logging.getLogger("raftlog.divergence")
 INTERVAL: Final = 1.0  # seconds between checks for work
 SCRUB_INTERVAL: Final = 3600.0  # seconds between routine scans
 FIRST_SCAN_DELAY: Final = 60.0  # seconds until the first scan on a node that has no peers
-UNHASHED_DELAY: Final = 5.0  # seconds until an unhashed table is read, because the next migration may change it again
+# Seconds until an unhashed table is read, because the next migration may change the table again.
+UNHASHED_DELAY: Final = 5.0
 PROPOSAL_TIMEOUT: Final = 1.0  # seconds; short, so that the node can stop
 # The ratio of a scan's idle time to its working time: after an outside change, and for all other scans.
 REST_AFTER_CHANGE: Final = 1.0
@@ -70,8 +72,9 @@ class Scanner(Component):
         self._disputed: list[str] = []  # tables whose remainders differ between voters, without a majority
         self._stale: dict[str, str] = {}  # table -> how one of its indexes is stale, as of the last routine scan
         self._changes_seen = 0  # how many changes by other programs the last whole scan has covered
-        self._has_found_edit = False  # whether a scan has found an edit, even if its rows could not be identified
-        self.add_thread("scan", self._main, inf)  # it is throttled, and may take hours
+        # Whether a scan has found an edit, even if the edited rows could not be identified.
+        self._has_found_edit = False
+        self.add_thread("scan", self._main, inf)  # the scan is throttled, and may take hours
 
     def status(self) -> dict[str, Any]:
         warnings = [
@@ -120,7 +123,8 @@ class Scanner(Component):
                     fields = log_fields("scan_failed", node=self._node_id, reason=INTERRUPTED)
                     logger.warning("%s: %s", self._node_id, INTERRUPTED, extra=fields)
                     return False
-                # Another program's table is reported with the definitions. Its rows matter once they would be lost.
+                # Another program's table is reported with the definitions. That table's rows matter once they would be
+                # lost.
                 for table, index, found in remainders(reader, pause, tables, with_unreplicated=before_snapshot):
                     if history is not self._watch.history and not before_snapshot:
                         return False  # the database was replaced

@@ -1,4 +1,4 @@
-"""Redacts secrets, such as session keys, password hashes and tokens, from rows and commands that are displayed.
+"""Redacts secrets, such as Django session keys, password hashes and tokens, from rows and commands that are displayed.
 
 Permissions decide who sees a row at all (rule: secrets). This is a second precaution, because those who may view users
 or sessions must still not be able to log in as them. It goes by the name of the table, column, command or argument, and

@@ -73,7 +73,7 @@ REJECTED: Final = "rejected"  # the entry is committed, but took no effect
 PENDING: Final = "pending"  # this host has not applied the entry yet
 UNKNOWN: Final = "unknown"  # this host's database cannot tell whether the entry was rejected
 SHOWN: Final = 60  # characters of a value in a line
-# The words that say what kind of statement it is. Anything after them may be a value.
+# The words that say what kind of statement this is. Anything after them may be a value.
 _KEYWORDS: Final = re.compile(
     r"(\s*(ALTER|ANALYZE|COMMENT|CREATE|DELETE|DOMAIN|DROP|EXTENSION|FUNCTION|GRANT|INDEX|INSERT|MATERIALIZED|OR|POLICY"
     r"|REFRESH|REINDEX|REPLACE|REVOKE|SCHEMA|SEQUENCE|TABLE|TRIGGER|TRUNCATE|TYPE|UNIQUE|UPDATE|VIEW|VIRTUAL)\b)+",
@@ -84,7 +84,8 @@ _KEYWORDS: Final = re.compile(
 class Visibility(NamedTuple):
     """Which of the application's values a description includes (rule: secrets)."""
 
-    arguments: bool  # those of commands, as well as actors, idempotency keys, and the names of files and channels
+    # The arguments of commands, as well as actors, idempotency keys, and the names of files and channels.
+    arguments: bool
     statements: bool  # the text of SQL statements
     rows_of: Callable[[str], bool]  # whether the keys and values of this table are included
 
@@ -100,7 +101,7 @@ class Columns(NamedTuple):
     key: Sequence[int]
 
 
-# (table, digest of its schema when the entry was written) -> its columns, or None if that schema is unknown.
+# (table, digest of the table's schema when the entry was written) -> the columns, or None if that schema is unknown.
 ColumnsOf = Callable[[str, bytes], Columns | None]
 
 
@@ -170,7 +171,10 @@ def _members(payload: bytes) -> dict[str, Any]:
 def _calls(
     entry: dict[str, Any], write_set: WriteSet, group: CallGroup, columns_of: ColumnsOf, visible: Visibility
 ) -> list[dict[str, Any]]:
-    """Describe the calls that a worker has run. The session and sequence number of each item are its caller's."""
+    """Describe the calls that a worker has run.
+
+    The client session and sequence number of each item are its caller's.
+    """
     steps_of: dict[int, list[Step]] = {}
     steps: list[Step] = []
     for step in write_set.steps:
@@ -209,7 +213,7 @@ def _arguments(call: CallRecord, visible: Visibility) -> dict[str, Any]:
         return {"arguments": None}
     try:
         body = codec.decode_command(call.body)
-    except msgspec.DecodeError:  # the worker has refused it too
+    except msgspec.DecodeError:  # the worker has refused the call too
         return {"arguments": None}
     key = {"idempotency_scope": body.keyed.scope, "idempotency_key": body.keyed.key} if body.keyed else {}
     return {"arguments": body.arguments} | key
@@ -251,7 +255,7 @@ def _other_changes(step: Step, visible: Visibility) -> Iterator[dict[str, Any]]:
     elif isinstance(step, Statistics):
         yield from [{"operation": "statement", "sql": f"ANALYZE {table}"} for table in step.tables]
     elif isinstance(step, Replay):
-        sql = step.sql if visible.statements else OMITTED  # on PostgreSQL it contains the parameters
+        sql = step.sql if visible.statements else OMITTED  # on PostgreSQL the SQL contains the parameters
         yield {"operation": "statement", "table": step.table, "sql": sql, "count": step.count}
     elif isinstance(step, Addition):
         where = {step.where.replace(f'"{step.table}".', "").replace('"', ""): step.parameters} if step.where else {}
@@ -327,7 +331,7 @@ def plain(value: Any) -> Any:
 
 
 def line_of(entry: dict[str, Any]) -> str:
-    """One line that says what the entry does, who has made it, and why it was rejected."""
+    """One line that says what the entry does, who has made it, and why the entry was rejected."""
     notes = ["scheduled"] if entry.get("scheduled") else []
     if entry.get("actor") and entry["actor"]["user"]:
         notes.append(f"user {shorten(entry['actor']['user'])}")
@@ -355,7 +359,7 @@ def summary_of(entry: dict[str, Any]) -> str:
         members = entry["members"]
         parts = [f"{name} {', '.join(members[name])}" for name in ("voters", "outgoing", "learners") if members[name]]
         return "; ".join(parts)
-    return f"session {entry['session']} of {entry['opened_by']}" if "opened_by" in entry else ""
+    return f"client session {entry['session']} of {entry['opened_by']}" if "opened_by" in entry else ""
 
 
 def _call_line(call: dict[str, Any]) -> str:

@@ -1,7 +1,8 @@
 """`history()` yields the calls of commands that have taken effect or failed, from the archive and this host's log.
 
-A call in the log has not necessarily happened. Its entry may be uncommitted or rejected (rule: rejected entries), the
-worker may have skipped it, or it may have got the recorded result of its idempotency key. None of those is reported.
+A call in the log has not necessarily happened. The call's entry may be uncommitted or rejected
+(rule: rejected entries), the worker may have skipped the call, or the call may have got the recorded result of its
+idempotency key. None of those calls is reported.
 """
 
 from __future__ import annotations
@@ -32,8 +33,8 @@ _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 _NEWEST: Final = 2**62  # an index beyond every entry
 
 Since = int | datetime.datetime | Sequence[int] | None
-Position = tuple[int, int]  # the index of an entry, and the number of a call in it
-LoggedCall = tuple[Position, int, CallRecord]  # with its log time
+Position = tuple[int, int]  # the index of an entry, and the number of a call in that entry
+LoggedCall = tuple[Position, int, CallRecord]  # with the entry's log time
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -41,17 +42,18 @@ class RecordedCall:
     """One call of a command, as `history()` yields it.
 
     Attributes:
-        index: The index of its entry, which calls that have committed together share.
-        position: The index and the call's number in that entry. Pass it as `since` to resume after this call.
-        time: The cluster's time when its entry was written, in UTC. It may be a little later than `context.now`.
+        index: The index of the call's entry, which calls that have committed together share.
+        position: The index and the call's number in that entry. Pass the position as `since` to resume after this call.
+        time: The cluster's time when the call's entry was written, in UTC. This time may be a little later than
+            `context.now`.
         command: The name of the command.
         actor: Who made the call, or None.
         arguments: The arguments that the caller gave, without defaults. They have their annotated types if the command
             still accepts them. Otherwise an Enum member is its value, and a dataclass is a dict.
         outcome: `"succeeded"`, or `"failed"` if the call raised an exception and so changed nothing.
-        result: What the function returned, or None if it failed.
+        result: What the function returned, or None if the call failed.
         error: The exception that `propose()` raised for a failed call, or None.
-        scheduled: Whether it ran as a scheduled call.
+        scheduled: Whether the command ran as a scheduled call.
     """
 
     index: int
@@ -67,11 +69,11 @@ class RecordedCall:
 
 
 class History(Iterator[RecordedCall]):
-    """The iterator that `history()` returns. Use it from the thread that created it.
+    """The iterator that `history()` returns. Use the iterator only in the thread that created it.
 
     Attributes:
-        last_index: The index at which it ends. Once you have processed all calls, save this as the next `since`, so
-            that your position stays in the log even if your commands are rare.
+        last_index: The index at which the iterator ends. Once you have processed all calls, save this as the next
+            `since`, so that your position stays in the log even if your commands are rare.
     """
 
     def __init__(self, calls: Iterator[LoggedCall], after: Position, names: frozenset[str], last_index: int) -> None:
@@ -103,8 +105,8 @@ def history(since: Since = 0, *, commands: Iterable[str | CommandFunction] = ())
         saved = call.position
     ```
 
-    It works on any host. It reads that host's log, and the archive for entries that the log no longer has. It covers
-    every call that had committed when you called it, and then ends.
+    This function works on any host. The iterator reads that host's log, and the archive for entries that the log no
+    longer has. The iterator covers every call that had committed when you called `history()`, and then ends.
 
     Args:
         since (int | tuple[int, int] | datetime | None): Where to start: after the entry with this index, after the call
@@ -117,8 +119,8 @@ def history(since: Since = 0, *, commands: Iterable[str | CommandFunction] = ())
 
     Raises:
         HistoryUnavailable: The entries from `since` on are no longer all kept, or `since` is beyond the end of the log.
-            Iterating raises it too, if entries are missing further on.
-        ReadNotConfirmed: This host cannot confirm that it is up to date.
+            Iterating raises this error too, if entries are missing further on.
+        ReadNotConfirmed: This host cannot confirm that its database is up to date.
         InsideTransaction: Called inside `atomic()`. You may open transactions while you iterate.
         TypeError: `since` has another type, or `commands` is a string.
     """

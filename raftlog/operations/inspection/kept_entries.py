@@ -17,14 +17,14 @@ from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.snapshots.signing import signing_keys
 from raftlog.utils import clock
 
-# Entry 1 is a cluster's first configuration. The log of an adopted database begins after it.
+# Entry 1 is a cluster's first configuration. The log of an adopted database begins after that entry.
 FIRST_WRITE: Final = 2
 WRITE_TIMEOUT: Final = 2.0  # seconds for the log's file to get an entry that this host has applied
 POLL_INTERVAL: Final = 0.02
 
 
 class KeptEntries:
-    """The entries up to `last_index`, which this host's database has applied. Only one thread may use it.
+    """The entries up to `last_index`, which this host's database has applied. Only one thread may use this.
 
     The methods raise HistoryUnavailable, the errors of the source, BackupError and WrongSignature.
     """
@@ -111,7 +111,7 @@ class KeptEntries:
 
     def _read_piece(self, index: int) -> list[EntryBatch]:
         stored = self._piece_with(index)
-        if stored is None:  # it may have been archived since the last listing
+        if stored is None:  # the entry may have been archived since the last listing
             self._list_pieces()
             stored = self._piece_with(index)
         if stored is None or self._store is None:

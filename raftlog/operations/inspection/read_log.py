@@ -42,14 +42,15 @@ from raftlog.raft.log import open_for_reading
 from raftlog.utils import clock, staleness
 
 WINDOW: Final = 2_000  # the most entries scanned at a time, working backwards from the end
-WINDOW_BYTES: Final = 8 << 20  # likewise, unless it is a single entry
+WINDOW_BYTES: Final = 8 << 20  # likewise, unless the window is a single entry
 READ_BYTES: Final = 1 << 20
 TIMEOUT: Final = 10.0  # seconds for one answer
 
 Matches = Callable[[dict[str, Any]], bool]
-# A quick test of a payload, given whether its entry was rejected. It is true for every entry that has a match.
+# A quick test of a payload, given whether its entry was rejected. The test is true for every entry that has a match.
 MayMatch = Callable[[bytes, bool], bool]
-# (first index, last index) -> what a database knows about these entries of the log, or None if it knows nothing.
+# (first index, last index) -> what a database knows about these entries of the log, or None if the database knows
+# nothing.
 RejectionsOf = Callable[[int, int], Rejections | None]
 
 
@@ -228,13 +229,13 @@ def rejections_of(settings: Settings, source: LogSource) -> RejectionsOf:
         try:
             port_of(connection)
             if connection.vendor == "sqlite" and not os.path.exists(connection.settings_dict["NAME"]):
-                return None  # connecting would create it
+                return None  # connecting would create the database
             with staleness.local_reads():
                 return read_rejections(connection, first, last)
         except (DatabaseError, ImproperlyConfigured, RaftlogError):  # a log can be read without its database
             return None
 
-    if isinstance(source, DirectorySource):  # it does not say which of its entries are committed
+    if isinstance(source, DirectorySource):  # a directory does not say which of its entries are committed
         is_own = os.path.realpath(source.name) == os.path.realpath(settings.data_dir)
         known = read(0, 0) if is_own else None
         if known is None or not agrees_with(source, known.applied_index, known.applied_term):

@@ -1,4 +1,4 @@
-"""Membership changes for subcommands and the admin: finds the leader, requests the change and waits for it."""
+"""Membership changes for subcommands and the admin: finds the leader, requests the change and waits for the result."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ FOLLOW_OR_CANCEL: Final = "Follow it with `manage.py raft members`, or cancel it
 
 
 class ChangeUnconfirmed(RaftlogError):
-    """The leader did not confirm the change in time. It may have started, and may still complete."""
+    """The leader did not confirm the change in time. The change may have started, and may still complete."""
 
 
 class Cluster:
-    """The cluster as its leader sees it. Used by one thread; only refresh() changes its fields.
+    """The cluster as its leader sees it. Used by one thread; only refresh() changes the fields.
 
-    Methods raise ConfigurationChangeRefused if the change cannot be made, and ChangeUnconfirmed if its outcome is
-    unknown. refresh() raises NodeUnavailable if no leader responds within `leader_timeout` seconds.
+    Methods raise ConfigurationChangeRefused if the change cannot be made, and ChangeUnconfirmed if the change's outcome
+    is unknown. refresh() raises NodeUnavailable if no leader responds within `leader_timeout` seconds.
     """
 
     def __init__(self, settings: Settings, *, leader_timeout: float = 10.0) -> None:
@@ -38,7 +38,7 @@ class Cluster:
         self._leader_timeout = leader_timeout
         # The leader's status, as of the last refresh().
         self.status = NodeStatus()
-        # The leader's address. None if it is this host's node, or has not been found yet.
+        # The leader's address. None if the leader is this host's node, or has not been found yet.
         self._address: str | None = None
         self.refresh()
 
@@ -70,7 +70,10 @@ class Cluster:
         return f"No leader answers ({'; '.join(reasons)})"
 
     def _addresses(self) -> Iterator[str | None]:
-        """Yield addresses of nodes that may be the leader or know it. The log is read last, because that is slow."""
+        """Yield addresses of nodes that may be the leader or know the leader.
+
+        The log is read last, because that is slow.
+        """
         yield from (self._address, None, *self.settings.members.values())
         yield from (member.address for member in (self.members or in_directory(self.settings).members).values())
 
@@ -96,7 +99,10 @@ class Cluster:
         return self.status.former_members.get(node_id) or self.member(node_id)
 
     def wait_until_stable(self, timeout: float, on_progress: OnProgress) -> None:
-        """Wait until no change is in progress. The leader completes a change even if its command was killed."""
+        """Wait until no change is in progress.
+
+        The leader completes a change even if the requesting command was killed.
+        """
         joining, nodes = self.configuration, CatchingUp(on_progress)
         addresses = {n: joining.servers[n].address for n in joining.goal_voters if not joining.is_voter(n)}
         while self.configuration.goal_voters or not self.status.configuration_committed:
@@ -163,7 +169,7 @@ class Cluster:
         return {n: server.address for n, server in target.servers.items() if (n, server.incarnation) not in known}
 
     def complete(self, target: Configuration, timeout: float, on_progress: OnProgress) -> None:
-        """Make the change, and wait until it is committed and its new members and voters have the database.
+        """Make the change, and wait until it is committed and the new members and voters have the database.
 
         `timeout` limits the seconds without progress.
         """
@@ -240,7 +246,7 @@ class Cluster:
 
 
 def poll(why_not: Callable[[], str], timeout: float) -> str:
-    """Call `why_not` until it returns "" or `timeout` seconds have passed, and return its last result."""
+    """Call `why_not` until it returns "" or `timeout` seconds have passed, and return the last result."""
     deadline = clock.monotonic() + timeout
     while (reason := why_not()) and clock.monotonic() < deadline:
         clock.sleep(POLL_INTERVAL)

@@ -2,11 +2,11 @@
 
 An address is only a hint. The handshake proves which node is listening there, and the log says which data directory
 (incarnation) counts. A node first tries the peer's address from the log, then the one that the peer announced, then the
-one in this host's settings. If the peer has moved, the next leader records its new address in the log.
+one in this host's settings. If the peer has moved, the next leader records the peer's new address in the log.
 
 Each node process has a unique name (`run`). If a host is cloned, two processes act as one node and could vote twice. So
-before a node accepts a connection from a peer, it probes that member's address. It accepts the process that responds
-there, and accepts a different one only if nothing responds.
+before a node accepts a connection from a peer, the node probes that member's address. The node accepts the process that
+responds there, and accepts a different one only if nothing responds.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from raftlog.utils.log_fields import log_fields
 logger = logging.getLogger("raftlog.transport")
 
 REMEMBERED: Final = 30.0  # seconds after its last connection until a duplicate process is assumed to have exited
-PROBE_TIMEOUT: Final = 1.5  # seconds that a connecting peer waits while this node probes its address
+PROBE_TIMEOUT: Final = 1.5  # seconds that a connecting peer waits while this node probes that peer's address
 MAX_RUNS: Final = 16  # processes remembered per member
 
 
@@ -47,7 +47,7 @@ class PeerAddresses:
         settings: This node's settings.
         configuration: Returns the configuration in effect.
         note_address: RaftServer.note_address(), which takes the monitor's lock itself.
-        reconnect: Reconnects to a peer immediately. It may wait for the monitor.
+        reconnect: Reconnects to a peer immediately. The function may wait for the monitor.
     """
 
     def __init__(
@@ -63,17 +63,18 @@ class PeerAddresses:
         self._configuration = configuration
         self._note_address = note_address
         self._reconnect = reconnect
-        # Protects the fields below; reading a single item needs no lock. No callback is called while it is held.
+        # Protects the fields below; reading a single item needs no lock. No callback is called while the lock is held.
         self._lock = threading.Lock()
-        # Member -> the address it announced, and the address where it was last found.
+        # Member -> the member's announced address, and the address where the member was last found.
         self._named: dict[str, str] = {}
         self._found: dict[str, str] = {}
         # Member -> connection attempts since it last authenticated.
         self._attempts: dict[str, int] = {}
-        # Member -> process -> the times of its first and last connection, in the order the processes were first seen.
+        # Member -> process -> the times of that process's first and last connection, in the order the processes were
+        # first seen.
         self._runs: dict[str, dict[str, tuple[float, float]]] = {}
-        # Member -> the process that responds at its address ("" for none), and when this node probed it. Absent if
-        # this node has not probed since its last connection to the member closed.
+        # Member -> the process that responds at the member's address ("" for none), and when this node probed that
+        # address. Absent if this node has not probed since its last connection to the member closed.
         self._answering: dict[str, tuple[str, float]] = {}
         # Member -> its processes that were alive at the same time, and when that was last noticed.
         self._copied: dict[str, tuple[list[str], float]] = {}
@@ -146,7 +147,7 @@ class PeerAddresses:
     # Two processes of one node
 
     async def admit(self, remote: RemoteHello) -> None:
-        """Return once it is clear that no other process responds at the connecting peer's address.
+        """Return once a probe shows that no other process responds at the connecting peer's address.
 
         Runs on the event loop. Raises HandshakeRefused if another process does, or if the probe times out.
         """

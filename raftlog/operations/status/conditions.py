@@ -1,4 +1,4 @@
-"""The catalog of everything that can be wrong with a node or the cluster, with the commands that fix it.
+"""The catalog of everything that can be wrong with a node or the cluster, with the commands that fix each problem.
 
 `raft status`, the admin's Cluster page, the metrics and docs/operations.md all use these texts. diagnosis.py decides
 which conditions apply. The module has no mutable state.
@@ -35,10 +35,11 @@ class Condition(NamedTuple):
     text: str
     advice: str = ""
     steps: tuple[str, ...] = ()
-    # Whether a voter with this condition still counts as up, meaning that it votes, stores the log and serves its host.
+    # Whether a voter with this condition still counts as up, meaning that the voter votes, stores the log and serves
+    # its host.
     is_up: bool = False
     # A regular expression that matches the node's own report of this problem, which becomes {detail}.
-    # Empty if the node does not report it.
+    # Empty if the node does not report the problem.
     reported_as: str = ""
 
 

@@ -11,7 +11,8 @@ from raftlog.operations.status.reach import SILENCE, cause_of, reason_of
 from raftlog.operations.status.report import ClusterReport, MemberReport
 from raftlog.raft.consensus.clocks import describe_clock_error, format_duration
 
-SILENT: Final = 2.0  # seconds without contact to the leader after which a member is not up, even if it responds to us
+# Seconds without contact to the leader after which a member is not up, even if it responds to us.
+SILENT: Final = 2.0
 FAR_BEHIND: Final = 1_000  # entries
 
 Found = dict[str, Any]  # as describe_condition() returns it
@@ -19,7 +20,7 @@ Cause = tuple[str, str]  # a key of CONDITIONS, and the {detail} for its texts
 
 
 def diagnose(report: ClusterReport, here: str) -> list[Found]:
-    """Return the conditions of each node, then those of the cluster. `here` is the ID of this host's node."""
+    """Return the conditions of each node, then the conditions of the cluster. `here` is the ID of this host's node."""
     rows = report.members
     found = [condition for row in rows for condition in _of_node(row, report, here)]
     for name in ("wrong_secret", "wrong_certificate"):
@@ -125,7 +126,7 @@ def _of_failed_links(row: MemberReport, report: ClusterReport) -> Iterator[Cause
 
 
 def _why_unknown(row: MemberReport, report: ClusterReport) -> str:
-    """Return why a reachable node is not the member recorded in the log, or "" if it is."""
+    """Return why a reachable node is not the member recorded in the log, or "" if the node is that member."""
     if row.cluster_id and report.cluster_id not in (None, "", row.cluster_id):
         return "other_cluster"
     if row.kind == "waiting" and not row.cluster_id:

@@ -1,7 +1,7 @@
 """Finds out which hosts can reach which, and why not, for `raft status`.
 
-Each node is asked to open a new connection to every other member. Its existing connections would prove nothing, because
-an idle one outlives a partition.
+Each node is asked to open a new connection to every other member. A node's existing connections would prove nothing,
+because an idle one outlives a partition.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from raftlog.raft.transport.close_codes import WRONG_CLUSTER, WRONG_SECRET
 REQUEST: Final = "reach"
 MAX_TIMEOUT: Final = 10.0  # seconds
 
-Errors = dict[str, str]  # peer -> why connecting to it failed, or "" if it succeeded
+Errors = dict[str, str]  # peer -> why connecting to that peer failed, or "" on success
 # Addresses of the nodes that respond (None: this host's) -> what each of them found.
 Probe = Callable[[Mapping[str, str | None]], dict[str, Errors]]
 
@@ -28,7 +28,7 @@ Probe = Callable[[Mapping[str, str | None]], dict[str, Errors]]
 _NO_ROUTE: Final = (
     r"(?i)timed out|no route|is unreachable|host is down|errno -\d|invalid argument|not permitted|permission denied"
 )
-# A condition, the pattern of the errors that indicate it, and its word in the table. The first match wins.
+# A condition, the pattern of the errors that indicate the condition, and its word in the table. The first match wins.
 _CAUSES: Final = (
     ("wrong_secret", rf"\(close code {WRONG_SECRET}\)$", "wrong secret"),
     ("wrong_name", rf"\(close code {WRONG_CLUSTER}\)$", "wrong cluster"),
@@ -69,6 +69,6 @@ def try_peers(settings: Settings, addresses: Mapping[str, str], timeout: float) 
 
 
 def probe(settings: Settings, timeout: float, nodes: Mapping[str, str | None]) -> dict[str, Errors]:
-    """Send REQUEST to each of the nodes. Those that do not respond in time are left out."""
+    """Send REQUEST to each of the nodes. Nodes that do not respond in time are left out."""
     request = partial(ask, settings, REQUEST, {"timeout": timeout}, timeout=timeout + 1)
     return in_parallel(lambda node_id: request(target=nodes[node_id]), nodes, timeout + 2)

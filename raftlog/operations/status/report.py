@@ -1,4 +1,4 @@
-"""The status that a node reports, and the report on the whole cluster that status.py builds from those.
+"""The status that a node reports, and the report on the whole cluster that status.py builds from those statuses.
 
 Field names are the keys on the wire and in `raft status --json`. During an upgrade, a node may omit fields or send
 unknown ones, so every field of a status has a default. Indices are inclusive, and durations are in seconds.
@@ -12,7 +12,7 @@ from msgspec import Struct
 
 UNKNOWN: Final = "unknown"
 
-# A part of the status whose keys are defined by the component that reports it.
+# A part of the status whose keys are defined by the component that reports the part.
 Section = dict[str, Any]
 
 
@@ -27,18 +27,18 @@ class MemberStatus(Struct, kw_only=True):
     """A member as one node sees it. Values that only a leader knows are None on other nodes."""
 
     address: str = ""
-    found_at: str = ""  # the address at which it was last found
+    found_at: str = ""  # the address at which the member was last found
     incarnation: str = ""
     priority: int = 0
-    may_lead: bool | None = None  # whether leadership may be transferred to it
+    may_lead: bool | None = None  # whether leadership may be transferred to the member
     voter: bool = False
     learner: bool = False
-    runs: list[str] = []  # its processes, if it is running twice
+    runs: list[str] = []  # the member's processes, if it is running twice
     connected: bool = False
     last_error: str = ""
     last_contact: float | None = None
     round_trip: float | None = None  # smoothed, from the leader; it includes the peer's sync of new entries
-    clock_error: float | None = None  # how far its wall clock is ahead of the median of the voters' clocks
+    clock_error: float | None = None  # how far the member's wall clock is ahead of the median of the voters' clocks
     has_wrong_clock: bool = False
     match_index: int | None = None
     next_index: int | None = None
@@ -66,7 +66,7 @@ class NodeStatus(Struct, kw_only=True):
     current_term: int = 0
     voted_for: str = ""
     leader_id: str = ""
-    ineligible: str = ""  # why it may not lead
+    ineligible: str = ""  # why this node may not lead
     commit_index: int = 0
     last_applied: int = 0
     last_index: int = 0
@@ -76,7 +76,8 @@ class NodeStatus(Struct, kw_only=True):
     configuration: Section = {}  # as configuration_as_data() returns it
     configuration_committed: bool = False
     log_time: int = 0  # microseconds since the epoch
-    log_time_ahead: float = 0.0  # on a leader, how far log time is ahead of a majority's clocks, if it is far ahead
+    # On a leader, how far log time is ahead of a majority's clocks, if log time is far ahead.
+    log_time_ahead: float = 0.0
     protocol_violations: int = 0
     waiting_proposals: int = 0
     has_read_lease: bool = False
@@ -97,13 +98,14 @@ class NodeStatus(Struct, kw_only=True):
     address: str = ""
     certificate_expiry: dict[str, float] | None = None
     disk: dict[str, int] = {}
-    # The components. A node has only those that its settings and its database require.
+    # The components. A node has only the ones that its settings and its database require.
     drained: bool = False
     feature_version: int | None = None
     supported_feature_version: int | None = None
     primary: Section | None = None
     commit_failure: CommitFailure | None = None
-    server_failure: str = ""  # why it has handed over the role of the primary, and may not have it again yet
+    # Why the node has handed over the role of the primary, and may not have that role again yet.
+    server_failure: str = ""
     snapshots: Section | None = None
     scrub: Section | None = None
     vacuum: Section | None = None
@@ -115,7 +117,10 @@ class NodeStatus(Struct, kw_only=True):
 
 
 class SelfReported(Struct, kw_only=True):
-    """The fields of a MemberReport that are copied from the member's NodeStatus. All are None if it is unreachable."""
+    """The fields of a MemberReport that are copied from the member's NodeStatus.
+
+    All are None if it is unreachable.
+    """
 
     role: str | None = None
     current_term: int | None = None
@@ -147,18 +152,18 @@ class SelfReported(Struct, kw_only=True):
 
 
 class MemberReport(SelfReported, kw_only=True):
-    """A member's row of the report: what it says about itself, and what the leader and the others know about it."""
+    """A member's row of the report: the member's own status, and what the other nodes know about that member."""
 
     node_id: str
     address: str = ""
     logged_address: str = ""
     logged_incarnation: str = ""
     reachable: bool = False
-    up: bool = False  # it is reachable, and has no condition that keeps it from serving
+    up: bool = False  # the member is reachable, and has no condition that keeps it from serving
     error: str = ""
     last_end: tuple[str, str] | None = None
-    reaches: dict[str, str] = {}  # peer -> why a new connection from this node to it failed, or "" if it succeeded
-    links: dict[str, bool] = {}  # peer -> whether this node has a connection to it
+    reaches: dict[str, str] = {}  # peer -> why a new connection from this node to that peer failed, or "" on success
+    links: dict[str, bool] = {}  # peer -> whether this node has a connection to that peer
     last_contact: float | None = None
     silent: bool = False
     round_trip: float | None = None
@@ -170,8 +175,8 @@ class MemberReport(SelfReported, kw_only=True):
     kind: str = ""
     priority: int | None = None
     runs: list[str] = []
-    behind: int | None = None  # entries that the leader has committed and it has not applied
-    backlog: int | None = None  # entries that it knows to be committed and has not applied
+    behind: int | None = None  # entries that the leader has committed and the member has not applied
+    backlog: int | None = None  # entries that the member knows to be committed and has not applied
     log_bytes: int | None = None
 
 

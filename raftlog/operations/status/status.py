@@ -47,7 +47,10 @@ Ask = Callable[[str | None], NodeStatus]
 
 
 class StatusAnswer(NamedTuple):
-    """A member's status, or None and the error. `address` is where it was queried; "" means the local socket."""
+    """A member's status, or None and the error.
+
+    `address` is where the member was queried; "" means the local socket.
+    """
 
     status: NodeStatus | None
     error: str
@@ -64,7 +67,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     """Query all members in parallel threads and return the report. Blocks; callable from any thread.
 
     `timeout` is how many seconds `ask` waits for a connection, and again for a response. collect() takes little longer.
-    With `probe`, it then finds out which nodes can reach which (reach.py), which can take as long again.
+    With `probe`, collect() then finds out which nodes can reach which (reach.py), which can take as long again.
     """
     here, deadline = settings.node_id, clock.monotonic() + 2 * timeout + LOCAL_TIMEOUT
     end = partial(_end, deadline)
@@ -233,7 +236,8 @@ def _row(
     """One member's row of the report. `member` is its entry in `newest`, the status with the newest members."""
     status, seen_by_leader = answer.status, member if leader else MemberStatus()
     seen_by_others = [each.members.get(node_id, MemberStatus()) for other, each in statuses.items() if other != node_id]
-    # Prefer the address where it responded or was found, then the one in the log or, without a leader, its own claim.
+    # Prefer the address where the member responded or was found, then the one in the log or, without a leader, the
+    # member's own claim.
     found = answer.address or next((each.found_at for each in seen_by_others if each.found_at), "")
     own = status.address if status and not (leader and member.address) else ""
     row = MemberReport(
@@ -270,7 +274,7 @@ def _row(
 
 
 def _lease_of(node_id: str, status: NodeStatus | None, seen_by_leader: MemberStatus) -> str:
-    """A member knows best whether it has or wants a lease. Only the leader knows why it has granted none."""
+    """A member knows best whether it has or wants a lease. Only the leader knows why none was granted."""
     own = status.members.get(node_id, MemberStatus()).lease if status else ""
     return seen_by_leader.lease if seen_by_leader.lease_withheld else own or seen_by_leader.lease
 
@@ -334,7 +338,7 @@ def sentence(report: ClusterReport) -> str:
 
 
 def feature_sentence(report: ClusterReport) -> str:
-    """Give the cluster's feature version and the members that keep it from rising, or "" if it is unknown."""
+    """Give the cluster's feature version and the members that hold it back, or "" if the version is unknown."""
     if not (version := report.feature_version):
         return ""
     supported = {row.node_id: row.supported_feature_version or 0 for row in report.members if row.logged_address}
@@ -377,7 +381,7 @@ def lease_sentence(report: ClusterReport) -> str:
 
 
 def write_lock_sentence(report: ClusterReport) -> str:
-    """Name the holder of the write lock and those who wait, or return "" if there is none or it is unknown."""
+    """Name the holder of the write lock and the waiters, or return "" if there is none or the holder is unknown."""
     write_lock = report.write_lock or {}
     if not (holder := write_lock.get("holder")):
         return ""

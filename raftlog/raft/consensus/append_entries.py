@@ -1,7 +1,7 @@
 """Log replication: a leader sends AppendEntries (paper §5.3), and a follower stores the entries.
 
 Invariants:
-- A heartbeat's prev_log_index is the peer's match_index, so it succeeds regardless of what is in flight.
+- A heartbeat's prev_log_index is the peer's match_index, so the heartbeat succeeds regardless of what is in flight.
 - Only durable entries count: a follower acknowledges an entry only once it is on disk.
 
 The caller logs a ProtocolViolation with a remedy, and automatically retries a proposal after LeaderBusy.
@@ -46,7 +46,7 @@ def propose(state: ServerState, payloads: Sequence[bytes], log_time: int, now: f
     """§5.3: "The leader appends the command to its log as a new entry". Returns the id of the first entry.
 
     Args:
-        log_time: Microseconds since the epoch. It is raised to the last entry's log time if it is lower.
+        log_time: Microseconds since the epoch. The time is raised to the last entry's log time if lower.
 
     Raises:
         NotLeader, Overloaded (LeaderBusy if the condition is brief), InvalidEntry.
@@ -93,7 +93,8 @@ def next_append_entries(
         return None
     if now >= progress.retry_at:
         progress.on_retry_deadline()
-    if progress.state is ProgressState.SNAPSHOT or progress.next_index <= state.log.base.index:  # its entries are gone
+    # The needed entries are gone.
+    if progress.state is ProgressState.SNAPSHOT or progress.next_index <= state.log.base.index:
         return install_snapshot.next_offer(state, peer, progress, now)
     last_index = membership.last_index_for(state, peer)
     due_at = inf if urgent else entries_due_at(state, progress, last_index)
@@ -107,7 +108,8 @@ def next_append_entries(
             return _build(state, peer, progress, batch, now)
         last_index = min(last_index, state.log.window_first - 1)
         return FetchEntries(peer, state.current_term, first_index, last_index, max_bytes)
-    # match_index may be below the base while the entries up to it are in flight, but the log knows no earlier terms.
+    # match_index may be below the base while the entries up to the base are in flight, but the log knows no earlier
+    # terms.
     prev_log_index = max(progress.match_index, state.log.base.index)
     return _build(state, peer, progress, EntryBatch(prev_log_index + 1, [], []), now, is_commit_notice)
 
@@ -116,7 +118,7 @@ def entries_due_at(state: ServerState, progress: Progress, last_index: int) -> f
     """When the entries up to `last_index` are due to a follower, or inf if it has them all or its window is full.
 
     A message and its sync cost far more than an additional entry. A small batch therefore waits up to batch_delay for
-    more entries, if the follower is busy with a small message or a majority is committing without it.
+    more entries, if the follower is busy with a small message or a majority is committing without that follower.
     """
     if progress.next_index > last_index or not _has_room(state, progress):
         return inf
@@ -158,7 +160,7 @@ def entries_fetched(state: ServerState, request: FetchEntries, batch: EntryBatch
 def _build(
     state: ServerState, peer: str, progress: Progress, entries: EntryBatch, now: float, is_commit_notice: bool = False
 ) -> AppendEntries:
-    """Build the message and count it as sent. A commit notice gets no response, so it postpones no heartbeat."""
+    """Build the message and count it as sent. A commit notice gets no response, and so postpones no heartbeat."""
     if not is_commit_notice:
         heartbeats.join_round(state, progress, now)
     prev_log_index, last_index, round_ = entries.first_index - 1, entries.last_index, progress.sent_round
@@ -237,7 +239,7 @@ def receive_append_entries(state: ServerState, message: AppendEntries, now: floa
         read_leases.receive_grant(state, message.lease)
     # 5. "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new entry)"
     state.snapshot_offer = None  # the logs agree here, so this server needs entries only
-    # Acknowledge only what the message covers. Entries that were compacted here may reach beyond its leader's log.
+    # Acknowledge only what the message covers. Entries that were compacted here may reach beyond the leader's log.
     last_new_index = max(message.entries.last_index, message.prev_log_index)
     state.commit_index = max(state.commit_index, min(message.leader_commit, last_new_index))
     if message.removed_index:
@@ -323,7 +325,7 @@ def _response(
 def take_durable_acknowledgements(state: ServerState) -> list[AppendEntriesResponse]:
     """Take the acknowledgements whose entries are now durable, merged into one that answers the newest round."""
     acks, state.acks = state.acks, []
-    newest = latest = None  # those with the highest match_index, and with the highest round
+    newest = latest = None  # the responses with the highest match_index, and with the highest round
     for index, ack in acks:
         if index > state.log.stable_index:
             state.acks.append((index, ack))

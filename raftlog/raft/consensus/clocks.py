@@ -2,15 +2,17 @@
 
 Any host's wall clock, including the leader's, may be wrong by seconds or by years. The log therefore uses *the
 majority's time*: the latest time that the clocks of a majority of the voters have reached. A minority of wrong clocks
-cannot move it. log_time.py steers log time towards it.
+cannot move that time. log_time.py steers log time towards that time.
 
 Votes and heartbeat responses carry the sender's wall clock, so a leader knows the clocks of a majority from the moment
-it is elected. It stores each clock as an offset from its own monotonic clock, which lets it compute that clock's time
-later, even while the server is down. Its heartbeats carry the majority's time for the next leader.
+it is elected. The leader stores each clock as an offset from its own monotonic clock, which lets the leader compute
+that clock's time later, even while the server is down. The leader's heartbeats carry the majority's time for the next
+leader.
 
-A server whose clock is far from the median of the voters' clocks is reported. If it is the leader, it transfers
-leadership to a server with a correct clock (priority.py). If there are only two clocks and they disagree, neither can
-be trusted, so both are reported and the leader stays. Clocks have no other effect on votes, entries or commits.
+A server whose clock is far from the median of the voters' clocks is reported. If that server is the leader, it
+transfers leadership to a server with a correct clock (priority.py). If there are only two clocks and they disagree,
+neither can be trusted, so both are reported and the leader stays. Clocks have no other effect on votes, entries or
+commits.
 
 All times are microseconds, except `now`.
 """
@@ -31,12 +33,12 @@ _UNITS: Final = ((365.25 * 86_400, "years"), (86_400, "days"), (3_600, "hours"),
 
 
 def set_wall_clock(state: ServerState, wall: int, now: float) -> None:
-    """Record the host's wall clock, in microseconds since the epoch. It may go backwards."""
+    """Record the host's wall clock, in microseconds since the epoch. The clock may go backwards."""
     state.wall_offset = wall - round(now * SECOND)
 
 
 def own_clock(state: ServerState) -> int:
-    """This server's wall clock time for an outgoing message, or 0 if the host has not set it."""
+    """This server's wall clock time for an outgoing message, or 0 if the host has not set the clock."""
     return time_at(state.wall_offset, state.latest_now)
 
 

@@ -21,7 +21,7 @@ def acknowledge_match(state: ServerState, peer: str, match_index: int, now: floa
         )
     progress = state.progress[peer]
     if progress.state is ProgressState.SNAPSHOT and match_index >= state.log.base.index:
-        progress.become_probe()  # entries that were in flight have brought it there: it needs no snapshot
+        progress.become_probe()  # entries that were in flight have brought the follower there, so it needs no snapshot
     rose = progress.on_success(match_index, now, state.settings.election_timeout)
     if rose:
         slow_followers.on_acknowledged(state, peer, progress, now)
@@ -29,7 +29,7 @@ def acknowledge_match(state: ServerState, peer: str, match_index: int, now: floa
         if not progress.is_spare:  # an acknowledgement of committed entries commits nothing new
             advance_commit_index(state, now)
         if match_index >= state.commit_index:
-            progress.snapshot_index = 0  # it has caught up: the leader need not keep entries for it
+            progress.snapshot_index = 0  # the follower has caught up: the leader need not keep entries for it
     return rose
 
 

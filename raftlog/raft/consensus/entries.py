@@ -14,8 +14,8 @@ The first byte of a payload is its kind. For the kinds that clients propose, a 3
 The rest is the body, which only the state machine interprets. `payload[KEY]` is the pair (session, sequence), which the
 state machine uses to detect duplicates and a waiting caller uses to find its result.
 
-InvalidEntry suggests no remedy, because only the code that catches it knows whether the bytes came from a peer or a
-disk.
+InvalidEntry suggests no remedy, because only the code that catches the error knows whether the bytes came from a peer
+or a disk.
 """
 
 from __future__ import annotations
@@ -30,19 +30,21 @@ from raftlog.exceptions import InvalidEntry, MalformedEntry
 NO_OP: Final = 0
 CONFIGURATION: Final = 1
 OPEN_SESSION: Final = 2
-# A call of a command. A leader with a database passes it to its worker instead of appending it (raft/server/calls.py).
+# A call of a command. A leader with a database passes the call to its worker instead of appending the call
+# (raft/server/calls.py).
 COMMAND: Final = 3
 TRANSACTION: Final = 4
 SCHEMA: Final = 5
-# A table's checksum. It changes no rows.
+# A table's checksum. The entry changes no rows.
 RESERVE: Final = 6
 # The only kind of entry whose log time may be earlier than its predecessor's (log_time.py).
 TIME_SET_BACK: Final = 7
-# Some bytes of a large transaction, which a later entry commits. It changes no rows.
+# Some bytes of a large transaction, which a later entry commits. A fragment changes no rows.
 FRAGMENT: Final = 8
-# A chunk of an uploaded file, or its deletion. It is applied to MEDIA_ROOT, and changes nothing in the database.
+# A chunk of an uploaded file, or its deletion. The entry is applied to MEDIA_ROOT, and changes nothing in the
+# database.
 FILE: Final = 9
-# Raises the cluster's feature version (apply/features.py). Only a leader makes it.
+# Raises the cluster's feature version (apply/features.py). Only a leader makes this entry.
 FEATURE_VERSION: Final = 10
 
 # Kinds that go to a database as a write set.

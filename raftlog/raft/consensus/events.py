@@ -13,7 +13,7 @@ from raftlog.raft.consensus.configuration import Configuration
 
 
 class Event(msgspec.Struct, frozen=True):
-    """Base of all events. `term` is the server's current_term when it happened."""
+    """Base of all events. `term` is the server's current_term when the event happened."""
 
     TEXT: ClassVar[str] = ""  # the log line, in which `e` is the event
     WARNS: ClassVar[bool] = False
@@ -22,7 +22,7 @@ class Event(msgspec.Struct, frozen=True):
 
     @property
     def is_warning(self) -> bool:
-        """Whether an operator should see it."""
+        """Whether an operator should see the event."""
         return self.WARNS
 
     def __str__(self) -> str:
@@ -100,7 +100,7 @@ class RecoveryBegan(Event, frozen=True):
 
 
 class RecoveryEnded(Event, frozen=True):
-    """This server has its leader's barrier entry, and therefore everything that its disk had lost."""
+    """This server has its leader's barrier entry, and therefore everything that the server's disk had lost."""
 
     TEXT = "has everything up to entry {e.barrier}, committed and durable: its log is repaired"
     barrier: int = 0
@@ -159,7 +159,7 @@ class LeaseWithheld(Event, frozen=True):
 
 
 class ClockJudged(Event, frozen=True):
-    """The leader noticed that the clock of `node_id` is wrong, or is right again. `reason` says how wrong it is."""
+    """The leader noticed that the clock of `node_id` is wrong, or is right again. `reason` says by how much."""
 
     node_id: str = ""
     reason: str = ""
@@ -230,7 +230,10 @@ class SnapshotNeeded(Event, frozen=True):
 
 
 class SnapshotRestored(Event, frozen=True):
-    """A snapshot is on this server's disk. With `kept_log` the log continues after it; otherwise it is reset."""
+    """A snapshot is on this server's disk.
+
+    With `kept_log` the log continues after the snapshot; otherwise the log is reset.
+    """
 
     index: int = 0
     kept_log: bool = True

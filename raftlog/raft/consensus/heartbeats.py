@@ -37,11 +37,11 @@ def is_heartbeat_due(state: ServerState, peer: str, now: float) -> bool:
 
 
 def commit_notice_deadline(state: ServerState, progress: Progress) -> float:
-    """When to send a newer commit_index to a follower that has every entry; inf if it knows the newest.
+    """When to send a newer commit_index to a follower that has every entry; inf if the follower knows the newest.
 
-    It is due immediately if callers on the follower are waiting for it. Otherwise it waits for commit_delay, because
-    new entries may carry it along. The delay starts at the commit instead of at the last message, because the callers
-    that a commit releases often propose again immediately.
+    The notice is due immediately if callers on the follower are waiting for the index. Otherwise the notice waits for
+    commit_delay, because new entries may carry the index along. The delay starts at the commit instead of at the last
+    message, because the callers that a commit releases often propose again immediately.
     """
     news = min(primary.released_index(state), progress.match_index)
     if progress.next_index <= state.log.last_index or progress.sent_commit >= news:
@@ -143,6 +143,6 @@ def follow(state: ServerState, message: Heartbeat, now: float) -> None:
 def answered_round(state: ServerState, message: Heartbeat) -> int:
     """The round to report in the response, or 0 if the message is from an older term.
 
-    The sender may have been reelected since then, which restarts its round numbers.
+    The sender may have been reelected since then, which restarts the sender's round numbers.
     """
     return message.round if message.term == state.current_term else 0

@@ -1,11 +1,11 @@
 """Snapshots (paper §7): a leader offers the database in place of compacted entries, and a follower restores it.
 
-In §7 the leader sends its snapshot in chunks. Here it only offers one, and the follower pulls a snapshot from any
-server that has the offered index. This lets the follower set the rate and resume after a lost connection or a leader
-change, and keeps Raft's messages small.
+In §7 the leader sends its snapshot in chunks. Here the leader only offers one, and the follower pulls a snapshot from
+any server that has the offered index. This lets the follower set the rate and resume after a lost connection or a
+leader change, and keeps Raft's messages small.
 
 Invariants:
-- An offer is a heartbeat: it carries the term and round, and its response counts for check-quorum and reads.
+- An offer is a heartbeat: it carries the term and round, and the response counts for check-quorum and reads.
 - While a follower is making progress with pulling and then catching up, the leader keeps its log from the offered index
   on (compaction_floor). The log therefore continues from the follower's snapshot, and no second one is needed.
 - A server whose database is behind the base of its own log also needs a snapshot, with or without an offer.
@@ -79,7 +79,9 @@ def on_install_snapshot_response(state: ServerState, message: InstallSnapshotRes
 
 
 def base_at(state: ServerState, index: int) -> LogBase:
-    """The base of a log that begins after `index`. It also describes a snapshot that holds the entries up to there.
+    """The base of a log that begins after `index`.
+
+    The base also describes a snapshot that holds the entries up to there.
 
     log.base.index <= index <= commit_index. Raises IndexError, ValueError.
     """
@@ -91,9 +93,9 @@ def base_at(state: ServerState, index: int) -> LogBase:
 def compaction_floor(state: ServerState, now: float) -> int:
     """The highest index up to which this server's log may be compacted now. The host may keep more, never less.
 
-    It is at most the applied index. While a follower is making progress with pulling a snapshot or catching up after
-    it, the leader keeps the entries that it will need. The caller must also stay within log.stable_index, because a
-    reset to log.base may still be waiting for the log writer.
+    The index is at most the applied index. While a follower is making progress with pulling a snapshot or catching up
+    after the snapshot, the leader keeps the entries that the follower will need. The caller must also stay within
+    log.stable_index, because a reset to log.base may still be waiting for the log writer.
     """
     floor = state.last_applied
     for progress in state.progress.values():
@@ -191,7 +193,7 @@ def restore_snapshot(state: ServerState, base: LogBase, now: float) -> bool:
 
 
 def _refuse_useless(state: ServerState, base: LogBase) -> None:
-    """Raise ValueError without a remedy, because snapshots/pull.py catches it and discards the snapshot."""
+    """Raise ValueError without a remedy, because snapshots/pull.py catches the error and discards the snapshot."""
     log = state.log
     if state.role is Role.LEADER:
         raise ValueError(f"{state.node_id} leads term {state.current_term}: a leader's log is never replaced")

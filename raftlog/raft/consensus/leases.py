@@ -1,15 +1,16 @@
-"""The leader's lease (dissertation §6.4.1), during which no other server leads. read_leases.py builds on it.
+"""The leader's lease (dissertation §6.4.1), during which no other server leads. read_leases.py builds on this lease.
 
 Each follower response carries a promise, `vote_hold`: for that many seconds after the leader's message arrived, the
-follower helps elect no other server. It is at most an election timeout, and 0 on a server without leases. Settings may
-therefore differ between servers, since one that promises nothing is not counted. While the promise holds:
+follower helps elect no other server. The promise is at most an election timeout, and 0 on a server without leases.
+Settings may therefore differ between servers, since one that promises nothing is not counted. While the promise holds:
 
-- The server votes for nobody, including itself, even if it loses its connection to the leader.
+- The server votes for nobody, including itself, even after losing its connection to the leader.
 - The exception is an election that the leader requested (TimeoutNow). The leader first ends its lease for the rest of
   the term, because that message may arrive at any time.
-- A server that restarts and may have made a promise (may_have_promised) acts as if it had made it at startup.
+- A server that restarts and may have made a promise (may_have_promised) acts as if the promise had been made at
+  startup.
 
-The leader's lease starts when the acknowledged round *began*. It is shorter than the promise because the two are
+The leader's lease starts when the acknowledged round *began*. The lease is shorter than the promise because the two are
 measured by different clocks, whose rates must differ by no more than CLOCK_DRIFT and which must keep running while a
 host is suspended. The lease lasts as long as the promises of a majority of the newest configuration in the leader's
 log.
@@ -32,7 +33,7 @@ CLOCK_DRIFT: Final = 0.1
 
 
 def promised_hold(state: ServerState) -> float:
-    """The seconds that an answer to the leader promises, from when its message arrived. hold_votes() keeps them."""
+    """The seconds that an answer to the leader promises, from the arrival of its message. hold_votes() keeps them."""
     return state.settings.vote_hold if state.settings.read_lease else 0.0
 
 
@@ -45,9 +46,10 @@ def hold_votes(state: ServerState, at: float) -> None:
 def may_have_promised(state: ServerState) -> bool:
     """Whether this server may have made a promise, or granted a lease, to another server before it restarted.
 
-    It cannot have if it is the only member and its last vote was for itself, because then no other server can have led
-    since this one did. The log alone does not prove this, since the disk may have lost an entry that added a voter
-    after that voter received it. But to lead, that voter needed this server's vote, which survives any crash.
+    There was no promise if this server is the only member and its last vote was for itself, because then no other
+    server can have led since this one did. The log alone does not prove this, since the disk may have lost an entry
+    that added a voter after that voter received that entry. But to lead, that voter needed this server's vote, which
+    survives any crash.
 
     Former members count until their removal is known to be committed, which is when their leases have ended.
     """

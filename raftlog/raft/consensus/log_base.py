@@ -10,7 +10,7 @@ from raftlog.raft.consensus.configuration import Configuration
 
 
 class LogBase(msgspec.Struct, array_like=True, frozen=True):
-    """The last entry before those that a log holds. All fields are zero while the log begins at index 1.
+    """The last entry before the ones that a log holds. All fields are zero while the log begins at index 1.
 
     `index` and `term` are the last included index and term of §7. The other fields preserve what compaction would
     otherwise lose: the configuration in force, and the log time, which must not decrease.
@@ -22,7 +22,7 @@ class LogBase(msgspec.Struct, array_like=True, frozen=True):
     configuration_index: int = 0  # of the newest CONFIGURATION entry up to `index`, inclusive
     configuration: Configuration = Configuration()
     # A term in which the entry was known to be committed, or 0. A server may take the base over from another server.
-    # Then it must not follow a leader of an older term, whose log may lack the entry.
+    # Then the receiver must not follow a leader of an older term, whose log may lack the entry.
     committed_in: int = 0
 
 
@@ -32,7 +32,7 @@ NO_BASE = LogBase()
 class SnapshotWanted(NamedTuple):
     """This server needs a snapshot of the database: pull one, then call restore_snapshot() and applied_to().
 
-    peer: the server that offered the snapshot, or the leader. It is "" if neither is known: any server will do.
+    peer: the server that offered the snapshot, or the leader. This is "" if neither is known: any server will do.
     minimum_index: the snapshot must hold the entries up to here, because the log of the leader begins after them.
     """
 
@@ -46,7 +46,8 @@ class Transfer(NamedTuple):
     snapshot_index: int = 0
     received_bytes: int = 0
     total_bytes: int = 0  # 0: not known yet
-    # Whether a step is running that has no bytes to count, such as a sync or an integrity check. It counts as progress.
+    # Whether a step is running that has no bytes to count, such as a sync or an integrity check. Such a step counts as
+    # progress.
     is_busy: bool = False
 
 

@@ -1,13 +1,13 @@
 """Log time: the timestamp that a leader gives to entries, in microseconds since the epoch (rules: leases, log time).
 
-It follows the majority's time (clocks.py), so that no single clock can move it:
+Log time follows the majority's time (clocks.py), so that no single clock can move log time:
 
 - A new leader starts at the majority's time, or at the newest log time if that is later. Log time never decreases.
-- Within a term it advances with the monotonic clock and is steered towards the majority's time, running up to 10%
-  faster or 50% slower. Setting a clock therefore never makes sessions and locks expire all at once.
+- Within a term log time advances with the monotonic clock and is steered towards the majority's time, running up to 10%
+  faster or 50% slower. Setting a clock therefore never makes client sessions and locks expire all at once.
 - Log time may be far behind after a majority of wrong clocks were corrected. Only a new leader may jump forward, so the
-  leader transfers leadership (priority.py). A single voter has nobody to confirm the time, so it only steers.
-- If log time is far ahead, an operator can set it back with a special entry.
+  leader transfers leadership (priority.py). A single voter has nobody to confirm the time, so that voter only steers.
+- If log time is far ahead, an operator can set log time back with a special entry.
 """
 
 from __future__ import annotations
@@ -30,7 +30,8 @@ def next_log_time(state: ServerState, now: float) -> int:
     leadership = state.must_lead()
     majority_time = clocks.majority_time(state, now)
     if not leadership.log_time:
-        # The previous leader may have known it better: one clock of the voters that elected this server may be behind.
+        # The previous leader may have known the time better: one clock of the voters that elected this server may be
+        # behind.
         known_before = clocks.time_at(state.majority_offset, now)
         leadership.log_time = max(majority_time, known_before)
     else:
@@ -45,7 +46,7 @@ def next_log_time(state: ServerState, now: float) -> int:
 def set_back(state: ServerState, now: float) -> int:
     """As the leader, set log time back to the majority's time if it is far ahead, by an entry.
 
-    Returns by how many microseconds it went back; 0 if it is right. Raises NotLeader, NotProposed.
+    Returns by how many microseconds log time went back; 0 if no change was needed. Raises NotLeader, NotProposed.
     """
     state.latest_now = now
     leadership = state.must_lead()

@@ -1,7 +1,7 @@
 """Cluster membership changes (paper §6; dissertation §4.2.1, §4.2.2, §4.3).
 
-A change has a goal, which is the final configuration. It takes up to three entries, each appended once the previous one
-is committed:
+A change has a goal, which is the final configuration. The change takes up to three entries, each appended once the
+previous one is committed:
 
     Cold ──> Cold + learners, with the goal ──> Cold,new (joint) ──> Cnew
              future voters catch up             majorities of both
@@ -11,8 +11,9 @@ the first step, and a change that leaves the voters unchanged is a single entry.
 
 Invariants:
 - The leader appends no configuration until both an entry of its own term and the newest configuration are committed.
-  The first version of the dissertation's single-server changes was wrong because it lacked the first condition.
-- A learner counts towards no quorum until it has caught up, so adding a server never costs the cluster its majority.
+  The first version of the dissertation's single-server changes was wrong because that version lacked the first
+  condition.
+- A learner counts towards no quorum before catching up, so adding a server never costs the cluster its majority.
 - A leader that is losing its vote transfers leadership before Cnew, so that one of the new voters appends Cnew.
 """
 
@@ -35,7 +36,7 @@ from raftlog.raft.consensus.timing import hears_leader
 
 
 def change_configuration(state: ServerState, target: Configuration, based_on: int, now: float) -> EntryId:
-    """As the leader, start changing the members to those of `target`. Returns the ID of the change's first entry.
+    """As the leader, start changing the members to the ones of `target`. Returns the ID of the change's first entry.
 
     Args:
         target: A configuration of this cluster that is not joint and has no goal. New servers need an incarnation.
@@ -108,7 +109,7 @@ def _with_learners(current: Configuration, target: Configuration) -> Configurati
 
 
 def _joint(current: Configuration, target: Configuration) -> Configuration:
-    """Cold,new (§6). Servers that leave stay in it until Cnew."""
+    """Cold,new (§6). Servers that leave stay in the configuration until Cnew."""
     step = current.with_members(current.servers | target.servers, target.voters, outgoing=current.voters)
     return msgspec.structs.replace(step, goal_voters=target.voters, goal_members=tuple(sorted(target.servers)))
 
@@ -125,7 +126,7 @@ def _append(state: ServerState, configuration: Configuration, now: float) -> Ent
 
 
 def advance(state: ServerState, now: float) -> None:
-    """Take the next step of the membership change in progress, if it is due."""
+    """Take the next step of the membership change in progress, if that step is due."""
     if not _may_advance(state):
         return
     configuration = state.configuration
@@ -164,8 +165,8 @@ def _promote_or_abandon(state: ServerState, goal: Configuration, now: float) -> 
 def _is_caught_up(state: ServerState, progress: Progress, now: float) -> bool:
     """Whether a learner may become a voter, by the rounds of dissertation §4.2.1.
 
-    "Replication of entries to the new server is split into rounds". It may "if the last round lasts less than an
-    election timeout".
+    "Replication of entries to the new server is split into rounds". The learner may "if the last round lasts less than
+    an election timeout".
     """
     if progress.recovery_id:
         return False
@@ -201,7 +202,7 @@ def _abandon(state: ServerState, reason: str, now: float) -> None:
 
 
 def change_deadline(state: ServerState) -> float:
-    """When the leader abandons a change unless a server makes progress, or inf if it is not waiting for one."""
+    """When the leader abandons a change unless a server makes progress, or inf if the leader is not waiting for one."""
     configuration = state.configuration
     if configuration.is_joint or not _may_advance(state):
         return inf  # advance() comes with answers, and with the tick that gives a transfer up
@@ -214,7 +215,9 @@ def change_deadline(state: ServerState) -> float:
 
 
 def note_address(state: ServerState, node_id: str, address: str) -> None:
-    """Record that a member was reached at `address` and reports it as its own. The leader writes it to the log.
+    """Record that a member was reached at `address` and reports that address as its own.
+
+    The leader writes the address to the log.
 
     This server remembers the address until the configuration has either that address or a newer one.
     """
@@ -253,7 +256,10 @@ def after_response(state: ServerState, peer: str, now: float) -> None:
 
 
 def drop_removed_peer(state: ServerState, peer: str, now: float) -> bool:
-    """Stop replicating to the removed `peer` once it knows of its removal or time runs out. Returns whether it did."""
+    """Stop replicating to the removed `peer` once that peer knows of its removal or time runs out.
+
+    Returns whether replication has stopped.
+    """
     leadership, progress = state.as_leader, state.progress[peer]
     knows = min(progress.match_index, progress.sent_commit) >= state.configuration_index
     if not knows and now < leadership.leaving_until:
@@ -264,11 +270,13 @@ def drop_removed_peer(state: ServerState, peer: str, now: float) -> bool:
 
 
 def last_index_for(state: ServerState, peer: str) -> int:
-    """The last entry that may be sent to `peer`. A server that loses its vote gets that entry once it is committed.
+    """The last entry that may be sent to `peer`.
 
-    With an uncommitted Cnew in its log, it would neither stand for election nor vote for a server without Cnew. If the
-    other servers with Cnew were then lost, such servers might make up a majority of Cold, and the cluster needs a
-    majority of Cold to proceed from Cold,new.
+    A server that loses its vote gets that entry once it is committed.
+
+    With an uncommitted Cnew in its log, the server would neither stand for election nor vote for a server without Cnew.
+    If the other servers with Cnew were then lost, such servers might make up a majority of Cold, and the cluster needs
+    a majority of Cold to proceed from Cold,new.
     """
     if state.configuration_index <= state.commit_index or state.configuration.is_voter(peer):
         return state.log.last_index
@@ -278,9 +286,9 @@ def last_index_for(state: ServerState, peer: str) -> int:
 def knows(state: ServerState, node_id: str, now: float) -> bool:
     """Whether this server accepts messages from `node_id`, which has proved that it belongs to this cluster.
 
-    1. An empty first member accepts them only from the other first members, as long as it cannot be in a cluster's log.
-       If it has a term, it may have voted for a leader that formed a cluster, and if its directory was repaired, it may
-       have been in one. In both cases a later member may be the leader by now.
+    1. An empty first member accepts them only from the other first members, as long as the empty member cannot be in a
+       cluster's log. If that member has a term, it may have voted for a leader that formed a cluster, and if its
+       directory was repaired, it may have been in a cluster. In both cases a later member may be the leader by now.
     2. A member that hears from its leader, and a removed server, accept them from every server in any configuration in
        their log. This is how a removed server learns of its removal.
     3. All others accept them from anyone, because the leader may have joined in a configuration that is not here yet.

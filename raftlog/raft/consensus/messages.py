@@ -1,7 +1,8 @@
 """The messages of Raft, with the paper's field names (Figure 2; pre-vote: dissertation §9.6; reads: §6.4).
 
 They are frozen values. `sender` and `recipient` are node ids. `incarnation` is the sender's: a vote or an
-acknowledgement counts only if it is the one that the configuration records. Indices are 1-based and inclusive.
+acknowledgement counts only if that incarnation is the one that the configuration records. Indices are 1-based and
+inclusive.
 
 Fields are encoded by position, so only append new ones, with a default (rule: stored formats).
 """
@@ -20,14 +21,14 @@ class Message(msgspec.Struct, array_like=True, frozen=True, tag=True):
 
 
 class RequestVote(Message, frozen=True, tag="rv"):
-    """§5.2. With `pre_vote`, it is only a poll and changes no state (dissertation §9.6)."""
+    """§5.2. With `pre_vote`, the request is only a poll and changes no state (dissertation §9.6)."""
 
     last_log_index: int
     last_log_term: int
     pre_vote: bool
     # The leader asked the candidate to take over (TimeoutNow): a voter that hears a live leader votes nevertheless.
     leadership_transfer: bool
-    # The recipient's incarnation, as the candidate's configuration records it; "" while the cluster is being formed.
+    # The recipient's incarnation, from the candidate's configuration; "" while the cluster is being formed.
     recipient_incarnation: str
     # The candidate's own incarnation.
     incarnation: str
@@ -39,11 +40,11 @@ class RequestVoteResponse(Message, frozen=True, tag="rvr"):
     incarnation: str
     # The voter's log has no entry: the first election counts only such votes (rule: first election).
     log_is_empty: bool
-    # Why the vote was refused, for logging, or "" if it was granted.
+    # Why the vote was refused, for logging, or "" if the vote was granted.
     reason: str
     # The index of the committed configuration that removed the candidate, or 0 if it is a member.
     removed_index: int = 0
-    # The time of the voter's wall clock, in microseconds since the epoch (clocks.py); 0 if it does not say.
+    # The time of the voter's wall clock, in microseconds since the epoch (clocks.py); 0 if the voter does not say.
     clock: int = 0
 
 
@@ -61,7 +62,7 @@ class LeaseRequest(msgspec.Struct, array_like=True, frozen=True):
 
 
 class LeaseGrant(msgspec.Struct, array_like=True, frozen=True):
-    """A read lease for `seconds` from `requested_at`. The first three fields are those of the LeaseRequest."""
+    """A read lease for `seconds` from `requested_at`. The first three fields are copied from the LeaseRequest."""
 
     run_id: int
     number: int
@@ -70,10 +71,10 @@ class LeaseGrant(msgspec.Struct, array_like=True, frozen=True):
 
 
 class AppendEntries(Message, frozen=True, tag="ae"):
-    """§5.3. Without entries it is a heartbeat.
+    """§5.3. Without entries the message is a heartbeat.
 
-    `round` counts the leader's heartbeat rounds in this term, and the answer carries it back. A round that a majority
-    answered proves leadership at the time it began (check-quorum, ReadIndex).
+    `round` counts the leader's heartbeat rounds in this term, and the answer carries the number back. A round that a
+    majority answered proves leadership at the time the round began (check-quorum, ReadIndex).
     """
 
     prev_log_index: int
@@ -82,20 +83,21 @@ class AppendEntries(Message, frozen=True, tag="ae"):
     leader_commit: int
     round: int
     recipient_incarnation: str
-    # The recovery of the recipient that the leader knows of, and the index of its barrier (recovery.py); 0: none.
+    # The recovery of the recipient that the leader knows of, and the index of that recovery's barrier (recovery.py); 0:
+    # none.
     recovery_id: int = 0
     recovery_index: int = 0
     # As in RequestVoteResponse, about the recipient.
     removed_index: int = 0
     # The time that the clocks of a majority have reached, in microseconds since the epoch (clocks.py); 0: not known.
     majority_time: int = 0
-    # If the leader is PostgreSQL's primary: the last entry to apply, and its epoch (primary.py); 0: none.
+    # If the leader is PostgreSQL's primary: the last entry to apply, and the primary's epoch (primary.py); 0: none.
     apply_limit: int = 0
     epoch: int = 0
     # None also ends the lease that the recipient has (read_leases.py).
     lease: LeaseGrant | None = None
-    # Whether it is sent only for `leader_commit`. It is then not acknowledged, and neither grants nor ends a lease. If
-    # it is lost, a heartbeat repeats the index.
+    # Whether the message is sent only for `leader_commit`. Such a message is then not acknowledged, and neither grants
+    # nor ends a lease. If the message is lost, a heartbeat repeats the index.
     is_commit_notice: bool = False
 
 
@@ -107,8 +109,8 @@ class AppendEntriesResponse(Message, frozen=True, tag="aer"):
     # On failure: the follower's term where the logs disagree, and the first index of that term.
     conflict_index: int
     conflict_term: int
-    # Round of the message that it answers. 0: that message was of an older term, so the answer proves nothing in this
-    # one.
+    # Round of the message that this response answers. 0: that message was of an older term, so the answer proves
+    # nothing in this one.
     round: int
     incarnation: str
     last_log_index: int
@@ -116,7 +118,7 @@ class AppendEntriesResponse(Message, frozen=True, tag="aer"):
     applied_index: int
     # False: this server should not lead just now (timing.may_lead).
     may_lead: bool = True
-    # Nonzero if this server's disk has lost acknowledged data, so that it does not count yet (recovery.py).
+    # Nonzero if this server's disk has lost acknowledged data, so that the server does not count yet (recovery.py).
     recovery_id: int = 0
     # The follower helps elect no other leader for this many seconds after the message arrived (leases.py).
     vote_hold: float = 0.0
@@ -126,12 +128,12 @@ class AppendEntriesResponse(Message, frozen=True, tag="aer"):
 
 
 class InstallSnapshot(Message, frozen=True, tag="is"):
-    """§7, as an offer: the peer needs entries that the leader no longer holds, so it should pull a snapshot.
+    """§7, as an offer: the peer needs entries that the leader no longer holds, so the peer should pull a snapshot.
 
-    It also serves as a heartbeat and carries the leader's round. The snapshot itself is transferred separately.
+    The offer also serves as a heartbeat and carries the leader's round. The snapshot itself is transferred separately.
     """
 
-    # The last entry before those that the leader holds: a log that has it needs no snapshot after all.
+    # The last entry before the ones that the leader holds: a log that has this entry needs no snapshot after all.
     base_index: int
     base_term: int
     # The snapshot must hold the entries up to here. The leader keeps its log from there on while the peer makes
@@ -153,8 +155,8 @@ class InstallSnapshotResponse(Message, frozen=True, tag="isr"):
     last_log_index: int
     # For display, as in AppendEntriesResponse.
     applied_index: int
-    # Index of the snapshot that it pulls (0: none), bytes received, and the snapshot's size (0: not known). The leader
-    # keeps its log for this follower as long as any of them changes, or `is_busy` is set (see Transfer).
+    # Index of the snapshot that the follower pulls (0: none), bytes received, and the snapshot's size (0: not known).
+    # The leader keeps its log for this follower as long as any of them changes, or `is_busy` is set (see Transfer).
     snapshot_index: int = 0
     received_bytes: int = 0
     total_bytes: int = 0
@@ -175,7 +177,7 @@ class ReadIndexRequest(Message, frozen=True, tag="ri"):
 
 class ReadIndexResponse(Message, frozen=True, tag="rir"):
     request_id: int
-    # 0: refused (not the leader, or leadership lost before a majority confirmed it).
+    # 0: refused (not the leader, or leadership lost before a majority confirmed the read).
     read_index: int
     # As in AppendEntries.
     apply_limit: int = 0

@@ -2,8 +2,8 @@
 
 Transactions run on the primary's server, and must see whatever any host has seen. A leader that is the primary
 therefore sends an *apply limit* with its commit index: the last entry that its own database shows. Followers commit as
-usual, but apply nothing beyond the limit. The leader also states its epoch, once its database shows every entry that a
-host may have applied without a limit.
+usual, but apply nothing beyond the limit. The leader also states the epoch, once the leader's database shows every
+entry that a host may have applied without a limit.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ def note_visible(state: ServerState, index: int, epoch: int) -> None:
 def leader_epoch(state: ServerState) -> int:
     """The epoch in which the leader is the primary and has everything that any host has seen or acknowledged, or 0.
 
-    Once a leader has stated an epoch, that stays true while it leads and the epoch's gate is open.
+    Once a leader has stated an epoch, the statement stays true while that leader leads and the epoch's gate is open.
     """
     leadership = state.leadership
     if leadership is None:
@@ -33,12 +33,12 @@ def leader_epoch(state: ServerState) -> int:
 
 
 def applicable_index(state: ServerState) -> int:
-    """The last entry that this server may apply, once it is durable here."""
+    """The last entry that this server may apply, once the entry is durable here."""
     return min(state.commit_index, state.apply_limit or state.commit_index)
 
 
 def learn_limit(state: ServerState, limit: int, commit_index: int) -> None:
-    """A leader has committed the entries up to `commit_index`, and has set this apply limit, or none if it is 0.
+    """A leader has committed the entries up to `commit_index`, and has set this apply limit, where 0 means none.
 
     Messages may overtake each other, so one without a limit releases only the entries that it commits.
     """

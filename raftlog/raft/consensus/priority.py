@@ -2,20 +2,23 @@
 
 A leader transfers leadership on its own in three cases:
 
-- Its host reports that it is ineligible, because its disk is full or stalled. It transfers to the best voter at once.
-- Its clock is wrong (clocks.py) or log time is far behind (log_time.py). It transfers at once to the best voter with a
-  correct clock.
-- A voter with a higher priority has been ready for `stabilization_period` seconds. It transfers to that voter.
+- The leader's host reports that the leader is ineligible, because the disk is full or stalled. The leader transfers to
+  the best voter at once.
+- The leader's clock is wrong (clocks.py) or log time is far behind (log_time.py). The leader transfers at once to the
+  best voter with a correct clock.
+- A voter with a higher priority has been ready for `stabilization_period` seconds. The leader transfers to that voter.
 
 Priorities and clocks play no part in voting, so they can cost the cluster time but never an entry.
 
 Invariants:
-- Leadership never cycles, because priority only moves it upwards. Each failed attempt doubles the stabilization period.
-- Priority moves leadership only while membership is not changing, and only to a server that is ready: it reports that
-  it may lead, has a correct clock, has responded within an election timeout, and has applied the entries that this log
-  held one election timeout ago.
+- Leadership never cycles, because priority only moves leadership upwards. Each failed attempt doubles the stabilization
+  period.
+- Priority moves leadership only while membership is not changing, and only to a server that is ready: that server
+  reports that it may lead, has a correct clock, has responded within an election timeout, and has applied the entries
+  that this log held one election timeout ago.
 - Writes wait during a transfer, so a failed clock-related transfer is also followed by the stabilization period.
-- Other servers wait a little longer than the preferred one before campaigning (timing.py), in case it is down.
+- Other servers wait a little longer than the preferred one before campaigning (timing.py), in case the preferred one is
+  down.
 """
 
 from __future__ import annotations
@@ -35,8 +38,8 @@ MAX_STABILIZATION_DOUBLINGS = 6
 def set_ineligible(state: ServerState, reason: str, now: float, *, takes_entries: bool = False) -> None:
     """Record why this server is ineligible to lead, or "" if it is eligible again.
 
-    A leader transfers leadership as soon as another server can take over. In the meantime it accepts no proposals
-    unless `takes_entries` is set. An ineligible server still votes.
+    A leader transfers leadership as soon as another server can take over. In the meantime the leader accepts no
+    proposals unless `takes_entries` is set. An ineligible server still votes.
     """
     state.latest_now = now
     has_changed = bool(reason) != bool(state.ineligible)
@@ -92,7 +95,7 @@ def hand_over_if_due(state: ServerState, now: float) -> None:
 
 
 def _why_untimely(state: ServerState, now: float) -> str:
-    """Why another server should lead because of clocks or log time; "" if it need not."""
+    """Why another server should lead because of clocks or log time; "" if there is no reason."""
     leadership = state.as_leader
     if state.node_id in leadership.wrong_clocks:
         return f"its own clock is {describe_clock_error(leadership.clock_errors[state.node_id])}"

@@ -5,11 +5,11 @@ PROBE ------------------------------------> REPLICATE
   ^   one message at a time, next_index       |   pipelined: next_index runs ahead of match_index,
   |   moves back at each refusal              |   within a window of messages and bytes
   +-------------------------------------------+
-    refused, lost (retry deadline passed, or a later heartbeat shows it), connection reset
+    refused, lost (retry deadline passed, or a later heartbeat shows the loss), connection reset
 
-Either one ----> SNAPSHOT   the leader's log begins after next_index: it sends offers instead of entries
+Either one ----> SNAPSHOT   the leader's log begins after next_index: the leader sends offers instead of entries
 
-SNAPSHOT ------> PROBE      the follower's log has the entry before those that the leader holds
+SNAPSHOT ------> PROBE      the follower's log has the entry before the ones that the leader holds
 """
 
 from __future__ import annotations
@@ -44,14 +44,14 @@ class Inflight(msgspec.Struct, frozen=True):
 
 @dataclass(slots=True, eq=False)
 class Delays:
-    """How much later than the majority a follower acknowledges entries. Only slow_followers.py changes it."""
+    """How much later than the majority a follower acknowledges entries. Only slow_followers.py changes this."""
 
     # An index that a majority has stored and the follower has not (0: none is being timed), and since when.
     awaited_index: int = 0
     awaited_since: float = -inf
     # The smoothed delay, in seconds.
     average: float = 0.0
-    # The sum of its stalls in seconds, in which the earlier ones count less, as of the last stall.
+    # The sum of the follower's stalls in seconds, in which the earlier ones count less, as of the last stall.
     stalled_seconds: float = 0.0
     stalled_at: float = -inf
     # Until when the follower gets no read lease, and why. `backoff` is the length of that period, in seconds.
@@ -64,7 +64,7 @@ class Delays:
 
 @dataclass(slots=True, eq=False)
 class Progress:
-    """The caller holds the monitor. Only the methods here change a field, unless its comment names other code.
+    """The caller holds the monitor. Only the methods here change a field, unless the field's comment names other code.
 
     Invariant: match_index < next_index; no message in flight ends below match_index.
     """
@@ -97,26 +97,27 @@ class Progress:
     sent_round: int = 0
     # Index up to which callers on that follower wait to see the commit (Raft.expect_commit).
     awaited_index: int = 0
-    # Whether its last entries were committed before it had them. Changes: commit.acknowledge_match(), and
-    # read_leases.grant(), because commits wait for a holder.
+    # Whether the follower's last entries were committed before the follower had them. Changes:
+    # commit.acknowledge_match(), and read_leases.grant(), because commits wait for a holder.
     is_spare: bool = False
     # Newest round acknowledged, and when that round began: check-quorum counts them. Changes: rounds.py.
     acked_round: int = 0
     acked_at: float = field(init=False)
     # How long an answer takes, smoothed, in seconds; None before the first answer.
     round_trip: float | None = None
-    # One message at a time is timed, the first of its round: its round (0: none is timed), and when it was made.
+    # One message at a time is timed, the first of its round: that round (0: none is timed), and when the message was
+    # made.
     timed_round: int = 0
     timed_at: float = 0.0
     # Until then the follower lets no other server be elected (leases.py), by this leader's clock.
     lease_until: float = -inf
 
-    # Its newest request for a read lease, when that arrived, and the index that the same response acknowledged.
-    # read_leases.py changes these fields and the next one.
+    # The follower's newest request for a read lease, when the request arrived, and the index that the same response
+    # acknowledged. read_leases.py changes these fields and the next one.
     lease_request: LeaseRequest | None = None
     lease_requested_at: float = -inf
     lease_match_index: int = 0
-    # Whether the last message to it had a grant.
+    # Whether the last message to the follower had a grant.
     is_granted_lease: bool = False
     delays: Delays = field(default_factory=Delays)
 
@@ -128,18 +129,20 @@ class Progress:
     # When match_index last rose, catching up began, or a snapshot began or made progress (install_snapshot.py).
     moved_at: float = field(init=False)
 
-    # The recovery that the follower is in (recovery.py; 0: none), its barrier, and the round that began when the leader
-    # noticed it. Invariant: while recovery_id is not 0, no acknowledgement of this follower counts.
+    # The recovery that the follower is in (recovery.py; 0: none), the recovery's barrier, and the round that began when
+    # the leader noticed the recovery. Invariant: while recovery_id is not 0, no acknowledgement of this follower
+    # counts.
     recovery_id: int = 0
     recovery_index: int = 0
     recovery_round: int = 0
 
     # In SNAPSHOT: the least index that a snapshot must have. The leader keeps its log from there on, and from
-    # match_index on once that is higher, until the follower has caught up. Then commit.py sets it to 0.
+    # match_index on once that is higher, until the follower has caught up. Then commit.py sets this to 0.
     snapshot_index: int = 0
 
-    # From the follower's last answer: the snapshot that it pulls, the end of its log, what it has applied, and whether
-    # it may lead. Changes: install_snapshot.py for `transfer`, heartbeats.py for the others.
+    # From the follower's last answer: the snapshot that the follower pulls, the end of the follower's log, what the
+    # follower has applied, and whether it may lead. Changes: install_snapshot.py for `transfer`, heartbeats.py for the
+    # others.
     transfer: Transfer = NO_TRANSFER
     last_log_index: int = 0
     applied_index: int = 0
@@ -163,7 +166,7 @@ class Progress:
     def time_answer(self, round_: int, now: float) -> float | None:
         """Update the round-trip time. Responses arrive in order, so a response to a later round also counts.
 
-        Returns when the timed message was created, or None if this does not respond to it.
+        Returns when the timed message was created, or None if this does not respond to that message.
         """
         if not self.timed_round or round_ < self.timed_round:
             return None
@@ -208,10 +211,12 @@ class Progress:
         return rose
 
     def on_refused(self, prev_log_index: int, next_index: int, base_index: int = 0) -> bool:
-        """The follower does not have `prev_log_index`; `next_index` is its hint. Returns whether the refusal was news.
+        """The follower does not have `prev_log_index`; `next_index` is the follower's hint.
 
-        base_index: of the leader's log. Heartbeats begin there while match_index is below it. In a pipeline they may
-        have overtaken the entries that lead there.
+        Returns whether the refusal was news.
+
+        base_index: of the leader's log. Heartbeats begin there while match_index is below that index. In a pipeline
+        they may have overtaken the entries that lead there.
         """
         if self.state is ProgressState.SNAPSHOT:
             return False
@@ -276,10 +281,10 @@ class Progress:
     ) -> bool:
         """Whether an answer to heartbeat round `round_`, which began after the entries were sent, shows their loss.
 
-        It does if the follower's log, now ending at `last_log_index`, does not reach them. If it does reach them, the
-        follower may still be waiting for its disk, or hold another leader's entries there, so a probe gets one more
-        round and a pipeline gets the retry interval. Messages over max_bytes are sent in chunks, which heartbeats
-        overtake, so only the retry deadline applies to them.
+        The answer does if the follower's log, now ending at `last_log_index`, does not reach them. If the log does
+        reach them, the follower may still be waiting for its disk, or hold another leader's entries there, so a probe
+        gets one more round and a pipeline gets the retry interval. Messages over max_bytes are sent in chunks, which
+        heartbeats overtake, so only the retry deadline applies to them.
         """
         if not self.inflight or round_ <= self.inflight[-1].round:
             return False

@@ -1,7 +1,7 @@
 """Read leases for every host (quorum leases: Moraru, Andersen and Kaminsky, 2014; rule: read leases).
 
-While a server holds a lease, its log has every entry that is committed anywhere. Its host can therefore tell from that
-log alone whether its database is recent enough for a query.
+While a server holds a lease, its log has every entry that is committed anywhere. The server's host can therefore tell
+from that log alone whether the database is recent enough for a query.
 
     follower                                  leader
     AppendEntriesResponse, LeaseRequest  ->   remembers when the request arrived
@@ -9,12 +9,13 @@ log alone whether its database is recent enough for a query.
     holds the lease, counted from its request
 
 Safety conditions:
-1. No entry commits before every holder has acknowledged it, in the process that got the lease (commit_limit).
+1. No entry commits before every holder has acknowledged the entry, in the process that got the lease (commit_limit).
 2. A grant comes with the leader's commit index in the log, so the holder has the earlier entries too (grant).
-3. A lease ends on the holder's clock before it does on the leader's, because it counts from the request and is shorter.
-4. It lies within the leader's own lease (leases.py), and the leader does not help to replace itself meanwhile.
+3. A lease ends on the holder's clock earlier than on the leader's, because the holder's lease counts from the request
+   and is shorter.
+4. A lease lies within the leader's own lease (leases.py), and the leader does not help to replace itself meanwhile.
 5. All leases end before TimeoutNow is sent, and before a configuration is committed, because the promises behind the
-   leader's lease bind only that leader's voters, and not in an election that it has requested.
+   leader's lease bind only that leader's voters, and not in an election that the leader has requested.
 6. A lease ends early only once its holder has reported that it will accept no earlier grant.
 
 Only the length of a lease depends on clocks, and only reads depend on a lease. A host that wants none, or that delays
@@ -120,7 +121,7 @@ def renew_own_lease(state: ServerState, now: float) -> None:
 
 
 def grant(state: ServerState, peer: str, progress: Progress, last_index: int, now: float) -> LeaseGrant | None:
-    """Return the grant for an AppendEntries that ends at `last_index`, and count it as sent."""
+    """Return the grant for an AppendEntries that ends at `last_index`, and count the grant as sent."""
     request, granted = progress.lease_request, state.as_leader.granted_leases
     if request is None:
         return None
@@ -189,7 +190,7 @@ def expire_leases(state: ServerState, now: float) -> None:
 
 
 def last_expiry(state: ServerState) -> float:
-    """When the last lease of a follower ends, unless it is renewed or released. -inf: there is none."""
+    """When the last lease of a follower ends, unless that lease is renewed or released. -inf: there is none."""
     return max((lease.until for lease in state.as_leader.granted_leases.values()), default=-inf)
 
 
@@ -207,10 +208,10 @@ class LeaseState(enum.StrEnum):
     """Whether a host holds a lease, or why it does not. docs/reference/metrics.md lists the values."""
 
     HELD = "held"
-    DISABLED = "disabled"  # by its own settings, or by those of the leader or of a majority
-    IDLE = "idle"  # its applications are not reading
-    SLOW = "slow"  # it has delayed commits
-    BEHIND = "behind"  # it lacks entries or its database, or has stopped serving
+    DISABLED = "disabled"  # by the host's own settings, or by the settings of the leader or of a majority
+    IDLE = "idle"  # the host's applications are not reading
+    SLOW = "slow"  # the host has delayed commits
+    BEHIND = "behind"  # the host lacks entries or its database, or has stopped serving
     SUSPENDED = "suspended"  # all leases are, while the leader or the configuration changes
 
 

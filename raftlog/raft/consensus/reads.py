@@ -2,11 +2,13 @@
 
 1. "If the leader has not yet marked an entry from its current term committed, it waits until it has done so."
 2. The leader notes its commit_index as the read's index.
-3. It begins a heartbeat round after the read was asked for. A majority's answers prove that it led then.
-4. The caller reads once its own server has applied that index.
+3. The leader begins a heartbeat round after the read was asked for. A majority's answers prove that the leader led
+   then.
+4. The caller reads once the caller's own server has applied that index.
 
-A leader skips step 3 if it forms a majority with the follower that asks, as with three voters: the request shows that
-the follower was still in this term after its read began, which is all that its answer to a heartbeat would prove.
+A leader skips step 3 if it forms a majority with the follower that asks, as with three voters: the request
+shows that the follower was still in this term after the read began, which is all that the follower's answer to a
+heartbeat would prove.
 
 None of this depends on a clock. A caller that accepts a read lease may be answered by its own server (read_leases.py).
 
@@ -116,7 +118,7 @@ def confirm_reads(state: ServerState, now: float) -> None:
 
 
 def refuse_all(state: ServerState) -> None:
-    """Leadership is lost: refuse every read that still waits here. Its caller asks the next leader."""
+    """Leadership is lost: refuse every read that still waits here. Each read's caller asks the next leader."""
     leadership = state.as_leader
     in_round = [read for _, reads in leadership.reads_in_round for read in reads]
     for read in [*in_round, *leadership.reads_waiting, *leadership.reads_confirmed]:
@@ -141,7 +143,7 @@ def _answer(state: ServerState, read: LeaderRead, read_index: int) -> None:
 
 
 def counted_incarnation(state: ServerState) -> str:
-    """This server's incarnation, for proves_leadership(), or "" if it must not count towards a majority."""
+    """This server's incarnation, for proves_leadership(), or "" if the server must not count towards a majority."""
     return "" if state.recovery_id else state.incarnation
 
 
@@ -160,7 +162,8 @@ def receive_read_index_response(state: ServerState, message: ReadIndexResponse, 
     """End the reads that the leader has answered, unless refuse_forwarded() has ended them already."""
     index, log = message.read_index, state.log
     primary.learn_limit(state, message.apply_limit, index)
-    # Only this leader creates entries of its term, so the logs match up to there (§5.3), and it has committed them.
+    # Only this leader creates entries of its term, so the logs match up to there (§5.3), and the leader has committed
+    # them.
     is_news = message.term == state.current_term and state.commit_index < index <= log.last_index
     if is_news and log.term_at(index) == message.term:
         state.commit_index = index
@@ -169,7 +172,7 @@ def receive_read_index_response(state: ServerState, message: ReadIndexResponse, 
 
 
 def refuse_forwarded(state: ServerState) -> None:
-    """The leader changed, or the connection to it was lost: its answers may never come."""
+    """The leader changed, or the connection to the leader was lost: that leader's answers may never come."""
     for request_ids in [*state.forwarded_reads.values(), state.reads_to_forward]:
         state.finished_reads += [(request_id, 0) for request_id in request_ids]
     state.forwarded_reads.clear()

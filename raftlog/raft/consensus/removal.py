@@ -1,7 +1,8 @@
 """How a server learns that it was removed from the cluster (dissertation §4.2.2).
 
-If it was offline, its own log may not say so, because a leader soon stops sending to a removed server. Messages from
-leaders and responses from voters therefore carry the index of the committed configuration that excludes it.
+If the server was offline, its own log may not say so, because a leader soon stops sending to a removed server. Messages
+from leaders and responses from voters therefore carry the index of the committed configuration that excludes the
+removed server.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ def removed_index(state: ServerState, node_id: str) -> int:
 def learn_removal(state: ServerState, index: int, now: float) -> None:
     """Learn from the leader or a voter that the committed configuration at `index` excludes this server.
 
-    This server's own log may contain the removal but lack the entry that added it back. If the log has a newer
+    This server's own log may contain the removal but lack the entry that added the server back. If the log has a newer
     configuration than the one at `index`, the message is out of date.
     """
     if index < max(state.configuration_index, 1) or state.is_removed or state.log.is_empty:

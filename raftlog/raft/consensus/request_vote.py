@@ -1,8 +1,8 @@
 """Elections: RequestVote (paper §5.2, §5.4.1) and pre-vote (dissertation §9.6), for the candidate and the voter.
 
-An empty recipient_incarnation marks the first election of a cluster (rule: first election). It needs the vote of every
-first member, and each must state an empty log and its incarnation. Any other empty server never campaigns. It votes
-only if the candidate's configuration records its incarnation.
+An empty recipient_incarnation marks the first election of a cluster (rule: first election). That election needs the
+vote of every first member, and each must state an empty log and its incarnation. Any other empty server never
+campaigns. Such a server votes only if the candidate's configuration records the server's incarnation.
 """
 
 from __future__ import annotations

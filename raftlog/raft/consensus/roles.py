@@ -15,7 +15,8 @@ from raftlog.raft.consensus.server_state import Candidacy, Leadership, ServerSta
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.consensus.timing import recheck_candidature, reset_election_deadline
 
-# Figure 4, with pre-candidates. A server becomes a candidate without a pre-vote if the leader asked it to take over.
+# Figure 4, with pre-candidates. A server becomes a candidate without a pre-vote if the leader asked the server to take
+# over.
 LEGAL_MOVES: Final = {
     Role.FOLLOWER: frozenset({Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE}),
     Role.PRE_CANDIDATE: frozenset({Role.FOLLOWER, Role.PRE_CANDIDATE, Role.CANDIDATE}),
@@ -38,7 +39,7 @@ def set_role(state: ServerState, role: Role) -> None:
 
 
 def set_term(state: ServerState, term: int) -> None:
-    """A newer term begins: this server has not voted in it yet, and acknowledgements of the older term are void."""
+    """A newer term begins: this server has no vote recorded yet, and acknowledgements of the older term are void."""
     state.current_term = term
     state.voted_for = ""
     state.acks.clear()
@@ -46,7 +47,7 @@ def set_term(state: ServerState, term: int) -> None:
 
 
 def set_leader(state: ServerState, leader_id: str) -> None:
-    """The leader changed, so requests to the previous one are refused, and its read lease ends."""
+    """The leader changed, so requests to the previous one are refused, and that leader's read lease ends."""
     reads.refuse_forwarded(state)
     read_leases.receive_grant(state, None)
     state.leader_id = leader_id
@@ -77,8 +78,8 @@ def become_follower(state: ServerState, term: int, leader_id: str, now: float, r
         state.events.append(events.BecameFollower(term, leader_id))
     elif leader_id:
         state.events.append(events.LeaderFound(term, leader_id))
-    # A follower that only learns of a newer term keeps its deadline, so that candidates who cannot win do not move it.
-    # §5.2 moves it for a leader's message and for a granted vote.
+    # A follower that only learns of a newer term keeps its deadline, so that candidates who cannot win do not move the
+    # deadline. §5.2 moves the deadline for a leader's message and for a granted vote.
     if leader_id or not was_follower:
         reset_election_deadline(state, now)
 
@@ -100,7 +101,7 @@ def become_pre_candidate(state: ServerState, now: float, reason: str) -> None:
 
 def become_candidate(state: ServerState, now: float, *, leadership_transfer: bool) -> None:
     """§5.2: "To begin an election, a follower increments its current term and transitions to candidate state. It then
-    votes for itself". Its own vote counts once it is durable (count_own_vote)."""
+    votes for itself". The candidate's own vote counts once that vote is durable (count_own_vote)."""
     set_role(state, Role.CANDIDATE)
     set_leader(state, "")
     set_term(state, state.current_term + 1)
@@ -132,7 +133,7 @@ def become_leader(state: ServerState, now: float) -> None:
 
 
 def first_configuration(state: ServerState, candidacy: Candidacy) -> Configuration:
-    """Entry 1 of a new cluster, with its new id and the incarnations that the voters stated (rule: first election)."""
+    """Entry 1 of a new cluster, with the new id and the incarnations that the voters stated (rule: first election)."""
     members = state.first_members
     assert members is not None
     servers = {

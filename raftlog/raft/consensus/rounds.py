@@ -1,7 +1,8 @@
 """Heartbeat rounds, which confirm that a leader still leads (check-quorum and ReadIndex: dissertation §6.2, §6.4).
 
 A leader numbers its heartbeat rounds within each term. Every message to a follower carries the newest round number, and
-the response echoes it. A round that a majority acknowledged proves that this server was the leader when it began.
+the response echoes the number. A round that a majority acknowledged proves that this server was the leader when the
+round began.
 """
 
 from __future__ import annotations

@@ -40,13 +40,13 @@ class LeaderRead(NamedTuple):
 
     origin: str
     request_id: int
-    # commit_index when its round began; 0 if no entry of the leader's term was committed by then.
+    # commit_index when the read's round began; 0 if no entry of the leader's term was committed by then.
     read_index: int = 0
 
 
 @dataclass(slots=True, eq=False)
 class GrantedLease:
-    """A read lease on which one process of a follower may be relying. Only read_leases.py changes it."""
+    """A read lease on which one process of a follower may be relying. Only read_leases.py changes the lease."""
 
     # The last index that this process has acknowledged. No later entry commits before `until`.
     match_index: int
@@ -57,7 +57,7 @@ class GrantedLease:
 
 @dataclass(slots=True, eq=False)
 class Candidacy:
-    """One election or pre-vote of this server. Only request_vote.py changes it, except as `asked_at` says."""
+    """One election or pre-vote of this server. Only request_vote.py changes this, except as `asked_at` says."""
 
     began_at: float
     # The cluster is being formed: every first member must vote, and state an empty log (rule: first election).
@@ -78,16 +78,16 @@ class Candidacy:
 
 @dataclass(slots=True, eq=False)
 class Leadership:
-    """The volatile state on leaders (Figure 2), except `progress`: it exists only while a server leads."""
+    """The volatile state on leaders (Figure 2), except `progress`: this state exists only while a server leads."""
 
-    # Index of this term's first entry. No entry before it is committed by counting (§5.4.2).
+    # Index of this term's first entry. No entry before this one is committed by counting (§5.4.2).
     first_own_index: int
     began_at: float
     # The clocks of the peers that have stated theirs. Changes: clocks.py.
     clocks: dict[str, PeerClock]
 
-    # The newest heartbeat round, and when it began. `rounds`: round -> its beginning, while its answers still count.
-    # Changes, also of quorum_acked_at: rounds.py.
+    # The newest heartbeat round, and when it began. `rounds`: round -> the round's beginning, while that round's
+    # answers still count. Changes, also of quorum_acked_at: rounds.py.
     round: int = 0
     round_began_at: float = -inf
     rounds: dict[int, float] = field(default_factory=dict)
@@ -102,7 +102,7 @@ class Leadership:
     reads_confirmed: list[LeaderRead] = field(default_factory=list)
     # The newest round that reads wait for.
     read_round: int = 0
-    # The followers that are sent that round at once. The others get it with their next heartbeat.
+    # The followers that are sent that round at once. The others get the round with their next heartbeat.
     read_quorum: frozenset[str] = frozenset()
     # TimeoutNow was sent in this term, which ended the lease. Changes: leases.end_lease(). Invariant: stays true.
     lease_is_over: bool = False
@@ -114,7 +114,7 @@ class Leadership:
     granted_leases: dict[tuple[str, int], GrantedLease] = field(default_factory=dict)
 
     # commit_index when this server last became the primary. Followers may have applied the entries up to here before
-    # it. Changes: primary.note_visible().
+    # the primary. Changes: primary.note_visible().
     unlimited_index: int = 0
 
     # When commit_index last rose. Changes: advance_commit_index().
@@ -140,8 +140,8 @@ class Leadership:
     leaving: dict[str, Server] = field(default_factory=dict)
     leaving_until: float = field(init=False)
 
-    # How far each known clock is from the median, in microseconds, and the servers whose clock is too far from it.
-    # Changes: clocks.py.
+    # How far each known clock is from the median, in microseconds, and the servers whose clock is too far from the
+    # median. Changes: clocks.py.
     clock_errors: dict[str, int] = field(default_factory=dict)
     wrong_clocks: set[str] = field(default_factory=set)
     # The log time that was last computed (0: none was), and when. Changes: log_time.py.
@@ -163,7 +163,7 @@ class ServerState:
         hard_state: as storage holds it.
         first_members: members of a cluster that may not be formed yet. Without them an empty server only waits.
         new_cluster_id: the cluster id that entry 1 records if this server wins the first election.
-        last_applied: index that the state machine has applied already, which is therefore committed. It is below
+        last_applied: index that the state machine has applied already, which is therefore committed. The index is below
             log.base if the database is gone or older than the log. Then `wanted_snapshot` says what is needed.
     """
 
@@ -178,16 +178,16 @@ class ServerState:
     # Used only while the log is empty (rule: first election).
     first_members: Configuration | None = None
     new_cluster_id: str = ""
-    # Highest index applied to the state machine. It is below log.base.index if the database is gone, or older than the
-    # log (install_snapshot.py). Changes: applied_to(), machine_is_at(), need_snapshot().
-    # Invariant: decreases only if the database was lost or replaced, or needs a snapshot.
+    # Highest index applied to the state machine. The index is below log.base.index if the database is gone, or older
+    # than the log (install_snapshot.py). Changes: applied_to(), machine_is_at(), need_snapshot(). Invariant: decreases
+    # only if the database was lost or replaced, or needs a snapshot.
     last_applied: int = 0
 
     def __post_init__(self, hard_state: HardState, now: float) -> None:  # noqa: PLR0915  (one for each field)
         # Persistent state (Figure 2)
 
         # Latest term this server has seen. Changes: roles.set_term(). Invariant: never decreases.
-        # Durable: before any message that depends on it leaves (unsaved_hard_state).
+        # Durable: before any message that depends on the term leaves (unsaved_hard_state).
         self.current_term = hard_state.current_term
         # Candidate that received this server's vote in current_term, or "".
         # Changes: roles.set_term(), become_candidate(), request_vote.py.
@@ -206,8 +206,8 @@ class ServerState:
         # Changes: advance_commit_index() on a leader; receive_append_entries() on a follower;
         # restore_snapshot() and machine_is_at(), since a database holds only committed entries.
         # Invariant: last_applied <= commit_index <= log.last_index; never decreases.
-        # Durable: no. The leader's leader_commit rebuilds it after a restart. It begins with the entries that were
-        # applied or compacted: those were committed.
+        # Durable: no. The leader's leader_commit rebuilds the index after a restart. The index begins with the entries
+        # that were applied or compacted: those entries were committed.
         self.commit_index = max(self.last_applied, self.log.base.index)
 
         # Changes: roles.py. Invariant: only along LEGAL_MOVES.
@@ -221,7 +221,7 @@ class ServerState:
         self.configuration_index = 0
         # Whether a committed configuration excludes this server. Changes: removal.py. Invariant: stays true.
         self.is_removed = False
-        # The barrier of the recovery, and the term of the leader that named it. Changes: recovery.py.
+        # The barrier of the recovery, and the term of the leader that named the barrier. Changes: recovery.py.
         # Index 0: there is no barrier, and the term means nothing.
         self.recovery_index = self.recovery_term = 0
         # The host said that this server must not lead. Changes: Raft.stop_serving(). Invariant: stays true.
@@ -249,7 +249,7 @@ class ServerState:
         # The last offer of a leader, until the logs agree.
         # Changes: install_snapshot.py, receive_append_entries(), become_leader().
         self.snapshot_offer: SnapshotWanted | None = None
-        # A snapshot must bring the database to this index. It means nothing once last_applied has reached it.
+        # A snapshot must bring the database to this index. The index means nothing once last_applied has caught up.
         # Changes: restore_snapshot(), need_snapshot(), machine_is_at().
         self.installing_index = 0
         # How much of a snapshot this server has pulled, as its host says. Changes: raft/server/snapshots.py, apply.py.
@@ -260,7 +260,7 @@ class ServerState:
         # The latest time that an input carried. Inputs without a time count as of then.
         self.latest_now = now
         # How far the host's wall clock is ahead of its monotonic one, in microseconds; 0: not known. `majority_offset`
-        # is the same for the majority's time, as the newest leader knew it. Changes: clocks.py.
+        # is the same for the majority's time, as the newest leader knew that time. Changes: clocks.py.
         self.wall_offset = self.majority_offset = 0
 
         # When an election is due; inf if this server may not campaign, or leads.
@@ -268,8 +268,8 @@ class ServerState:
         self.election_deadline = inf
         # When a message of the current leader last arrived, or -inf. Changes: hear_leader(), set_leader().
         self.last_heard_at = -inf
-        # When the connection to the leader was lost; -inf if it was not. suspect_leader() sets it.
-        # A new term clears it, and so does hear_leader() after half a heartbeat interval.
+        # When the connection to the leader was lost; -inf otherwise. suspect_leader() sets this.
+        # A new term clears this, and so does hear_leader() after half a heartbeat interval.
         self.suspected_at = -inf
         # Until then nobody gets this server's vote, itself included, except a server that the leader chose (leases.py).
         # Changes: leases.hold_votes(), and read_leases.py on a leader. Invariant: never decreases.
@@ -293,7 +293,7 @@ class ServerState:
         # Own reads that ended: (request_id, read_index). An index of 0 means that the read was refused.
         self.finished_reads: list[tuple[int, int]] = []
 
-        # Reads of a follower that are not sent yet; and those that were sent to leader_id, by the id of the request.
+        # Reads of a follower that are not sent yet; and the ones that were sent to leader_id, by the id of the request.
         self.reads_to_forward: list[int] = []
         self.forwarded_reads: dict[int, list[int]] = {}
         # Begins at random, so that an answer to the process before a restart matches no request.
@@ -308,11 +308,11 @@ class ServerState:
         self.lease_until = -inf
         # As in LeaseRequest. Invariant: leases_released_below <= next_lease_request; neither decreases.
         self.next_lease_request = self.leases_released_below = 0
-        # Whether the leader's last message had a grant, so that its commits may be waiting for this server.
+        # Whether the leader's last message had a grant, so that the leader's commits may be waiting for this server.
         self.is_granted_lease = False
 
         # Members that were reached at a different address: (the configured address, the new one).
-        # Changes: membership.note_address(). The leader that writes them into the log empties it.
+        # Changes: membership.note_address(). The leader that writes them into the log empties this.
         self.moved: dict[str, tuple[str, str]] = {}
         # Servers, perhaps this one, whose incarnation is not the recorded one. Each gives one event.
         # Changes: has_recorded_incarnation(), is_for_another_incarnation().
@@ -356,7 +356,7 @@ class ServerState:
     def visible_index(self) -> int:
         """The last entry whose rows the project's queries on this host see.
 
-        It exceeds last_applied only on PostgreSQL's primary, which writes raftlog's own tables later.
+        The index exceeds last_applied only on PostgreSQL's primary, which writes raftlog's own tables later.
         """
         return max(self.last_applied, self.noted_visible_index)
 
@@ -364,8 +364,8 @@ class ServerState:
     def lacks_database(self) -> bool:
         """Whether only a snapshot can bring the database up to date.
 
-        The log no longer holds the entries that it needs, or a snapshot is being installed. Such a server votes and
-        takes entries, but it applies none and does not lead.
+        The log no longer holds the entries that the database needs, or a snapshot is being installed. Such a server
+        votes and takes entries, but applies none and does not lead.
         """
         return self.last_applied < max(self.log.base.index, self.installing_index)
 

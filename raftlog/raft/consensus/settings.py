@@ -16,16 +16,16 @@ class RaftSettings:
     # election_timeout). A leader steps down if no majority answers for election_timeout.
     election_timeout: float = 0.5
     heartbeat_interval: float = 0.1
-    # A follower whose callers do not wait gets a newer commit_index this long after the commit. Entries may carry it
-    # along earlier.
+    # A follower whose callers do not wait gets a newer commit_index this long after the commit. Entries may carry the
+    # index along earlier.
     commit_delay: float = 0.0
     # How long new entries may wait for more, if that saves messages and syncs (append_entries.entries_due_at).
     batch_delay: float = 0.0
     # Whether this server promises to hold its votes (leases.py), and holds and grants read leases (read_leases.py).
     read_lease: bool = False
-    # A slow follower gets its read lease back once it has kept up for this long (slow_followers.py).
+    # A slow follower gets its read lease back after keeping up for this long (slow_followers.py).
     lease_backoff: float = 120.0
-    # A future voter's promotion is abandoned if it makes no progress for this long.
+    # A future voter's promotion is abandoned if that voter makes no progress for this long.
     catch_up_timeout: float = 30.0
     # A leader hands over to a server of higher priority once that has been ready to lead for this time.
     stabilization_period: float = 5.0
@@ -35,9 +35,10 @@ class RaftSettings:
     # Limits of what was sent to one peer and is not acknowledged yet.
     max_inflight_messages: int = 64
     max_inflight_bytes: int = 8 * 1024 * 1024
-    # Limit of what was proposed to this leader and is not committed yet. Beyond it propose() raises Overloaded.
+    # Limit of what was proposed to this leader and is not committed yet. Beyond this limit, propose() raises
+    # Overloaded.
     max_uncommitted_bytes: int = 128 * 1024 * 1024
-    # Recent entries kept in memory. Entries that are not stable stay in memory beyond it.
+    # Recent entries kept in memory. Entries that are not stable stay in memory beyond this limit.
     max_window_bytes: int = 32 * 1024 * 1024
     # Limit of one take_unstable(), which the disk gets with one write and one sync.
     max_sync_bytes: int = 4 * 1024 * 1024
@@ -60,7 +61,8 @@ class RaftSettings:
     def vote_hold(self) -> float:
         """Seconds for which a follower promises to elect no other leader. No lease is longer.
 
-        A failover waits for it, so it is no longer than it must be for a lease to outlast a few late heartbeats.
+        A failover waits for the promise, so the promise is no longer than necessary for a lease to outlast a few late
+        heartbeats.
         """
         return min(self.election_timeout, max(0.5, 5 * self.heartbeat_interval))
 

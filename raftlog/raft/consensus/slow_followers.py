@@ -4,14 +4,15 @@ A commit waits for every holder of a lease. A follower's *delay* is the time fro
 until that follower has acknowledged the entry too. The leader withholds the lease of a follower that
 
 - delays the average commit, because the follower is distant or its disk is slow; or
-- *stalls* repeatedly, which means that it delays single commits by far more. An average would hide those commits.
+- *stalls* repeatedly, which means that the follower delays single commits by far more. An average would hide those
+  commits.
 
-Both limits grow with the round trip to a majority. That rises when all hosts are overloaded, which is the worst time to
-make each query ask the leader.
+Both limits grow with the round trip to a majority. That round trip rises when all hosts are overloaded, which is the
+worst time to make each query ask the leader.
 
-The leader keeps measuring while it withholds a lease, so no commit has to wait to show that the follower is still slow.
+The leader keeps measuring while withholding a lease, so no commit has to wait to show that the follower is still slow.
 The lease returns only after a whole back-off period within the limits. A follower whose average has been too high must
-then keep to half of that limit, so that it does not flap.
+then keep to half of that limit, so that the lease does not flap.
 None of this affects safety. A new leader knows nothing of its predecessor's measurements.
 """
 
@@ -44,7 +45,10 @@ def is_withheld(progress: Progress, now: float) -> bool:
 
 
 def is_stuck(state: ServerState, progress: Progress, now: float) -> bool:
-    """Whether the follower is in a long stall at this moment. Its lease is not renewed, so that commits resume."""
+    """Whether the follower is in a long stall at this moment.
+
+    The follower's lease is not renewed, so that commits resume.
+    """
     delays = progress.delays
     return bool(delays.awaited_index) and now - delays.awaited_since > state.settings.vote_hold / 2
 
@@ -66,7 +70,10 @@ def on_majority(state: ServerState, majority_index: int, now: float) -> None:
 
 
 def on_acknowledged(state: ServerState, peer: str, progress: Progress, now: float) -> None:
-    """The follower's match_index has risen. Count its delay, which is 0 if it was part of the majority."""
+    """The follower's match_index has risen.
+
+    Count the follower's delay, which is 0 if the follower was part of the majority.
+    """
     delays = progress.delays
     if progress.match_index < delays.awaited_index:
         return
@@ -90,7 +97,8 @@ def on_acknowledged(state: ServerState, peer: str, progress: Progress, now: floa
         if earlier_stalls >= TOLERATED_STALLS:
             _withhold(state, peer, progress, f"it has stalled repeatedly, most recently for {delay:.2f} s", now)
             return
-    # The average changes only with commits. If those are rare, it may describe a fault that has long been fixed.
+    # The average changes only with commits. If commits are rare, the average may describe a fault that has long been
+    # fixed.
     if delay > average_limit and delays.average > average_limit:
         reason = f"it acknowledges entries {1000 * delays.average:.0f} ms after the majority on average"
         delays.is_slow_on_average = True
@@ -113,7 +121,10 @@ def _add_stall(delays: Delays, seconds: float, now: float) -> float:
 
 
 def _withhold(state: ServerState, peer: str, progress: Progress, reason: str, now: float) -> None:
-    """Begin the back-off period, or begin it again. It doubles if the lease is lost soon after it has returned."""
+    """Begin the back-off period, or begin it again.
+
+    The period doubles if the lease is lost soon after being granted again.
+    """
     delays, first_backoff = progress.delays, state.settings.lease_backoff
     if not is_withheld(progress, now):
         is_relapse = now < delays.withheld_until + 2 * delays.backoff

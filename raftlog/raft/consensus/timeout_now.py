@@ -41,7 +41,7 @@ def transfer_leadership(
         raise ValueError(f"{to} needs a snapshot before it can have the log; hand over to another server")
     leadership.transfer_to = to
     release(state)
-    # A holder that has died does not release its lease, and the election needs time after that has expired.
+    # A holder that has died does not release its lease, and the election needs time after the lease has expired.
     timeout = state.settings.election_timeout
     leadership.transfer_deadline = max(now + timeout, last_expiry(state) + timeout / 2)
     leadership.transfer_for_priority = for_priority
@@ -50,7 +50,7 @@ def transfer_leadership(
 
 
 def build_timeout_now(state: ServerState, peer: str, now: float) -> TimeoutNow | None:
-    """TimeoutNow for `peer`, the target of the transfer: once, when it has every entry and no lease is left."""
+    """TimeoutNow for `peer`, the target of the transfer: once, when that peer has every entry and no lease is left."""
     leadership = state.as_leader
     if give_up_transfer(state, now) or leadership.timeout_now_sent:
         return None
@@ -62,7 +62,7 @@ def build_timeout_now(state: ServerState, peer: str, now: float) -> TimeoutNow |
 
 
 def give_up_transfer(state: ServerState, now: float, *, refused: bool = False) -> bool:
-    """End a transfer that takes too long, or that the target refused. Returns whether it did.
+    """End a transfer that takes too long, or that the target refused. Returns whether the transfer was ended.
 
     Dissertation §3.10: "If leadership transfer does not complete after about an election timeout, the prior leader
     aborts the transfer and resumes accepting client requests."
@@ -94,7 +94,7 @@ def reelection_deadline(state: ServerState) -> float:
 
 
 def stand_for_reelection(state: ServerState, now: float) -> None:
-    """Transfer leadership to this server itself. All leases of its term ended before it sent TimeoutNow."""
+    """Transfer leadership to this server itself. All leases of this term ended before it sent TimeoutNow."""
     become_follower(state, state.current_term, "", now, "read leases need a new term after a failed transfer")
     start_election(state, now, leadership_transfer=True)
 

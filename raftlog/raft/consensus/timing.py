@@ -12,7 +12,7 @@ from raftlog.raft.consensus.state import Role
 def may_campaign(state: ServerState) -> bool:
     """Whether this server may stand for election.
 
-    It must be a voter, in the incarnation that the configuration records, and its log must be able to bring its
+    The server must be a voter, in the incarnation that the configuration records, and its log must be able to bring its
     database up to date. With an empty log only a first member of a new cluster may (rule: first election).
     """
     if state.is_removed or state.has_stopped_serving or state.recovery_id or state.lacks_database:
@@ -31,7 +31,7 @@ def may_lead(state: ServerState) -> bool:
 
 
 def steps_back(state: ServerState) -> int:
-    """The number of voters that should go first in an election: those of higher priority, except the lost leader.
+    """The number of voters that should go first in an election: the ones of higher priority, except the lost leader.
 
     If this server is ineligible to lead, all other voters should go first.
     """
@@ -67,8 +67,8 @@ def reset_election_deadline(state: ServerState, now: float) -> None:
 def retry_election_soon(state: ServerState, now: float) -> None:
     """A vote was refused, so there is a rival. Try again soon, at a random time.
 
-    If the rival wins, this server will hear from it. If the votes were split, there is no need to wait for an election
-    timeout: a pre-vote does no harm.
+    If the rival wins, this server will hear from the rival. If the votes were split, there is no need to wait for an
+    election timeout: a pre-vote does no harm.
     """
     if may_campaign(state):
         soon = now + state.settings.heartbeat_interval * state.rng.random()

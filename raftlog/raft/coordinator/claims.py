@@ -1,11 +1,11 @@
 """A node's claims to the write lock, on behalf of its callers. The leader's side is in lock_table.py.
 
-A caller has the lock once it is granted *and* this node has applied the rows that were in the leader's log at that
-time. The caller then renews it. A renewal also resumes a lock that has lapsed, if nobody else has used the lock since.
-A node that cannot apply those rows in time gives the lock back, and lists no claims until it has caught up.
+A caller has the lock once the claim is granted *and* this node has applied the rows that were in the leader's log at
+that time. The caller then renews the lock. A renewal also resumes a lock that has lapsed, if nobody else has used the
+lock since. A node that cannot apply those rows in time gives the lock back, and lists no claims until it has caught up.
 
-A claim that is behind another one of the same node cannot be granted before that one has ended. It is therefore sent
-with that one's proposal or release, instead of in a message of its own.
+A claim that is behind another one of the same node cannot be granted before the earlier one has ended. The later claim
+is therefore sent with the earlier claim's proposal or release, instead of in a message of its own.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ USABLE_WITHIN: Final = 1.0  # seconds after a grant in which this node must appl
 # A node that gives the lock back twice within SLOW_FOR seconds then does not ask for SLOW_PAUSE seconds.
 SLOW_FOR: Final = 10.0
 SLOW_PAUSE: Final = 3.0
-# Seconds. A claim with a shorter timeout is always sent at once, because it needs a response to end in time.
+# Seconds. A claim with a shorter timeout is always sent at once, because the claim needs a response to end in time.
 MIN_TIMEOUT_TO_DELAY: Final = 1.0
-HOLDER_KNOWN_FOR: Final = 1.0  # seconds after a response in which the holder that it names is still shown
+HOLDER_KNOWN_FOR: Final = 1.0  # seconds after a response in which the holder named there is still shown
 RELEASED: Final = ClaimAnswer(ClaimStatus.LOST, reason="it was released")
 STOPPING: Final = ClaimAnswer(ClaimStatus.STOPPING)
 
@@ -42,18 +42,19 @@ class _Claimed:
     """One caller's claim. All times are this node's."""
 
     claim: WriteLockClaim
-    # Whether the caller is working, although it does not renew its lock. It must not block.
+    # Whether the caller is working, despite not renewing the lock. The function must not block.
     is_busy: Callable[[], bool]
-    # When the claim was made or granted, or inf while it is withheld. Answers to earlier requests say nothing about it.
+    # When the claim was made or granted, or inf while the claim is withheld. Answers to earlier requests say nothing
+    # about this claim.
     since: float
     # These wait for an answer. There are none while the caller holds the lock and no renewal is under way.
     waiting: list[ClaimDone] = field(default_factory=list)
-    # When the caller stops waiting for another holder, and how long it waits for anything else.
+    # When the caller stops waiting for another holder, and how long the caller waits for anything else.
     locked_at: float = inf
     leader_timeout: float = 0.0
-    # When the claim ends: the caller's timeout passes, or it has not renewed its lock.
+    # When the claim ends: the caller's timeout passes, or the caller has not renewed its lock.
     deadline: float = inf
-    # The entry to apply before the caller has the lock, or 0 if the leader has not granted it.
+    # The entry to apply before the caller has the lock, or 0 if the leader has not granted the claim.
     index: int = 0
     usable_by: float = inf  # when that entry must have been applied
     # When the last request was sent that the leader answered with this claim as the holder.
@@ -65,7 +66,7 @@ class _Claimed:
 
 
 def _is_queued(claim: WriteLockClaim) -> bool:
-    """Whether its caller waits for the write lock."""
+    """Whether the claim's caller waits for the write lock."""
     return not claim.granted_at
 
 
@@ -79,13 +80,13 @@ class Claims:
         self.has_changed = self.has_delayed = False
         # The holder of the write lock that a response last named, and when that was.
         self._holder, self._holder_named_at = "", -inf
-        # The answer to new claims, and whether renewals get it too. Changes: stop().
+        # The answer to new claims, and whether renewals get that answer too. Changes: stop().
         self._refusal: ClaimAnswer | None = None
         self._refuses_holders = False
-        # The entry of the last grant that this node released in this term, or 0, and when it did so.
+        # The entry of the last grant that this node released in this term, or 0, and the time of the release.
         self._behind_index = 0
         self._withdrew_at = -inf
-        self._paused_until = -inf  # _follow_apply() resets it once it has passed
+        self._paused_until = -inf  # _follow_apply() resets this once the time has passed
 
     @property
     def is_waiting(self) -> bool:
@@ -94,7 +95,7 @@ class Claims:
 
     @property
     def has_work(self) -> bool:
-        """Whether take_ready() may do something before `next_deadline`. It does not while callers only hold locks."""
+        """Whether take_ready() may do something before `next_deadline`. False while callers only hold locks."""
         return bool(self.open) and any(each.waiting or each.is_lost for each in self.open.values())
 
     def known_holder(self, now: float) -> str:
@@ -104,7 +105,7 @@ class Claims:
     # From callers
 
     def claim(self, claim: WriteLockClaim, done: ClaimDone, is_busy: Callable[[], bool], now: float) -> Callbacks:
-        """Ask for the lock or, if the claim has been granted, renew it."""
+        """Ask for the lock or, if the claim has been granted, renew the lock."""
         if self._refusal is not None and (self._refuses_holders or not claim.granted_at):
             return [(done, self._refusal)]
         claimed = self.open.get(claim.key)
@@ -126,7 +127,7 @@ class Claims:
         return _is_queued(claim) and any(_is_queued(each.claim) for each in self.open.values())
 
     def release(self, key: bytes, answer: ClaimAnswer = RELEASED) -> Callbacks:
-        """End a claim. Those who still wait for it get `answer`."""
+        """End a claim. Callers who still wait for it get `answer`."""
         claimed = self.open.pop(key, None)
         if claimed is None:
             return []
@@ -134,7 +135,10 @@ class Claims:
         return [(done, answer) for done in claimed.waiting]
 
     def applied(self, keys: Iterable[bytes]) -> None:
-        """Forget the claims whose entries have been applied. The leader ended their locks when it appended those."""
+        """Forget the claims whose entries have been applied.
+
+        The leader ended their locks when appending those entries.
+        """
         for key in keys:
             claimed = self.open.get(key)
             if claimed is not None and not claimed.waiting:
@@ -145,7 +149,8 @@ class Claims:
         self._behind_index = 0  # the new leader may replace that entry
         for claimed in self.open.values():
             claimed.index, claimed.blocker = 0, ""
-            if not claimed.claim.granted_at:  # or an election would use up the time that it waits for other holders
+            # Otherwise an election would use up the time that the claim waits for other holders.
+            if not claimed.claim.granted_at:
                 claimed.locked_at = now + claimed.claim.timeout
 
     # Between nodes
@@ -185,9 +190,10 @@ class Claims:
             self._holder, self._holder_named_at = response.holder, now
         for key, claimed in self.open.items():
             if response.sent_at < claimed.since and not claimed.claim.granted_at:
-                continue  # it may name a grant that has been released
+                continue  # the response may name a grant that has been released
             index = response.granted.get(key, 0)
-            # A delayed request can make the leader grant a lapsed lock again, after writes that its holder missed.
+            # A delayed request can make the leader grant a lapsed lock again, after writes that the lock's holder
+            # missed.
             if index and claimed.claim.granted_at in (0, index):
                 if not claimed.index and not claimed.claim.granted_at:
                     claimed.deadline = max(claimed.locked_at, now + claimed.leader_timeout)
@@ -223,7 +229,7 @@ class Claims:
         return ready
 
     def _follow_apply(self, now: float) -> None:
-        """Release a grant that this node could not use in time, or ask again once it has caught up."""
+        """Release a grant that this node could not use in time, or ask again once the node has caught up."""
         if self._paused_until <= now:
             self._paused_until = -inf
         for claimed in self.open.values():

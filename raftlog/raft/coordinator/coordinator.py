@@ -27,7 +27,7 @@ RESEND_INTERVAL: Final = 0.25  # seconds
 
 
 class Coordinator:
-    """One node's reads, claims and allocations and, while it leads, the locks and sequences of the cluster.
+    """One node's reads, claims and allocations and, while the node leads, the locks and sequences of the cluster.
 
     `first_id` must be higher after each restart. Reads describes `has_files`.
     """
@@ -74,7 +74,7 @@ class Coordinator:
         if peer != raft.leader_id or not (is_due or (with_proposal and self.claims.has_delayed)):
             return []
         allocations = {each: pending.request for each, pending in self._allocations.pending.items()}
-        if is_due:  # any other request gets no response, so it must not postpone the next one that does
+        if is_due:  # any other request gets no response, and so must not postpone the next one that does
             self._resend_at = now + RESEND_INTERVAL if self.claims.open or allocations else inf
         claims, incarnation = self.claims.to_send(now), counted_incarnation(raft)
         return [
@@ -97,7 +97,7 @@ class Coordinator:
     # The leader
 
     def receive_request(self, request: CoordinatorRequest, now: float) -> None:
-        """A node that does not lead ignores a request. The sender repeats it when it hears of the next leader."""
+        """A node that does not lead ignores a request. The sender repeats the request on hearing of the next leader."""
         sender = request.sender
         if self._raft.role is not Role.LEADER or request.term != self._raft.current_term:
             return
@@ -108,7 +108,7 @@ class Coordinator:
             self._owed_response.add(sender)
 
     def _is_intact(self, claim: WriteLockClaim) -> bool:
-        """A schema lock has entries of its own, and each of those is rejected if others have written before it."""
+        """A schema lock has entries of its own, and each is rejected if others have written before that entry."""
         log = self._raft.log
         return claim.is_schema_lock or changes_no_rows(log, claim.granted_at, log.last_index)
 
@@ -117,7 +117,7 @@ class Coordinator:
         raft = self._raft
         if (granted := self.locks.grant(raft.log.last_index, now)) is not None:
             self._owed_response.add(granted.node_id)
-            raft.expect_commit(granted.node_id, granted.index)  # the holder begins once its host has applied that
+            raft.expect_commit(granted.node_id, granted.index)  # the holder begins once its host has applied that index
         responses = {
             node: self._response(each, now) for node, each in self._requests.items() if node in self._owed_response
         }
@@ -143,8 +143,8 @@ class Coordinator:
         """Whether no other leader can have committed anything before the node's granted claims were made.
 
         A holder begins only when the entry of its grant is committed. If this leader appended that entry after the
-        claim had arrived, a majority still followed it then, which is all that a heartbeat round would prove. The
-        other proof is that of reads. The leader's lease is not used, because no write may depend on a clock.
+        claim had arrived, a majority still followed this leader then, which is all that a heartbeat round would prove.
+        The other proof is that of reads. The leader's lease is not used, because no write may depend on a clock.
         """
         is_proved = self.locks.has_granted_at_later_entries(request.sender)
         return is_proved or proves_leadership(self._raft, request, request.incarnation)

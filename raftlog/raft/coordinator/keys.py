@@ -1,7 +1,8 @@
 """Auto-increment keys for optimistic transactions on SQLite (rule: keys in order).
 
-A sequence is a number in the leader's memory. It starts at the table's counter, which each request brings along, and it
-is forgotten with the leadership. Certification rejects a key that is out of order, so nothing needs to be stored.
+A sequence is a number in the leader's memory. The sequence starts at the table's counter, which each request brings
+along, and is forgotten with the leadership. Certification rejects a key that is out of order, so nothing needs to be
+stored.
 """
 
 from __future__ import annotations
@@ -52,9 +53,9 @@ class Sequences:
 
     def __init__(self, term: int) -> None:
         self._term = term
-        # Table -> the epoch of its counter, and the last key that was allocated.
+        # Table -> the epoch of the table's counter, and the last key that was allocated.
         self._last: dict[str, tuple[int, int]] = {}
-        # Node -> the keys for its last request. It repeats an allocation until it has the answer.
+        # Node -> the keys for that node's last request. The node repeats an allocation until it has the answer.
         self.allocated: dict[str, dict[int, AllocatedKeys]] = {}
 
     def update(self, node_id: str, allocations: Mapping[int, KeyRequest]) -> None:

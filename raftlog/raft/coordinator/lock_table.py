@@ -1,8 +1,8 @@
 """The leader's table of claims to the cluster's write lock (rule: cluster's write lock).
 
 The lock holds back other entries that change rows, so that none enters the log between the state that the holder has
-seen and the holder's own entry. It has no time limit, and ends when that entry is appended or the holder's node stops
-listing the claim. A new leader waits briefly for a request from each node, so that a holder keeps its lock.
+seen and the holder's own entry. The lock has no time limit, and ends when that entry is appended or the holder's node
+stops listing the claim. A new leader waits briefly for a request from each node, so that a holder keeps its lock.
 """
 
 from __future__ import annotations
@@ -29,14 +29,15 @@ _SESSION: Final = slice(KEY.start, KEY.start + 16)
 
 @dataclass(slots=True)
 class LockRequest:
-    """A claim of a caller on `node_id`, which has waited for its lock or held it `since` then."""
+    """A claim of a caller on `node_id`, which has waited for the lock or held the lock `since` then."""
 
     claim: WriteLockClaim
     node_id: str
     since: float
     expires_at: float
-    index: int = 0  # the end of the log when the lock was granted, or 0 while it waits
-    # The end of the log when grant() first saw the claim. The leader appended all later entries after it was made.
+    index: int = 0  # the end of the log when the lock was granted, or 0 while the claim waits
+    # The end of the log when grant() first saw the claim. The leader appended all later entries after the claim was
+    # made.
     queued_index: float = inf
     made_at: float = field(init=False)  # the first value of `since`
 
@@ -88,7 +89,7 @@ class LockTable:
 
     @property
     def waiting(self) -> list[LockRequest]:
-        """Those that wait for the write lock, in order."""
+        """The claims that wait for the write lock, in order."""
         return [each for each in self.requests.values() if not each.index]
 
     def start_over(self, awaited: Iterable[str] = (), until: float = inf) -> None:
@@ -120,13 +121,16 @@ class LockTable:
                 self._last_key = key
 
     def _enqueue(self, request: LockRequest) -> None:
-        """A claim that its node has sent late goes ahead of those that were made after it."""
+        """A claim that its node has sent late goes ahead of the claims that were made later."""
         self.requests[request.claim.key] = request
         if request.claim.waited:
             self.requests = dict(sorted(self.requests.items(), key=lambda item: item[1].made_at))
 
     def node_lost(self, node_id: str, now: float) -> None:
-        """Drop the claims of a node that has disconnected. If it has the write lock, give it time to reconnect."""
+        """Drop the claims of a node that has disconnected.
+
+        If it has the write lock, give the node time to reconnect.
+        """
         self._awaited.discard(node_id)
         self._remove(lambda each: each.node_id == node_id and each is not self.holder)
         if self.holder is not None and self.holder.node_id == node_id:

@@ -9,12 +9,12 @@ import msgspec
 
 from raftlog.raft.consensus.messages import Message
 
-# The callbacks that a method leaves to its caller: each is a function, followed by its arguments.
+# The callbacks that a method leaves to its caller: each is a function, followed by the function's arguments.
 Callbacks = list[tuple[Any, ...]]
 
 
 class WriteLockClaim(msgspec.Struct, array_like=True, frozen=True):
-    """A caller's request for the cluster's write lock, or its renewal."""
+    """A caller's request for the cluster's write lock, or for a renewal."""
 
     # The session and sequence number of the entry that will end the lock.
     key: bytes
@@ -23,18 +23,18 @@ class WriteLockClaim(msgspec.Struct, array_like=True, frozen=True):
     # Seconds to wait for other holders, and seconds to wait for a leader or for this host to catch up.
     timeout: float
     leader_timeout: float
-    # A schema lock covers all entries of its session, and only a release ends it.
+    # A schema lock covers all entries of its client session, and only a release ends the lock.
     is_schema_lock: bool = False
     # The index at which the lock was granted, or 0 until then.
     granted_at: int = 0
-    # Seconds that it has waited for the write lock when its node sends it, which give it its place in the queue.
+    # Seconds that the claim has waited when its node sends it. They decide the claim's place in the queue.
     waited: float = 0.0
 
 
 class ClaimStatus(enum.IntEnum):
     HELD = 0
     LOCKED = 1  # others held the lock for the whole timeout
-    LOST = 2  # it has lapsed, and others have used it or written since
+    LOST = 2  # the lock has lapsed, and others have used the lock or written since
     UNAVAILABLE = 3  # there is no leader, or this host is behind or has diverged
     STOPPING = 4  # ask again when the node has restarted
 
@@ -45,7 +45,8 @@ class ClaimAnswer(msgspec.Struct, array_like=True, frozen=True):
     status: ClaimStatus
     index: int = 0
     reason: str = ""
-    # Whether the leader still led after the claim was made, so that this host has everything committed before that.
+    # Whether the leader still led after the claim was made, so that this host has everything committed before the
+    # claim.
     is_fresh: bool = False
 
 
@@ -72,14 +73,14 @@ class CoordinatorRequest(Message, frozen=True, tag="cq"):
     allocations: dict[int, KeyRequest]  # by an ID that the sender chooses
     sent_at: float
     incarnation: str = ""  # as in ReadIndexRequest
-    # False if it only adds claims to a proposal. The leader then responds when it has something to grant.
+    # False if the request only adds claims to a proposal. The leader then responds when there is something to grant.
     needs_response: bool = True
 
 
 class CoordinatorResponse(Message, frozen=True, tag="cr"):
     """What has been granted of the request that was `sent_at`."""
 
-    # The key of each claim that holds its lock -> the index up to which its host must apply the log first.
+    # The key of each claim that holds its lock -> the index up to which the claim's host must apply the log first.
     granted: dict[bytes, int]
     allocated: dict[int, AllocatedKeys]
     holder: str  # a description of who has the write lock, or "" if it is free

@@ -1,7 +1,7 @@
 """Track linearizable reads that are waiting for a safe index (ReadIndex; dissertation §6.4).
 
 A read completes when this host's database has the rows and files of the index that the leader confirmed, or fails at
-its deadline. Until then, it is retried if the leader was lost or could not confirm its leadership.
+its deadline. Until then, the read is retried if the leader was lost or could not confirm its leadership.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ class _Read(NamedTuple):
     deadline: float
     done: ReadDone
     accepts_lease: bool
-    # Whether it is for a transaction on PostgreSQL's primary. It then needs only this host's files, and `done` gets
-    # Raft.leader_epoch instead of the index.
+    # Whether the read is for a transaction on PostgreSQL's primary. The read then needs only this host's files, and
+    # `done` gets Raft.leader_epoch instead of the index.
     is_for_primary: bool
 
 
@@ -46,7 +46,7 @@ class Reads:
         self.retry_at = inf
         # Confirmed reads, as a heap: (index to be applied, request id, read). Each read is in only one place.
         self.waiting_for_apply: list[tuple[int, int, _Read]] = []
-        self.waiting_for_files: list[tuple[int, _Read]] = []  # likewise for those that need no rows, in any order
+        self.waiting_for_files: list[tuple[int, _Read]] = []  # likewise for the reads that need no rows, in any order
 
     def request(
         self, deadline: float, done: ReadDone, now: float, *, accepts_lease: bool = False, is_for_primary: bool = False
@@ -79,7 +79,7 @@ class Reads:
         return ready
 
     def applied(self) -> Callbacks:
-        """Complete the reads whose rows are now in the database. Call it when the commit index advances, too."""
+        """Complete the reads whose rows are now in the database. Call this when the commit index advances, too."""
         ready: Callbacks = []
         while self.waiting_for_apply and self._has_rows_of(self.waiting_for_apply[0][0]):
             read_index, _, read = heapq.heappop(self.waiting_for_apply)
@@ -87,7 +87,7 @@ class Reads:
         return ready
 
     def files_applied(self) -> Callbacks:
-        """Complete the reads that need only files, and have them. Call it after confirmed(), and as the log grows."""
+        """Complete the reads that need only files, and have them. Call this after confirmed(), and as the log grows."""
         ready: Callbacks = []
         waiting, self.waiting_for_files = self.waiting_for_files, []
         for index, read in waiting:
@@ -116,7 +116,7 @@ class Reads:
         return min([self.retry_at, *[read.deadline for read in reads]])
 
     def expire(self, now: float) -> Callbacks:
-        """Retry the refused reads, and fail those whose deadline has passed."""
+        """Retry the refused reads, and fail the ones whose deadline has passed."""
         ended: Callbacks = []
         for request_id in [i for i, read in self._asked.items() if read.deadline <= now]:
             ended.append((self._asked.pop(request_id).done, 0, "no leader confirmed its leadership in time"))

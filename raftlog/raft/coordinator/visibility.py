@@ -1,7 +1,7 @@
 """Tells entries that queries can see from those that they cannot.
 
-A long SQLite transaction keeps its host from applying entries. Sessions and elections still add some, and nobody on
-that host should have to wait for those.
+A long SQLite transaction keeps its host from applying entries. Client sessions and elections still add some, and nobody
+on that host should have to wait for those.
 """
 
 from __future__ import annotations

@@ -41,7 +41,7 @@ from raftlog.raft.log.segmented_log import SEGMENT_BYTES, SegmentedLog, segment_
 
 __all__ = ["SEGMENT_BYTES", "Metadata", "Storage", "open_for_reading", "open_storage"]
 
-# How many times open_for_reading() reads a directory that is in use before it reports damage.
+# How many times open_for_reading() reads a directory that is in use before reporting damage.
 _READ_ATTEMPTS: Final = 3
 
 
@@ -52,7 +52,7 @@ class Storage:
     directory: str
     log: SegmentedLog
     hard_state: DurableHardState
-    metadata: Metadata  # as on disk. replace_cluster_id() replaces it as a whole, so readers need no lock
+    metadata: Metadata  # as on disk. replace_cluster_id() replaces this as a whole, so readers need no lock
     filesystem: FileSystem
     _lock: PathLock
 
@@ -94,7 +94,7 @@ def open_storage(
     filesystem: FileSystem | None = None,
     segment_bytes: int = SEGMENT_BYTES,
 ) -> Storage:
-    """Lock a node's data directory, create it if necessary, and recover it to a durable state.
+    """Lock a node's data directory, create it if necessary, and recover to a durable state.
 
     Args:
         directory: Created, with its parents, if it does not exist.
@@ -132,7 +132,7 @@ def open_storage(
 
 
 def open_for_reading(directory: str | os.PathLike[str], filesystem: FileSystem | None = None) -> SegmentedLog:
-    """Open the log read-only, even while its owner is running. The caller must close it.
+    """Open the log read-only, even while its owner is running. The caller must close the log.
 
     This takes no lock and does not see entries that are appended later. Any attempt to write raises StorageFailed.
     Raises LogDamaged or OSError.

@@ -1,10 +1,11 @@
 """Ownership and permissions that restrict a node's lock files and socket to users who can write the database.
 
 A local user who can open a lock file, even read-only, can hold the lock and block every write on the host. (A user who
-can read a SQLite database can do the same with SQLite's own locks.) Files next to the database therefore inherit its
-owner, its group and its group write permission, and grant nothing to other users.
+can read a SQLite database can do the same with SQLite's own locks.) Files next to the database therefore inherit the
+database's owner, group and group write permission, and grant nothing to other users.
 
-If the web server and the node run as different users, they share the database through its group, as with stock SQLite.
+If the web server and the node run as different users, they share the database through the database's group, as with
+stock SQLite.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ def make_database(path: str) -> None:
     """Create an empty SQLite database file unless it exists. Raises OSError.
 
     The file is group-writable if its directory is, because SQLite needs both. Otherwise the umask decides whether the
-    group can read it.
+    group can read the file.
     """
     writers = writers_of(path)
     try:
@@ -55,7 +56,7 @@ def make_database(path: str) -> None:
 def create_private(path: Path) -> None:
     """Create an empty file that only its owner can open, replacing any file or link of that name. Raises OSError.
 
-    Call it before a program or library writes a copy of the database there (rule: private copies).
+    Call this before a program or library writes a copy of the database there (rule: private copies).
     """
     path.unlink(missing_ok=True)
     os.close(os.open(path, _OPEN | os.O_CREAT | os.O_EXCL, 0o600))
@@ -86,7 +87,7 @@ def open_beside(path: str, database: str) -> int:
 
 
 def share_socket(path: Path, database: str) -> None:
-    """Let all writers of `database` connect to the socket at `path` and enter its directory. Raises OSError.
+    """Let all writers of `database` connect to the socket at `path` and enter the socket's directory. Raises OSError.
 
     If there is no SQLite file (`database` is ""), any user who can enter the directory can connect.
     """
@@ -99,7 +100,7 @@ def share_socket(path: Path, database: str) -> None:
 
 
 def own_as_directory(descriptor: int, path: str) -> None:
-    """Transfer a file that root created to the owner of its directory, whose processes will need to use it."""
+    """Transfer a file that root created to the owner of its directory, whose processes will need to use the file."""
     if os.geteuid() == 0:
         directory = os.stat(os.path.dirname(path) or ".")
         with contextlib.suppress(OSError):  # root in a container may not be allowed to

@@ -39,7 +39,7 @@ class File(Protocol):
         """Up to `size` bytes from `offset`; fewer only at the end of the file. Raises OSError."""
 
     def pwrite(self, data: Buffer, offset: int) -> None:
-        """Write all of `data` at `offset`. On OSError, part of it may have been written."""
+        """Write all of `data` at `offset`. On OSError, part of the data may have been written."""
 
     def size(self) -> int:
         """Return the file size in bytes."""
@@ -48,7 +48,7 @@ class File(Protocol):
         """Make everything written to this file durable (fdatasync). After an OSError the file must not be used."""
 
     def close(self) -> None:
-        """Close the file. Idempotent. No other thread may be using it, because the descriptor may be reused.
+        """Close the file. Idempotent. No other thread may be using the file, because the descriptor may be reused.
 
         If there may be concurrent readers, don't call this. The file closes when its last reference is dropped.
         """
@@ -86,7 +86,10 @@ class FileSystem(Protocol):
     def remove(self, path: str) -> None: ...
 
     def make_directory(self, path: str) -> None:
-        """Create a directory and its parents with mode 0700, if missing. Root transfers it to the parent's owner."""
+        """Create a directory and its parents with mode 0700, if missing.
+
+        Root transfers the directory to the parent's owner.
+        """
 
     def sync_directory(self, path: str) -> None:
         """Make creations, renames and removals in this directory durable."""
@@ -167,10 +170,10 @@ class RealFile:
 
 
 class RealLock:
-    """flock() on a file that names its holder. A forked child does not hold it."""
+    """flock() on a file that names its holder. A forked child does not hold the lock."""
 
     def __init__(self, descriptor: int) -> None:
-        # Open and locked until release() sets it to -1. This needs no mutex, because only the directory's owner or a
+        # Open and locked until release() sets this to -1. This needs no mutex, because only the directory's owner or a
         # single-threaded forked child calls release().
         self._descriptor = descriptor
         _held_locks.add(self)
@@ -273,6 +276,6 @@ def _written_end(descriptor: int, size: int) -> int:
         while hole < size:
             hole = os.lseek(descriptor, os.lseek(descriptor, hole, os.SEEK_DATA), os.SEEK_HOLE)
     except OSError as error:
-        if error.errno != errno.ENXIO:  # ENXIO: no data after the last hole. Other errors: it cannot tell
+        if error.errno != errno.ENXIO:  # ENXIO: no data after the last hole. Other errors: the file system cannot tell
             return size
     return hole

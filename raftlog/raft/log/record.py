@@ -26,7 +26,7 @@ payloads. A truncation has no body, and discards the entries from first_index on
 
 `synced` proves that a hole is damage: if a later record was written after a sync, the synced sectors were on disk.
 
-BadRecord suggests no remedy, because the code that catches it decides between a torn tail and damage.
+BadRecord suggests no remedy, because the code that catches the error decides between a torn tail and damage.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ HEAD: Final = b"\xb5"
 REST: Final = b"\xca"
 SECTOR_DATA: Final = SECTOR_BYTES - 1
 MARKERS: Final = slice(SECTOR_DATA, None, SECTOR_BYTES)
-# A larger batch is split into several records (in a single write), so that reading part of it is cheaper.
+# A larger batch is split into several records (in a single write), so that reading part of the batch is cheaper.
 RECORD_BYTES: Final = 256 << 10
 
 _HEADER: Final = struct.Struct("<4sIIIQIIQIII")
@@ -155,7 +155,7 @@ def frame(draft: Draft, sequence: int, position: int, synced: int) -> bytes:
 
 
 def parse_header(sector: bytes, *, sequence: int, position: int) -> RecordHeader:
-    """Decode the header in a record's first sector. Raises BadRecord if it is invalid or misplaced."""
+    """Decode the header in a record's first sector. Raises BadRecord if the header is invalid or misplaced."""
     if len(sector) < SECTOR_BYTES:
         raise BadRecord("the file ends here")
     magic, header_crc, *rest = _HEADER.unpack_from(sector)

@@ -14,7 +14,7 @@ A crash can leave the following behind:
 
 Anything else is damage, which raises LogDamaged and changes nothing (rule: torn or damaged).
 
-Recovery runs on the thread that opens the log, before other threads can use it.
+Recovery runs on the thread that opens the log, before other threads can use the log.
 """
 
 from __future__ import annotations
@@ -56,9 +56,10 @@ _ZEROS: Final = bytes(_CHUNK_SECTORS * SECTOR_BYTES)
 
 @dataclass(slots=True)
 class LogContents:
-    """The index of a log's segments, without payloads. Recovery builds it and the writer maintains it.
+    """The index of a log's segments, without payloads. Recovery builds the index and the writer maintains it.
 
-    The first segment may begin before the log does, since its entries up to the base are no longer part of the log.
+    The first segment may begin before the log does, since the segment's entries up to the base are no longer part of
+    the log.
     """
 
     # All three are in ascending order. `configurations` has the indices of the CONFIGURATION entries.
@@ -118,13 +119,13 @@ def load_log(filesystem: FileSystem, directory: str, *, writable: bool) -> Loade
     """Load the log from a directory that has at least one segment. Raises LogDamaged or OSError.
 
     With `writable`, this completes or removes what a crash left unfinished, and everything it finds is durable on
-    return. Otherwise it changes nothing, so it can be called while the owner is running.
+    return. Otherwise this function changes nothing, and so can be called while the owner is running.
     """
     if writable:
         for name in filesystem.list_directory(directory):
             if name.endswith(TEMPORARY):
                 filesystem.remove(f"{directory}/{name}")
-        filesystem.sync_directory(directory)  # a killed process may have created or renamed without it
+        filesystem.sync_directory(directory)  # a killed process may have created or renamed without this sync
     base, names = load_base(filesystem, directory, writable=writable)
     try:
         return _load_segments(filesystem, directory, base, names, writable=writable)
@@ -251,7 +252,9 @@ def _check_succession(path: str, first_index: int, contents: LogContents) -> Non
 
 
 def _replay(scanner: Scanner, segment: OpenSegment, contents: LogContents) -> int:
-    """Replay the newest segment. Returns the sector up to which it was synced when its last record was written.
+    """Replay the newest segment.
+
+    Returns the sector up to which the segment was synced when its last record was written.
 
     Raises LogDamaged.
     """

@@ -1,17 +1,18 @@
 """Repair a damaged data directory by cutting off the lost entries, which the node then fetches from its peers.
 
-plan_repair() reads everything and reports what would be done, without changing anything. execute_plan() then does it.
+plan_repair() reads everything and reports what would be done, without changing anything. execute_plan() then carries
+out the plan.
 
 The approach follows "Protocol-Aware Recovery for Consensus-Based Storage" (FAST '18). The node may have acknowledged
-the entries that it lost, so it must not continue as if it had never had them. The repair therefore starts by durably
-writing a `recovery_id` to the hard state. While that is set, the node neither votes nor counts towards a quorum, until
-it has caught up (raft/consensus/recovery.py).
+the entries that it lost, and so must not continue as if it had never had them. The repair therefore starts by durably
+writing a `recovery_id` to the hard state. While that ID is set, the node neither votes nor counts towards a quorum,
+until it has caught up (raft/consensus/recovery.py).
 
 A crash between any two steps leaves a directory that is either repaired, or rejected at startup and repairable again:
 
 1. Create the directory `damaged-…`.
-2. Copy the hard state there and replace it with one that has the `recovery_id`. If it is damaged, the term and vote
-   come from the newest intact slot, but the term is never lower than the log's.
+2. Copy the hard state there and replace it with one that has the `recovery_id`. If the hard state is damaged, the term
+   and vote come from the newest intact slot, but the term is never lower than the log's.
 3. Move the segments after the first damage aside, newest first.
 4. Copy the damaged segment aside and replace it with one that has only the records before the damage. If nothing is
    left after the log's base, the log starts empty there.
@@ -57,7 +58,7 @@ class RepairPlan:
 
     directory: str
     findings: list[Finding] = field(default_factory=list)
-    # Why it cannot be repaired, and what to do instead; "" if it can.
+    # Why the directory cannot be repaired, and what to do instead; "" if a repair is possible.
     impossible: str = ""
     # The first entry that is cut off (0: none), and the last entry, with its term, that any readable record names.
     cut_from: int = 0
@@ -124,7 +125,7 @@ def _plan_log(filesystem: FileSystem, plan: RepairPlan, names: list[tuple[int, i
 
 def _plan_cut(filesystem: FileSystem, plan: RepairPlan, needed: list[tuple[int, int]], last_index: int) -> None:
     """Scan the segments in order. `last_index` starts at the base and tracks the last entry before the damage."""
-    before = "", 0  # the last segment before the damage, and its sectors in use
+    before = "", 0  # the last segment before the damage, and that segment's sectors in use
     for number, (sequence, first_index) in enumerate(needed):
         name = segment_name(sequence, first_index)
         is_newest = number == len(needed) - 1

@@ -1,7 +1,7 @@
 """Read a segment's records sequentially and examine the sectors that follow them (rule: torn or damaged).
 
-Recovery uses this to replay the newest segment, and rejects the log at the first damage. Verification uses it to check
-every segment, and continues past damage. Both catch BadRecord and report it as damage.
+Recovery uses this to replay the newest segment, and rejects the log at the first damage. Verification uses this module
+to check every segment, and continues past damage. Both catch BadRecord and report the error as damage.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _ZEROS: Final = bytes(CHUNK_SECTORS * SECTOR_BYTES)
 
 
 class Record(NamedTuple):
-    """A completely written record. The checksum of `body` has been verified; it is empty for a footer."""
+    """A completely written record. The checksum of `body` has been verified; the body is empty for a footer."""
 
     header: RecordHeader
     body: bytes
@@ -46,7 +46,7 @@ class Scanner:
         self.sequence = sequence
         self.sectors = sectors
         self.end = end or sectors - 1
-        # Where the next record begins. next_record() moves it. verify.py moves it past damage, and also sets `end`.
+        # Where the next record begins. next_record() moves this. verify.py moves this past damage, and also sets `end`.
         self.position = 1
         # Results of scan_tail(). `used_end` is the end of the sectors that are not zero. `is_sealed`: the last sector
         # of the file has a seal. `is_torn`: the tail has an unfinished write other than a footer.
@@ -57,7 +57,9 @@ class Scanner:
         self._chunk_position = 0
 
     def next_record(self) -> Record | None:
-        """Read the record at `position` and advance past it. Returns None if one of its sectors was never written.
+        """Read the record at `position` and advance past it.
+
+        Returns None if one of the record's sectors was never written.
 
         `position` does not move at a footer, or when BadRecord is raised.
         """
@@ -116,7 +118,7 @@ class Scanner:
                     yield position + number, sector
 
     def fetch(self, position: int, count: int) -> bytes:
-        """`count` sectors from `position`. It reads ahead, but not beyond `end`."""
+        """`count` sectors from `position`. This reads ahead, but not beyond `end`."""
         start = (position - self._chunk_position) * SECTOR_BYTES
         size = count * SECTOR_BYTES
         if start < 0 or start + size > len(self._chunk):

@@ -4,15 +4,15 @@
 - Records (record.py), one after the other: batches and truncations.
 - Footer: a record with the index of the live batches, written when the segment is sealed.
 - Zeros up to the last sector.
-- Last sector: zeros while the segment is open, then a seal. That is magic (8), sequence (8), position and sectors of
-  the footer (4 each), CRC32.
+- Last sector: zeros while the segment is open, then a seal. The seal is magic (8), sequence (8), position and sectors
+  of the footer (4 each), CRC32.
 
 `oldest` is the sequence number of the oldest segment that was needed when this one was created.
 
 A file never changes its length, and a sector never changes once written, except that an unfinished write at the end of
-the newest segment is zeroed. A truncation is a separate record, so it takes effect with a single-sector write and no
+the newest segment is zeroed. A truncation is a separate record, and so takes effect with a single-sector write and no
 crash can bring the entries back. Only the newest segment is open. Each of the others was synced, including its footer,
-before its successor was created.
+before the next segment was created.
 
 The live entries of a segment form a contiguous range, whose first index is stored in the footer. Entries at or after
 that index in earlier segments are superseded. The footer's body has these fields, with sizes in bytes:
@@ -125,15 +125,15 @@ class OpenSegment:
     path: str
     file: File
     sectors: int
-    # The first live entry. A truncation below it lowers it.
+    # The first live entry. A truncation below this index lowers the index.
     first_index: int
     table: BatchTable
     # Where the next record goes. Invariant: every sector from here to the end of the file is zero. Only a write that
-    # fails on a full disk violates this, and SegmentedLog._clean() restores it before the next write.
+    # fails on a full disk violates this, and SegmentedLog._clean() restores the invariant before the next write.
     position: int = 1
-    # Everything before it is synced. Invariant: synced <= position.
+    # Everything before this position is synced. Invariant: synced <= position.
     synced: int = 1
-    # Upper bounds on the footer's contents, used to reserve space for it.
+    # Upper bounds on the footer's contents, used to reserve space for the footer.
     term_runs: int = 1
     configurations: int = 0
 
@@ -209,7 +209,7 @@ def encode_seal(segment: OpenSegment, term_runs: list[TermRun], configurations: 
 
 
 def check_first_sector(path: str, file: File, sequence: int, first_index: int) -> tuple[int, int]:
-    """Return the file's size in sectors, and the oldest segment that was needed when it was created.
+    """Return the file's size in sectors, and the oldest segment that was needed when this one was created.
 
     Raises LogDamaged if the first sector is corrupt or the file has the wrong length.
     """
@@ -233,12 +233,12 @@ def check_first_sector(path: str, file: File, sequence: int, first_index: int) -
 
 
 def is_valid_last_sector(sector: bytes, sequence: int) -> bool:
-    """Whether it is the last sector of a sealed segment."""
+    """Whether the sector is the last sector of a sealed segment."""
     return has_crc(sector) and _LAST.unpack_from(sector)[:2] == (_LAST_MAGIC, sequence)
 
 
 def load_footer(path: str, file: File, sequence: int, sectors: int) -> Footer:
-    """Load the index of a sealed segment. Raises LogDamaged if it is missing or corrupt."""
+    """Load the index of a sealed segment. Raises LogDamaged if the index is missing or corrupt."""
     offset = (sectors - 1) * SECTOR_BYTES
     last = file.pread(SECTOR_BYTES, offset)
     if not is_valid_last_sector(last, sequence):
@@ -273,7 +273,7 @@ def _decode_footer(body: bytes, place: range) -> Footer:
 def read_batches(
     path: str, sequence: int, file: File, table: BatchTable, index: int, max_bytes: int
 ) -> list[EntryBatch]:
-    """Read the batch that contains `index`, and those after it up to about `max_bytes` in total.
+    """Read the batch that contains `index`, and the following batches up to about `max_bytes` in total.
 
     Raises LogDamaged if the data on disk is corrupt.
     """
@@ -294,7 +294,7 @@ def read_batches(
     for number in range(row, stop):
         size = table.sectors[number] * SECTOR_BYTES
         batch = _decode_at(path, sequence, data[start : start + size], table.positions[number], table.firsts[number])
-        # A truncation may have cut a batch in its middle: it ends where the next one begins.
+        # A truncation may have cut a batch in its middle: the batch ends where the next one begins.
         batches.append(batch.slice(index, table.firsts[number + 1] - 1) if number + 1 < rows else batch)
         start += size
     return batches

@@ -4,7 +4,7 @@ Saving overwrites the slot with the older value and then syncs. If a crash tears
 The file is created at its full size, so saving also works on a full disk.
 
 A slot contains magic (8 bytes), sequence (8), length (4) and the value in msgpack, followed by zero padding and, at the
-end of a sector, the CRC32 (4) of everything before it. Numbers are little-endian.
+end of a sector, the CRC32 (4) of everything before the CRC. Numbers are little-endian.
 """
 
 from __future__ import annotations
@@ -95,7 +95,10 @@ class Slots(Generic[Value]):
     def open(
         self, filesystem: FileSystem, directory: str, newest: Callable[[str, File], tuple[int, Value]], writable: bool
     ) -> SlotFile[Value]:
-        """Load the slot that `newest` chooses. With `writable` it is durable on return. Raises LogDamaged, OSError."""
+        """Load the slot that `newest` chooses.
+
+        With `writable` that slot is durable on return. Raises LogDamaged, OSError.
+        """
         path = f"{directory}/{self.name}"
         try:
             file = filesystem.open(path, writable=writable)
@@ -105,7 +108,7 @@ class Slots(Generic[Value]):
             opened = SlotFile(self, path, file, *newest(path, file))
             if writable:
                 # A process that died between write and sync left this slot in the page cache only. A failed sync may
-                # even have marked the page as clean, so rewrite it before this process relies on it.
+                # even have marked the page as clean, so rewrite the slot before this process relies on it.
                 opened.save(opened.value, is_new=False)
         except BaseException:
             file.close()

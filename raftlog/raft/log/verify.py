@@ -1,10 +1,10 @@
 """Verify every checksum in a data directory: all segment records, the footers, the hard state and the metadata.
 
-check_directory() is a generator, so the caller can throttle it (the scrubber), show progress (`raft verify`) or stop.
-It only reads and takes no lock, so the directory may be a copy or belong to a running node.
+check_directory() is a generator, so the caller can throttle the check (the scrubber), show progress (`raft verify`) or
+stop. The generator only reads and takes no lock, so the directory may be a copy or belong to a running node.
 
-- The running node knows how much of its log is durable (DurableEnd). No sector before that point will change, so it
-  reads the open segment up to there once.
+- The running node knows how much of its log is durable (DurableEnd). No sector before that point will change, so the
+  node reads the open segment up to there once.
 - Another process does not know this, and a record that the node is writing may briefly look damaged. Such a finding
   counts only if it is found again later (Finding.is_in_use, still_found()).
 
@@ -157,7 +157,7 @@ def _check_consistency(
 ) -> Iterator[Finding]:
     """Check the other reasons for which startup would reject the directory: missing or inconsistent files.
 
-    The owner skips load_log(), which reads the whole open segment, because it has that state in memory.
+    The owner skips load_log(), which reads the whole open segment, because the owner has that state in memory.
     """
     try:
         if is_owner:
@@ -182,7 +182,7 @@ def check_segment(
 
     Args:
         is_newest: The segment may be open, and may end anywhere.
-        durable: The number of durable sectors in an open segment. Only those are read.
+        durable: The number of durable sectors in an open segment. Only those sectors are read.
     """
     with closing(filesystem.open(path)) as file:
         try:

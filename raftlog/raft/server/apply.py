@@ -1,9 +1,9 @@
 """The state machine thread, which applies committed entries to the database.
 
-It waits for entries that are both committed and durable in this node's log (rule: log position), and whose
-files are in place (rule: files). Outside the monitor, it reads them from memory or disk and applies them in batches, at
-times chosen by apply_pace.py. It then enters the monitor to advance last_applied and notify the waiting callers. Once
-a second, it checks whether another process has written to the database.
+The thread waits for entries that are both committed and durable in this node's log (rule: log position), and whose
+files are in place (rule: files). Outside the monitor, the thread reads them from memory or disk and applies them in
+batches, at times chosen by apply_pace.py. The thread then enters the monitor to advance last_applied and notify the
+waiting callers. Once a second, the thread checks whether another process has written to the database.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.ports import MaintenanceHooks, OnApplied, Outcome, StateMachine
 
 CHECK_INTERVAL: Final = 1.0  # seconds between checks for other writers to the database
-BEHIND_INTERVAL: Final = 0.25  # the same while it catches up, because applications may be waiting for that
+BEHIND_INTERVAL: Final = 0.25  # the same while the node catches up, because applications may be waiting for that
 MAX_APPLY_BYTES: Final = 1 << 20  # payload bytes of one batch, and so about the size of one database transaction
 
 
@@ -99,7 +99,7 @@ class StateMachineThread:
                 set_status("collecting committed entries")
                 state.apply_work.wait_until(min(self._check_at, due_at))
                 return
-            # Limit the duration of a batch, because the callers of its first entries wait for all of it.
+            # Limit the duration of a batch, because the callers of its first entries wait for the whole batch.
             last_index = min(last_index, first_index + self._machine.max_entries - 1)
             batch = state.raft.log.slice(first_index, last_index, MAX_APPLY_BYTES)
             state.apply_pace.began_at = state.monitor.monotonic()
@@ -108,7 +108,7 @@ class StateMachineThread:
             try:
                 batch = state.log_store.read(first_index, last_index, MAX_APPLY_BYTES)
             except LogCompacted:
-                return  # a snapshot has replaced the log meanwhile, and a later round installs it
+                return  # a snapshot has replaced the log meanwhile, and a later round installs the snapshot
         self._apply(batch)
 
     def _apply(self, batch: EntryBatch) -> None:
@@ -131,7 +131,7 @@ class StateMachineThread:
         with state.monitor:
             keys = list(state.proposals.waiters)
         if not self._maintenance.install(keys, self._on_installed):
-            # The database is unchanged, so the entries that are still in the log can be applied to it.
+            # The database is unchanged, so the entries that are still in the log can be applied.
             state.call_locked(lambda raft, now: raft.machine_is_at(raft.last_applied))
 
     def _on_installed(self, index: int, outcomes: list[Outcome]) -> None:

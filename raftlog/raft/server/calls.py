@@ -1,9 +1,9 @@
-"""The leader's queue of calls, which wait for its command worker (rule: commands run once).
+"""The leader's queue of calls, which wait for the leader's command worker (rule: commands run once).
 
-A call is a COMMAND payload. It is never appended itself. The worker runs a batch of calls in one transaction, whose
-entry lists them, and applying that entry gives each call its outcome. A call leaves the queue with its outcome, at its
-deadline, or when the leader changes, after which its caller's node sends it to the new leader. A scheduled
-call has no caller, and the leader's scheduler adds it again for as long as it is due.
+A call is a COMMAND payload. The payload is never appended itself. The worker runs a batch of calls in one transaction,
+whose entry lists them, and applying that entry gives each call its outcome. A call leaves the queue with its outcome,
+at its deadline, or when the leader changes, after which the caller's node sends the call to the new leader. A scheduled
+call has no caller, and the leader's scheduler adds such a call again for as long as the call is due.
 
 Monitor: held, in every method of CallQueue.
 """
@@ -25,8 +25,8 @@ class Call(msgspec.Struct, array_like=True, frozen=True):
     """One call, and what earlier attempts at it have found."""
 
     payload: bytes
-    deadline: float  # by this host's monotonic clock. The call is not started after it
-    # How often the call has made the worker roll back its group. Such a call gets a batch of its own.
+    deadline: float  # by this host's monotonic clock. The call is not started after this time
+    # How often the call has made the worker roll back its group. Such a call gets a batch to itself.
     attempts: int = 0
     # If not empty, the call is not run again, and this failure is committed as its result.
     failure: bytes = b""
@@ -49,13 +49,14 @@ class CallBatch(msgspec.Struct, array_like=True, frozen=True):
 
 
 class CallQueue:
-    """The calls that have no outcome yet, including those that the worker is running."""
+    """The calls that have no outcome yet, including the ones that the worker is running."""
 
     def __init__(self) -> None:
         self._calls: dict[bytes, Call] = {}  # by key, in order of arrival
         self._senders: dict[bytes, str] = {}  # key -> the peer that has forwarded the call, or "" for this node
         self._running: set[bytes] = set()  # the keys of the last batch
-        # Calls that were sent again while they ran. Their sender may have applied their entry before it did that.
+        # Calls that were sent again while they ran. Their sender may have applied their entry before sending them
+        # again.
         self._resent: set[bytes] = set()
         self._took_scheduled = False  # whether the last batch had scheduled calls
 

@@ -19,7 +19,7 @@ Method = TypeVar("Method", bound=Callable[..., Any])
 
 
 def request(name: str) -> Callable[[Method], Method]:
-    """Register a method as the handler for requests with this name. It may be called on any thread."""
+    """Register a method as the handler for requests with this name. The method may be called on any thread."""
 
     def mark(method: Method) -> Method:
         method.answers_request = name  # type: ignore[attr-defined]
@@ -38,18 +38,19 @@ class Component:
     """Call start(), ask_to_stop() and join() once each, in this order. Call the other methods from any thread."""
 
     def __init__(self, node_id: str, on_death: OnDeath) -> None:
-        self.threads: list[NodeThread] = []  # add_thread() fills it before start(), so it needs no lock
+        self.threads: list[NodeThread] = []  # add_thread() fills this before start(), so no lock is needed
         self._step_timeouts: dict[NodeThread, float] = {}
-        # Set by ask_to_stop(). Each thread ends soon after that.
+        # Set by ask_to_stop(). Each thread ends soon afterwards.
         self.stopping = threading.Event()
         self._woken = threading.Event()
         self._node_id = node_id
         self._on_death = on_death
 
     def add_thread(self, name: str, main: Callable[[SetStatus], None], step_timeout: float = STEP_TIMEOUT) -> None:
-        """Add a thread before start(). `main` receives NodeThread.set_status(), to report what it is doing.
+        """Add a thread before start(). `main` receives NodeThread.set_status(), to report what the thread is doing.
 
-        A step is overdue after `step_timeout` seconds. It is not interrupted, because Python cannot end a blocked call.
+        A step is overdue after `step_timeout` seconds. The step is not interrupted, because Python cannot end a blocked
+        call.
         """
         thread = NodeThread(f"raftlog-{self._node_id}-{name}", main, self._on_death)
         self.threads.append(thread)
@@ -84,7 +85,7 @@ class Component:
         return not self.stopping.is_set()
 
     def join(self, timeout: float) -> list[str]:
-        """Wait until the threads have ended. Returns the names of those that did not within `timeout` seconds."""
+        """Wait until the threads have ended. Returns the names of the threads that did not within `timeout` seconds."""
         deadline = clock.monotonic() + timeout
         return [thread.name for thread in self.threads if not thread.join(deadline - clock.monotonic())]
 

@@ -1,13 +1,13 @@
 """The shared state of a node's threads, guarded by a monitor (a small version of LogCabin's RaftConsensus).
 
-It holds the lock, the condition variables, the Raft core, the in-memory log and the waiting callers. The code that
-writes the log is in log_writer.py.
+ConsensusState holds the lock, the condition variables, the Raft core, the in-memory log and the waiting callers. The
+code that writes the log is in log_writer.py.
 
 Invariants:
 - No thread does network I/O or runs a caller's code inside the monitor. Methods collect such calls as `DeferredCalls`
-  and run them after leaving it.
+  and run them after leaving the monitor.
 - The only disk writes inside the monitor are a follower's log and a changed term or vote. The log-sync thread writes a
-  leader's log outside it.
+  leader's log outside the monitor.
 - Storage has one writer at a time (rule: one disk writer). While `log_writer_busy` is set, no other thread truncates or
   appends.
 
@@ -91,7 +91,7 @@ class ConsensusState(LogWriter):
         self.violations = 0
         # Every other member. Changes: RaftServer, inside the monitor.
         self.peers: Mapping[str, ports.Sender] = {}
-        # Peer -> a function that replies over its newest inbound connection. Changes: handle_requests().
+        # Peer -> a function that replies over that peer's newest inbound connection. Changes: handle_requests().
         self.reply_routes: dict[str, Callable[[PeerMessage], None]] = {}
         self.log_sync_work = monitor.condition()
         self.apply_work = monitor.condition()
@@ -105,7 +105,7 @@ class ConsensusState(LogWriter):
         self.files = FileProgress(raft)
         self.coordinator = Coordinator(raft, wall_clock(), self.files.has)
         self.proposals = Proposals(raft, self.coordinator.locks, self.log_time, max_waiting_proposals)
-        # Raises InvalidEntry for a payload that must not be appended. node/node.py sets it before the threads start.
+        # Raises InvalidEntry for a payload that must not be appended. node/node.py sets this before the threads start.
         self.check_entry: Callable[[bytes], object] = client_header
         self.apply_pace = ApplyPace()
         self.entry_watch: EntryWatch | None = None  # that of the scheduler, if the node has a database
@@ -177,11 +177,11 @@ class ConsensusState(LogWriter):
         while self.must_wait(messages) and not self.stopping:
             self.log_writer_idle.wait_until(inf)
         now = self.monitor.monotonic()
-        self.raft.set_wall_clock(self._wall_clock(), now)  # answers carry it
+        self.raft.set_wall_clock(self._wall_clock(), now)  # answers carry the clock's time
         return now
 
     def step(self, message: RaftMessage, now: float) -> None:
-        """Pass a message to the core, dropping and logging it if it violates the protocol. Monitor: held."""
+        """Pass a message to the core, but drop and log one that violates the protocol. Monitor: held."""
         try:
             self.raft.step(message, now)
         except (ProtocolViolation, InvalidEntry) as error:
@@ -255,7 +255,7 @@ class ConsensusState(LogWriter):
             self.coordinator.resend()
 
     def call_locked(self, action: Callable[[Raft, float], T]) -> T:
-        """Call `action(raft, now)` inside the monitor, and return what it returns. Monitor: takes it.
+        """Call `action(raft, now)` inside the monitor, and return the result. Monitor: takes it.
 
         This is for infrequent operations: membership and leadership changes, and snapshots.
         """
@@ -407,7 +407,7 @@ class ConsensusState(LogWriter):
         return CallBatch(self.raft.current_term, self.log_time(now), calls)
 
     def queue_scheduled_calls(self, term: int, calls: list[Call]) -> None:
-        """Add calls behind those that are waiting, unless this server no longer leads in `term`. Monitor: held."""
+        """Add calls behind the ones that are waiting, unless this server no longer leads in `term`. Monitor: held."""
         queue = self.proposals.calls
         if queue is not None and self.raft.role is Role.LEADER and self.raft.current_term == term:
             for call in calls:
@@ -461,7 +461,7 @@ class ConsensusState(LogWriter):
         """Refuse reads and proposals from now on, and do not stand for election. Monitor: takes it.
 
         This is for a node whose database has diverged or is stuck. A waiting proposal fails with `error`, or with an
-        unknown outcome if it may be in a log.
+        unknown outcome if the proposal may be in a log.
         """
         with self.monitor:
             now = self.monitor.monotonic()

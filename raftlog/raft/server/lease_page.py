@@ -1,7 +1,7 @@
 """The shared memory in which a node publishes its read lease to the applications of its host (rule: read leases).
 
-The memory has no name. A client gets its file descriptor over the node's socket, so it has the same permissions as that
-socket, and nothing is left of it after a reboot. Each process of a node makes a new one.
+The memory has no name. A client gets the memory's file descriptor over the node's socket, so the memory has the same
+permissions as that socket, and nothing is left after a reboot. Each process of a node makes a new page.
 
 Python has no memory barriers, so the lease is one record with a checksum. A reader that sees parts of two records, in
 whatever order the processor has written them, finds a wrong checksum.
@@ -20,8 +20,9 @@ from zlib import crc32
 from raftlog.raft.server.table_marks import MARK_BYTES
 from raftlog.utils import clock
 
-_WANTED_AT: Final = struct.Struct("d")  # at the start. Applications write it
-_RECORD: Final = struct.Struct(f"ddqq{MARK_BYTES}s")  # Lease.until, when it was written, and the rest of the Lease
+_WANTED_AT: Final = struct.Struct("d")  # at the start. Applications write this field
+# Lease.until, when the record was written, and the rest of the Lease.
+_RECORD: Final = struct.Struct(f"ddqq{MARK_BYTES}s")
 _CHECKSUM_BYTES: Final = 4
 _RECORD_SLICE: Final = slice(64, 64 + _RECORD.size + _CHECKSUM_BYTES)
 READ_ATTEMPTS: Final = 3
@@ -31,7 +32,7 @@ class Lease(NamedTuple):
     """What a host knows about its database until `until`, in monotonic seconds."""
 
     until: float = -inf
-    # The tables that it may show as older than another host does (table_marks.py).
+    # The tables that the host may show as older than another host does (table_marks.py).
     marks: int = 0
     # Changes whenever the schema may have.
     schema_version: int = 0
@@ -43,9 +44,10 @@ NO_LEASE: Final = Lease()
 
 
 class LeasePage:
-    """Only the node writes the lease, inside its monitor. Any thread of any process may read it.
+    """Only the node writes the lease, inside its monitor. Any thread of any process may read the lease.
 
-    `descriptor` is from new_descriptor(), and the caller closes it. With -1, only this process can use the page.
+    `descriptor` is from new_descriptor(), and the caller closes it. With -1, only this process can use the
+    page.
     """
 
     def __init__(self, descriptor: int = -1, monotonic: Callable[[], float] = clock.monotonic) -> None:
@@ -73,7 +75,7 @@ class LeasePage:
     # Applications
 
     def want(self, now: float) -> None:
-        """Tell the node that its host is reading. Unlike pack_into(), this never shows it a cleared value."""
+        """Tell the node that its host is reading. Unlike pack_into(), this never shows the node a cleared value."""
         self._memory[: _WANTED_AT.size] = _WANTED_AT.pack(now)
 
     def read(self) -> Lease | None:

@@ -1,6 +1,7 @@
 """Keeps the lease in shared memory up to date with the core and its log (rule: read leases).
 
-A table is marked from when an entry that changes it may be committed, until this host's database shows that entry.
+A table is marked from when an entry that changes the table may be committed, until this host's database shows that
+entry.
 
 Monitor: held, in every method.
 """
@@ -20,7 +21,7 @@ from raftlog.raft.coordinator.visibility import CHANGE_ROWS
 from raftlog.raft.server.lease_page import NO_LEASE, Lease, LeasePage
 from raftlog.raft.server.table_marks import EVERYTHING, UPLOADS
 
-WANTED_FOR: Final = 10.0  # seconds after a host's last query for which it keeps asking for a lease
+WANTED_FOR: Final = 10.0  # seconds after a host's last query for which the node keeps asking for a lease
 # A host that is further behind marks everything, instead of reading that many entries inside the monitor.
 MAX_ENTRIES: Final = 1024
 MAX_BATCHES: Final = 256  # whose marks are kept apart
@@ -32,10 +33,10 @@ class LeasePublisher:
 
     def __init__(self, raft: Raft, monotonic: Callable[[], float]) -> None:
         self._raft = raft
-        # Applications in this process read it without the monitor. Changes: move_to().
+        # Applications in this process read the page without the monitor. Changes: move_to().
         self.page = LeasePage(monotonic=monotonic)
         self.page.clear()
-        # Returns the marks of a TRANSACTION entry. node/node.py sets it once, if there is a database.
+        # Returns the marks of a TRANSACTION entry. node/node.py sets this once, if there is a database.
         self.marks_of_transaction: Callable[[bytes], int] = lambda payload: EVERYTHING
         self._is_given_up = False
         self._published = NO_LEASE
@@ -43,7 +44,7 @@ class LeasePublisher:
         self._pending: deque[tuple[int, int]] = deque()
         self._marks = 0
         # `_pending` covers the entries after `_visible_index` up to `_marked_index`, as the log had them in `_term`.
-        # Term 0: it is out of date, because there was no lease.
+        # Term 0: `_pending` is out of date, because there was no lease.
         self._term = self._visible_index = self._marked_index = 0
         self._schema_version = raft.run_id
 
@@ -70,7 +71,8 @@ class LeasePublisher:
             self._update_marks()
             marks, version, epoch = self._marks, self._schema_version, self._raft.leader_epoch
             if epoch and self._raft.leadership is not None:  # no host shows a row before PostgreSQL's primary does
-                # Queries then do not wait for a schema entry, so the schema that they read must not get its version.
+                # Queries then do not wait for a schema entry, so the schema that they read must not get that entry's
+                # version.
                 marks, version = marks & UPLOADS, 0
             lease = Lease(until, marks, version, epoch)
         else:
@@ -111,7 +113,7 @@ class LeasePublisher:
             return EVERYTHING
         marks = 0
         while after < up_to:
-            if (batch := self._raft.log.slice(after + 1, up_to, _SLICE_BYTES)) is None:  # it is not in memory
+            if (batch := self._raft.log.slice(after + 1, up_to, _SLICE_BYTES)) is None:  # the entry is not in memory
                 return EVERYTHING
             for payload in batch.payloads:
                 marks |= self._marks_of(payload)

@@ -1,8 +1,8 @@
 """The part of ConsensusState that writes the log and tracks the health of the disk.
 
 Invariants:
-- Storage has one writer at a time (rule: one disk writer). On a follower, it is a service thread inside the monitor. On
-  a leader, it is the log-sync thread, which sets `log_writer_busy` and writes outside the monitor.
+- Storage has one writer at a time (rule: one disk writer). On a follower, the writer is a service thread inside the
+  monitor. On a leader, the writer is the log-sync thread, which sets `log_writer_busy` and writes outside the monitor.
 - Entries that could not be written to a full disk are written before all later ones.
 - A disk is stalled when a write takes longer than an election timeout. Followers cannot notice this because heartbeats
   continue, so the leader transfers leadership itself.
@@ -31,31 +31,34 @@ Impairment = Literal["damaged", "database_unavailable", "commits_fail", "busy", 
 
 
 class LogWriter:
-    """The base of ConsensusState. The monitor protects all fields, and write() changes some of them outside it."""
+    """The base of ConsensusState.
+
+    The monitor protects all fields, and write() changes some of them outside the monitor.
+    """
 
     def __init__(self, raft: Raft, log_store: LogStore, monitor: Monitor) -> None:
         self.raft = raft
         self.log_store = log_store
         self.monitor = monitor
-        # The disk-full error or "" (set by write()), and the work that failed because of it (set by written()).
+        # The disk-full error or "" (set by write()), and the work that failed because of that error (set by written()).
         # Invariant: `unwritten` is written before anything that Raft.take_unstable() returns later.
         self.disk_full = ""
         self.unwritten: UnstableEntries | None = None
         # True from begin_log_write() to end_log_write(), and while the log is compacted (snapshots.py).
         # Invariant: no other thread writes or compacts the log meanwhile.
         self.log_writer_busy = False
-        # True while a thread waits to compact the log (snapshots.py). The log-sync thread lets it go first.
+        # True while a thread waits to compact the log (snapshots.py). The log-sync thread lets that thread go first.
         self.log_writer_wanted = False
         self.log_writer_idle = monitor.condition()
         # Set permanently by a failed write or compaction. The log-sync thread then exits and storage rejects writes.
         self.log_is_lost = False
-        # When the current write outside the monitor began, or inf. If it takes too long, watch_disk() describes the
-        # problem in `disk_stalled`. end_log_write() clears both.
+        # When the current write outside the monitor began, or inf. If the write takes too long, watch_disk() describes
+        # the problem in `disk_stalled`. end_log_write() clears both.
         self.log_write_began_at = inf
         self.disk_stalled = ""
         # Why another voter should lead if it can, or "" for each cause: the scrubber has found damage, the database
-        # server is down, a majority cannot commit on it, long work delays apply, or the host is out of service.
-        # Changes: prefer_other_leader().
+        # server is down, a majority cannot commit on that server, long work delays apply, or the host is out of
+        # service. Changes: prefer_other_leader().
         self.reasons_not_to_lead: dict[Impairment, str] = dict.fromkeys(get_args(Impairment), "")
         # When the last message of each peer arrived (rule: one disk writer). Changes: arrived(), without the monitor.
         self.arrivals: dict[str, float] = {}
@@ -72,7 +75,7 @@ class LogWriter:
 
     def arrived(self, message: PeerMessage, at: float) -> None:
         """Record when a message arrived (rule: one disk writer). Monitor: not needed."""
-        # The event loop may have reported newer messages than those that a service thread is handling.
+        # The event loop may have reported newer messages than the ones that a service thread is handling.
         if at > self.arrivals.get(message.sender, -inf):
             self.arrivals[message.sender] = at
         if isinstance(message, Heartbeat) and at > self.leader_arrivals.get(message.sender, -inf):
@@ -162,7 +165,7 @@ class LogWriter:
         return True
 
     def written(self, work: UnstableEntries | None, succeeded: bool) -> None:
-        """Tell the core what is durable, and whether it may lead. Keep work that failed. Monitor: held."""
+        """Tell the core what is durable, and whether this server may lead. Keep work that failed. Monitor: held."""
         now = self.monitor.monotonic()
         if self.disk_full:
             self.raft.set_ineligible("its disk is full", now)

@@ -1,7 +1,7 @@
 """Latency histograms for each stage of a proposal, recorded per batch instead of per entry.
 
 Each time the log grows, a StageTimer records the time and the new last index. When the commit index or applied index
-reaches that index, the stage has ended for all entries up to it.
+reaches that index, the stage has ended for all entries up to that index.
 
 The monitor protects the fields of StageTimer.
 """
@@ -37,7 +37,7 @@ class Histogram:
 
 
 class StageTimer:
-    """The times at which indices entered a stage, until they leave it."""
+    """The times at which indices entered a stage, until they leave that stage."""
 
     def __init__(self) -> None:
         self.histogram = Histogram()
@@ -76,7 +76,7 @@ class Measures:
         self.sync = Histogram()
         # From the append on this leader until the commit.
         self.commit = StageTimer()
-        # From the commit, as this node knows it, until it is in its own database.
+        # From the commit, as this node knows it, until the entry is in the node's own database.
         self.apply = StageTimer()
         # From a caller's proposal to its outcome, on the caller's node.
         self.total = Histogram()

@@ -1,7 +1,8 @@
 """A monitor in the style of LogCabin: a lock that tracks its owner, and condition variables.
 
-The lock is not reentrant. A notified thread wakes only when the notifier leaves the monitor. Waking it earlier would
-make it wait for the lock, at the cost of two more context switches, and each command wakes about six threads.
+The lock is not reentrant. A notified thread wakes only when the notifier leaves the monitor. Waking the thread earlier
+would make that thread wait for the lock, at the cost of two more context switches, and each command wakes about six
+threads.
 """
 
 from __future__ import annotations
@@ -14,13 +15,13 @@ from raftlog.utils import clock
 
 
 class Monitor:
-    """One lock. `with monitor:` enters; its conditions share it. Only the thread inside changes the fields."""
+    """One lock. `with monitor:` enters; the conditions share the lock. Only the thread inside changes the fields."""
 
     def __init__(self, monotonic: Callable[[], float] = clock.monotonic) -> None:
         self.monotonic = monotonic
         self._lock = threading.Lock()
         self._owner = 0  # the ident of the thread inside, or 0
-        # The calls that __exit__() makes: first the wakeups of notified threads, then those added by outside().
+        # The calls that __exit__() makes: first the wakeups of notified threads, then the calls added by outside().
         self._on_leaving: list[Callable[[], object]] = []
 
     def __enter__(self) -> Monitor:
@@ -29,7 +30,7 @@ class Monitor:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        # Take the list before releasing the lock, because the next thread in the monitor uses it.
+        # Take the list before releasing the lock, because the next thread in the monitor uses the list.
         calls, self._on_leaving = self._on_leaving, []
         self._owner = 0
         self._lock.release()
@@ -59,15 +60,16 @@ class MonitorCondition:
         self._monitor = monitor
         # The release() method of one lock per waiting thread. The thread holds that lock and blocks by reacquiring it.
         self._waiting: list[Callable[[], object]] = []
-        # The deadline of the newest wait. Changes: wait_until(). Use it only for conditions with a single waiter, which
-        # then needs no notify() for work that is due later. The value is stale while the thread is awake, which is
-        # harmless because the thread checks for work before it waits again.
+        # The deadline of the newest wait. Changes: wait_until(). Use the deadline only for conditions with a single
+        # waiter, which then needs no notify() for work that is due later. The value is stale while the thread is awake,
+        # which is harmless because the thread checks for work before waiting again.
         self.deadline = -inf
 
     def wait_until(self, deadline: float) -> None:
         """Leave the monitor until notify() or `deadline` (monotonic seconds, or inf), then reenter it.
 
-        A past deadline returns immediately. Otherwise, recheck all state, because other threads may have changed it.
+        A past deadline returns immediately. Otherwise, recheck all state, because other threads may have changed that
+        state.
         """
         monitor = self._monitor
         monitor.assert_held()

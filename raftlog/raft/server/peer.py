@@ -1,8 +1,8 @@
 """The outgoing connection to one peer, with a thread that connects and reads responses.
 
 Messages are sent by whichever thread is leaving the monitor, because waking another thread would cost more than sending
-the frame. One thread sends at a time, and checks for more afterwards. Sending moves to a new thread only if it would
-block, because the socket buffer is full or entries must be read from disk.
+the frame. One thread sends at a time, and checks for more afterwards. Sending moves to a new thread only if the send
+would block, because the socket buffer is full or entries must be read from disk.
 """
 
 from __future__ import annotations
@@ -57,7 +57,8 @@ class Peer:
         # The messages being sent and the entries to read from disk afterwards, or None if no thread is sending.
         # Changes: take() inside the monitor, _take_more() outside. Invariant: no other thread sends meanwhile.
         self._due: tuple[list[PeerMessage], FetchEntries | None] | None = None
-        # Whether the core may have more messages than those that were taken last. take() sets it, _collect() clears it.
+        # Whether the core may have more messages than the ones that were taken last. take() sets this, _collect()
+        # clears it.
         self._has_more = False
 
     # Any thread: sending
@@ -111,7 +112,7 @@ class Peer:
             try:
                 rest = self._channel.start_sending(messages, self._urgent) if messages else None
             except (OSError, TransportError):
-                rest = None  # the connection's thread notices the end, and logs it
+                rest = None  # the connection's thread notices the end, and logs the end
             if rest is not None or fetch is not None:
                 self._start_thread(f"sender-{self.peer}", partial(self._send_slowly, rest, fetch), self._channel.close)
                 return

@@ -31,7 +31,7 @@ APPLIED: Final = 0  # result: the command's encoded return value
 FAILED: Final = 1  # result: msgpack (type name, text). The command has raised an exception, and changed nothing
 REFUSED: Final = 2  # the session is unknown or has expired: not applied now
 NOT_PROPOSED: Final = 3  # not applied, now or later. result: msgpack (class name of an exception, text)
-UNKNOWN: Final = 4  # no answer in time: it may be applied, now or later
+UNKNOWN: Final = 4  # no answer in time: the entry may be applied, now or later
 
 
 class Outcome(msgspec.Struct, array_like=True, frozen=True):
@@ -64,7 +64,7 @@ class ForwardProposals(Message, frozen=True, tag="fp"):
 
     request_id: int
     payloads: list[bytes]
-    # The key of each call of a command -> the seconds for which its caller still waits.
+    # The key of each call of a command -> the seconds for which the call's caller still waits.
     timeouts: dict[bytes, float] = {}  # msgspec copies it
 
 
@@ -104,9 +104,9 @@ class StateMachine(Protocol):
     def apply(self, batch: EntryBatch) -> list[Outcome]:
         """Apply all entries of `batch` (which starts at last_applied + 1) in order, exactly once.
 
-        It may also apply later entries from ApplyProgress.next_entries().
+        The method may also apply later entries from ApplyProgress.next_entries().
         Returns an outcome for each client entry. Blocks and retries while the database is unavailable.
-        Raises ApplyStopped if this node cannot apply an entry: then it has applied nothing from that entry on.
+        Raises ApplyStopped if this node cannot apply an entry: nothing from that entry on has then been applied.
         """
 
     def stop(self) -> None:
@@ -116,13 +116,16 @@ class StateMachine(Protocol):
 
 
 class ApplyProgress:
-    """What a state machine on PostgreSQL reports and asks during apply(). Called by its thread, outside the monitor."""
+    """What a state machine on PostgreSQL reports and asks during apply().
+
+    Called by the machine's thread, outside the monitor.
+    """
 
     def note_visible(self, index: int, outcomes: list[Outcome], epoch: int) -> None:
         """Queries see the rows up to `index`, and the callers of `outcomes` may be answered. See Raft.note_visible."""
 
     def next_entries(self, index: int) -> EntryBatch | None:
-        """Wait for entries after `index` that may join the open batch. None: its metadata is due."""
+        """Wait for entries after `index` that may join the open batch. None: the batch's metadata is due."""
         return None
 
 
@@ -130,7 +133,7 @@ OnApplied = Callable[[int, list[Outcome]], None]
 
 
 class MaintenanceHooks:
-    """Keeps a state machine in sync with its database, if any. Called by its thread, outside the monitor."""
+    """Keeps a state machine in sync with its database, if any. Called by the machine's thread, outside the monitor."""
 
     def notice_other_writers(self) -> None:
         """Called between batches. Raises DatabaseReplaced if the database is not the one that apply() wrote."""
@@ -147,7 +150,10 @@ class MaintenanceHooks:
 
     @property
     def has_snapshot(self) -> bool:
-        """Whether a snapshot is ready to install. Its entries are durable here or precede this node's log."""
+        """Whether a snapshot is ready to install.
+
+        The snapshot's entries are durable here or precede this node's log.
+        """
         return False
 
     def install(self, keys: list[bytes], on_installed: OnApplied) -> bool:
@@ -160,7 +166,10 @@ class MaintenanceHooks:
 
 
 class PeerChannel(Protocol):
-    """One outgoing connection to one peer. Its thread calls connect() and receive(). One thread at a time sends."""
+    """One outgoing connection to one peer.
+
+    The peer's thread calls connect() and receive(). One thread at a time sends.
+    """
 
     def connect(self) -> None:
         """Connect and authenticate. Blocks at most for the connect timeout. Raises TransportError, OSError."""
@@ -203,7 +212,7 @@ class Sender(Protocol):
         """When take() has something without further input. Monitor: held."""
 
 
-# Peer id -> the channel to it.
+# Peer id -> the channel to that peer.
 ChannelFactory = Callable[[str], PeerChannel]
 
 
@@ -231,15 +240,17 @@ class Proposer(Protocol):
         """Propose payloads through this host's node. Does not wait for their outcomes.
 
         The node forwards them to the leader, and again whenever the leader changes. This is safe because each entry
-        carries its session and sequence number. `done` is called one or more times, from any thread, until each payload
-        has had exactly one outcome. Raises NodeUnavailable, having sent nothing, if no node can be expected.
+        carries its client session and sequence number. `done` is called one or more times, from any thread, until each
+        payload has had exactly one outcome. Raises NodeUnavailable, having sent nothing, if no node can be expected.
         """
 
     def is_being_applied(self, key: bytes, timeout: float) -> bool:
-        """Return whether the proposal `key` is committed and this host's node is progressing towards it. Blocks.
+        """Return whether the proposal `key` is committed and this host's node is progressing towards that entry.
 
-        If so, the proposal stays open beyond its timeout, and the caller may ask again within a second. Also returns
-        False if the node does not respond within `timeout` seconds.
+        Blocks.
+
+        If so, the proposal stays open beyond its timeout, and the caller may ask again within a second. Also
+        returns False if the node does not respond within `timeout` seconds.
 
         For LONG_ENTRY, return whether the node is applying an entry that takes long, or has just finished one.
         """
@@ -251,7 +262,7 @@ class Proposer(Protocol):
         `done(index, "")` or `done(0, reason)` is called once, from any thread, perhaps during this call. Raises
         NodeUnavailable.
 
-        With `accepts_lease`, the node may rely on its read lease, and therefore on clocks. It also asks for one.
+        With `accepts_lease`, the node may rely on its read lease, and therefore on clocks. The node also asks for one.
         """
 
     def confirm_primary(self, timeout: float, done: Callable[[int, str], None]) -> None:
@@ -264,7 +275,7 @@ class Proposer(Protocol):
         """Return this host's read lease if it holds one now. Does not block, and sends no message."""
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
-        """Wait until the cluster's write lock is granted and this host has applied all earlier rows, or renew it.
+        """Wait until the cluster's write lock is granted and this host has applied all earlier rows, or renew the lock.
 
         Raises NodeUnavailable.
         """

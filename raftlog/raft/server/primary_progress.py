@@ -1,7 +1,7 @@
-"""Lets PostgreSQL's primary answer a commit before it has written the apply metadata (rule: primary first).
+"""Lets PostgreSQL's primary answer a commit before writing the apply metadata (rule: primary first).
 
-Its server shows a transaction's rows from COMMIT PREPARED on. The state machine reports that at once, and then adds
-further entries to the same batch, for as long as nobody needs the metadata.
+The primary's server shows a transaction's rows from COMMIT PREPARED on. The state machine reports that at once, and
+then adds further entries to the same batch, for as long as nobody needs the metadata.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ class PrimaryProgress(ports.ApplyProgress):
         with state.monitor:
             now, raft = state.monitor.monotonic(), state.raft
             raft.note_visible(max(index, raft.visible_index), epoch)  # a batch may be applied a second time
-            state.apply_pace.is_eager = bool(epoch)  # a prepared transaction keeps its locks until it is applied
-            # Without outcomes, the responses to followers wait for those that the batch returns.
+            state.apply_pace.is_eager = bool(epoch)  # a prepared transaction keeps its locks until its entry is applied
+            # Without outcomes, the responses to followers wait for the outcomes that the batch returns.
             deferred = state.answer(index, outcomes, now) if outcomes else []
             deferred += state.process_ready(now)
         run(deferred)
@@ -34,7 +34,7 @@ class PrimaryProgress(ports.ApplyProgress):
         state = self._state
         raft = state.raft
         with state.monitor:
-            # A single host reads without asking its node, so nothing would tell that its metadata is needed.
+            # A single host reads without asking its node, so nothing would tell that the apply metadata is needed.
             while raft.leadership is not None and raft.progress and not state.stopping:
                 due_at = state.apply_pace.ends_at(
                     index - raft.last_applied, is_awaited=state.coordinator.waits_for_apply

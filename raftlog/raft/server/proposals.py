@@ -2,13 +2,13 @@
 
 This node *places* a proposal by appending it, if it is the leader, or by forwarding it to the leader. It places the
 proposal again whenever the leader or term changes, the connection is lost, or the leader rejects it. This is safe
-because each entry carries its session and sequence number (rule: applied once). A call of a command takes the same
-route, but ends in the leader's CallQueue instead of its log.
+because each entry carries its client session and sequence number (rule: applied once). A call of a command takes the
+same route, but ends in the leader's CallQueue instead of its log.
 
-A proposal completes when *this* node has applied it, so that the caller can read its own write. On PostgreSQL, the
-leader may send the outcome of a transaction before that (rule: primary first). Otherwise a proposal fails at
-its deadline: as "unknown" if any placement may have put it in a log, or else as "not proposed". The deadline does not
-apply to a committed proposal that is only waiting to be applied here, because a migration can take hours.
+A proposal completes when *this* node has applied the entry, so that the caller can read its own write. On PostgreSQL,
+the leader may send the outcome of a transaction earlier (rule: primary first). Otherwise a proposal fails at its
+deadline: as "unknown" if any placement may have put the proposal in a log, or else as "not proposed". The deadline does
+not apply to a committed proposal that is only waiting to be applied here, because a migration can take hours.
 
 Monitor: held, in every method. Methods return the calls to run outside the monitor instead of making them.
 """
@@ -56,11 +56,13 @@ class Waiter:
     deadline: float
     done: Done
     came_at: float
-    # The leader and term with which it was last placed, or None if no leader has it.
+    # The leader and term with which the proposal was last placed, or None if no leader has it.
     placed_with: tuple[str, int] | None = None
-    # The number of placements that may have put it in a log. Each placement adds one, and a rejection subtracts one.
+    # The number of placements that may have put the proposal in a log. Each placement adds one, and a rejection
+    # subtracts one.
     placements: int = 0
-    # (index, term) at which a leader has appended it; (0, 0): unknown. It stays once that entry is committed.
+    # (index, term) at which a leader has appended the proposal; (0, 0): unknown. The position stays once that entry is
+    # committed.
     position: tuple[int, int] = (0, 0)
 
 
@@ -81,15 +83,16 @@ class Proposals:
         self.to_forward: list[bytes] = []
         self._forwarded: dict[int, tuple[str, list[bytes]]] = {}
         self._next_request_id = 1
-        # Deadline -> how many waiters have it. Invariant: no count is 0.
+        # Deadline -> how many waiters have that deadline. Invariant: no count is 0.
         self._waiting_until: dict[float, int] = {}
         # The message of the current leader's last LeaderBusy, for callers that time out, or "".
         self._leader_busy = ""
-        # The calls for this leader's worker. The node sets it once. Without a database, a call is an entry.
+        # The calls for this leader's worker. The node sets this once. Without a database, a call is an entry.
         self.calls: CallQueue | None = None
-        # Whether committed proposals outlive their deadlines. node/node.py sets it once, if there is a database.
+        # Whether committed proposals outlive their deadlines. node/node.py sets this once, if there is a database.
         self.keeps_committed = False
-        # Whether the caller of a payload needs only the primary to apply it. node/node.py sets it once, on PostgreSQL.
+        # Whether the caller of a payload needs only the primary to apply the entry. node/node.py sets this once, on
+        # PostgreSQL.
         self.needs_only_primary: Callable[[bytes], bool] = lambda payload: False
         self.responses = PendingResponses()
 
@@ -98,7 +101,7 @@ class Proposals:
 
     @property
     def wait_for_apply(self) -> bool:
-        """Whether a caller waits for this node to apply an entry, and not for the leader to send its outcome."""
+        """Whether a caller waits for this node to apply an entry, and not for the leader to send the outcome."""
         if not self._raft.leader_epoch:
             return bool(self.waiters)
         return any(waiter.position[0] or self._is_call(waiter.payload) for waiter in self.waiters.values())
@@ -115,7 +118,7 @@ class Proposals:
         """Accept proposals, each with a deadline instead of a timeout, and place them together.
 
         The caller has checked that the payloads are well-formed (rule: malformed entries).
-        Returns the calls for those that are rejected immediately. Every other payload gets one outcome later.
+        Returns the calls for the ones that are rejected immediately. Every other payload gets one outcome later.
         """
         refused: DeferredCalls = []
         fresh: list[bytes] = []
@@ -131,7 +134,7 @@ class Proposals:
         return refused
 
     def _add(self, payloads: list[bytes], deadline: float, done: Done, now: float) -> list[bytes]:
-        """Register one caller's payloads, and return the keys of those that were not already pending."""
+        """Register one caller's payloads, and return the keys of the ones that were not already pending."""
         deadline = ceil(deadline * DEADLINES_PER_SECOND) / DEADLINES_PER_SECOND
         fresh: list[bytes] = []
         for payload in payloads:
@@ -153,7 +156,7 @@ class Proposals:
 
         `malformed` has the reason for each of them that is not well-formed, by key.
         Returns None if the write lock holds some of them back, in which case append_held_back() responds later.
-        It also does if the response waits for the outcomes.
+        Also returns None if the response waits for the outcomes.
         """
         if malformed:
             text = next(iter(malformed.values()))
@@ -175,7 +178,7 @@ class Proposals:
         return None
 
     def _partition(self, payloads: list[bytes]) -> tuple[list[bytes], list[bytes]]:
-        """Returns the payloads that may be appended now, and those that the write lock holds back."""
+        """Returns the payloads that may be appended now, and the ones that the write lock holds back."""
         if not self._locks.is_closed or self._raft.role is not Role.LEADER:
             return payloads, []
         held_back = [payload for payload in payloads if self._locks.holds_back(payload)]
@@ -239,7 +242,7 @@ class Proposals:
         )
 
     def append_held_back(self, now: float) -> tuple[list[ForwardResponse], DeferredCalls]:
-        """Append the payloads that are no longer held back, and refuse those that have been for too long.
+        """Append the payloads that are no longer held back, and refuse any that were held back for too long.
 
         Returns the responses to peers and the calls for local callers.
         """
@@ -292,7 +295,7 @@ class Proposals:
         return list(answered.items())
 
     def is_committed(self, key: bytes) -> bool:
-        """Whether this proposal is committed, and only waits for the state machine thread to apply it."""
+        """Whether this proposal is committed, and only waits for the state machine thread to apply the entry."""
         raft, waiter = self._raft, self.waiters.get(key)
         if waiter is None or raft.lacks_database:
             return False
@@ -302,7 +305,7 @@ class Proposals:
         )
 
     def _find_committed(self, key: bytes) -> tuple[int, int]:
-        """Return the position of a proposal, which the leader has not told for a call, or if it sends the outcome.
+        """Return the position of a proposal, which the leader does not report for a call, or when sending the outcome.
 
         A call's key is within the entry of its group.
         """
@@ -378,7 +381,7 @@ class Proposals:
         """Handle the leader's response to forwarded proposals."""
         _, keys = self._forwarded.pop(response.request_id, ("", []))
         if not response.reason:
-            # Those that a write lock did not hold back were appended earlier, so first_index is an upper bound.
+            # The payloads that a write lock did not hold back were appended earlier, so first_index is an upper bound.
             for key in set(keys).difference(response.keys) if response.keys else ():
                 self._note_appended([key], response.first_index, response.term)
             self._note_appended(response.keys or keys, response.first_index, response.term)
@@ -458,7 +461,7 @@ class Proposals:
         return self.resolve(outcomes)
 
     def _unplace(self, keys: list[bytes], *, were_refused: bool = False) -> list[bytes]:
-        """Mark these proposals as not placed, and return those that are still pending."""
+        """Mark these proposals as not placed, and return the ones that are still pending."""
         keys = [key for key in keys if key in self.waiters]
         for key in keys:
             self.waiters[key].placed_with = None

@@ -1,6 +1,7 @@
 """The scrubber, which periodically reads the whole data directory at a limited rate and verifies every checksum.
 
-This lets the node find damage before it needs the entries. It reads up to the last synced entry, without the monitor.
+This lets the node find damage before needing the entries. The scrubber reads up to the last synced entry, without the
+monitor.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class Scrubber(Component):
         on_death: Callable[[str, BaseException], None],
     ) -> None:
         super().__init__(node_id, on_death)
-        # Findings of this pass and the last one. The tuple is replaced, not changed, so any thread may read it.
+        # Findings of this pass and the last one. The tuple is replaced, not changed, so any thread may read the tuple.
         self.findings: tuple[Finding, ...] = ()
         self.passes = 0  # since the start. Only the scrubber's thread changes any field
         self._storage = storage
@@ -73,7 +74,7 @@ class Scrubber(Component):
             delay = max(0.0, PASS_INTERVAL - seconds)
 
     def _pass(self, set_status: Callable[[str], None]) -> bool:
-        """Read everything once. False if it was asked to stop."""
+        """Read everything once. False if the scrubber was asked to stop."""
         filesystem, directory, end = self._storage.filesystem, self._storage.directory, self._storage.log.durable_end
         self._read_bytes, self._total_bytes = 0, total_bytes(filesystem, directory, end)
         found: list[Finding] = []

@@ -1,7 +1,8 @@
 """RaftServer: the monitor and all threads of one node, started and stopped together.
 
-It depends on neither Django nor sockets: the network is a ChannelFactory and the database is a StateMachine. The
-transport's consumers pass inbound messages to it, and callers in this process use it as a ports.Proposer.
+The server depends on neither Django nor sockets: the network is a ChannelFactory and the database is a StateMachine.
+The transport's consumers pass inbound messages to the server, and callers in this process use the server as a
+ports.Proposer.
 """
 
 from __future__ import annotations
@@ -85,9 +86,10 @@ class RaftServer:
         self.failure = ""
         self.failed_by: BaseException | None = None
         self.machine = machine
-        # snapshots/component.py or a test cluster replaces it before start(), if there is a database.
+        # snapshots/component.py or a test cluster replaces this before start(), if there is a database.
         self.maintenance = ports.MaintenanceHooks()
-        # Whether apply makes progress, rather than waiting for the database or a lock. The node sets it before start().
+        # Whether apply makes progress, rather than waiting for the database or a lock. The node sets this before
+        # start().
         self.is_applying: Callable[[], bool] = lambda: False
         self.check_space: Callable[[ports.RequiredSpace], str] = lambda space: ""  # see ports.Proposer
         self._election_timeout = raft.settings.election_timeout
@@ -95,12 +97,12 @@ class RaftServer:
         # The `callers` thread's queue of functions (None ends the thread) and of proposals. Any thread may add to them.
         self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._proposals: deque[ports.Proposal] = deque()
-        # Every other member -> its connection. Changes: _add_peer(), _follow_members(), inside the monitor.
+        # Every other member -> that member's connection. Changes: _add_peer(), _follow_members(), inside the monitor.
         self.peers: dict[str, Peer] = {}
         self.state.peers = self.peers
         self._channel_factory = channel_factory
         self._jitter = rng.random
-        self._is_started = False  # start() sets it. From then on a new peer's thread starts at once
+        self._is_started = False  # start() sets this. From then on a new peer's thread starts at once
         # Protects `threads`. The event loop takes this lock, so its holder must never wait for the monitor.
         self._threads_lock = threading.Lock()
         self.threads: list[NodeThread] = []
@@ -117,7 +119,7 @@ class RaftServer:
     def add_thread(
         self, name: str, main: Callable[[SetStatus], None], wake: Callable[[], None] | None = None
     ) -> NodeThread:
-        """Create and register a thread, and forget those that have ended. Monitor: not needed."""
+        """Create and register a thread, and forget the threads that have ended. Monitor: not needed."""
         thread = NodeThread(f"raftlog-{self.state.raft.node_id}-{name}", main, self.died, wake)
         with self._threads_lock:
             self.threads[:] = [known for known in self.threads if known.doing != "ended"] + [thread]
@@ -139,7 +141,7 @@ class RaftServer:
             thread.start()
 
     def _follow_members(self) -> None:
-        """Start a thread for each new member, and end those of servers that have left. Monitor: takes it."""
+        """Start a thread for each new member, and end the threads of servers that have left. Monitor: takes it."""
         ending = []
         with self.state.monitor:
             raft = self.state.raft
@@ -184,7 +186,10 @@ class RaftServer:
         return [t.name for t in list(self.threads) if not t.join(deadline - self.state.monitor.monotonic())]
 
     def _drain_write_lock(self, timeout: float) -> None:
-        """Let a holder on this host commit, because its lock would not outlast a restart. Monitor: takes it."""
+        """Let a holder on this host commit, because its lock would not outlast a restart.
+
+        Monitor: takes it.
+        """
         state = self.state
         deadline = state.monitor.monotonic() + timeout
         run(state.call_locked(lambda raft, now: state.coordinator.claims.stop(holders_too=False)))
@@ -373,7 +378,8 @@ class RaftServer:
                         "split the command into smaller ones"
                     )
                     refused.append(ports.not_proposed(payload[KEY], PayloadTooLarge, text))
-                elif malformed := self.state.find_malformed([payload]):  # this node may lead by the time it is placed
+                # This node may lead by the time the entry is placed.
+                elif malformed := self.state.find_malformed([payload]):
                     refused.append(ports.not_proposed(payload[KEY], NotProposed, malformed[payload[KEY]]))
                 else:
                     taken.append(payload)
@@ -419,7 +425,8 @@ class RaftServer:
     def share_lease(self) -> int:
         """Publish the lease in shared memory, and return its file descriptor, or -1. Monitor: takes it.
 
-        The descriptor stays open for as long as this object exists, because a service thread may be about to pass it.
+        The descriptor stays open for as long as this object exists, because a service thread may be about to pass the
+        descriptor.
         """
         if not self.state.raft.settings.read_lease or (descriptor := new_descriptor()) < 0:
             return -1

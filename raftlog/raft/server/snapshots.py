@@ -48,7 +48,7 @@ def report(state: ConsensusState, transfer: Transfer) -> None:
 
 
 def restore(state: ConsensusState, base: LogBase) -> bool:
-    """Restore a durable snapshot that ends with `base`, and wait until the log on disk continues from it.
+    """Restore a durable snapshot that ends with `base`, and wait until the log on disk continues from that base.
 
     Returns False if the node is stopping. Raises ValueError if the snapshot is unusable. Monitor: takes it.
     """
@@ -82,7 +82,7 @@ def compact(state: ConsensusState, index: int) -> int:
 
 
 def seal(state: ConsensusState) -> None:
-    """Seal the log's open file, so that compact() can remove it. Raises StorageFailed. Monitor: takes it."""
+    """Seal the log's open file, so that compact() can remove the file. Raises StorageFailed. Monitor: takes it."""
     with state.monitor:
         _wait_for_writer(state)
         if state.stopping:

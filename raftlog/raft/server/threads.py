@@ -15,7 +15,8 @@ STOP_TIMEOUT: Final = 10.0  # seconds for the threads of a node to end
 
 logger = logging.getLogger("raftlog.runtime")
 
-# Called by a thread to describe what it is doing. While it is idle, the text starts with one of WAITING.
+# Called by a thread to describe what it is doing. While the thread is idle, the text starts with one of
+# WAITING.
 SetStatus = Callable[[str], None]
 WAITING: Final = ("wait", "not started", "ended", "died")
 OnDeath = Callable[[str, BaseException], None]
@@ -32,7 +33,7 @@ def in_background(name: str, function: Callable[[], T]) -> Future[T]:
     def run() -> None:
         try:
             future.set_result(function())
-        except BaseException as error:  # noqa: BLE001  (result() raises it)
+        except BaseException as error:  # noqa: BLE001  (result() raises the error)
             future.set_exception(error)
 
     threading.Thread(target=run, name=f"raftlog-{name}", daemon=True).start()
@@ -75,7 +76,10 @@ class NodeThread:
 
     @property
     def busy(self) -> float:
-        """Seconds since the start in which the thread did not wait. Any thread; it may be slightly out of date."""
+        """Seconds since the start in which the thread did not wait.
+
+        Any thread; the value may be slightly out of date.
+        """
         return self._busy + self.unchanged_for
 
     @property

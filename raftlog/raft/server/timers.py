@@ -1,6 +1,6 @@
 """The two timer threads: one starts elections, and the other handles all other deadlines.
 
-Those are heartbeats, a leader stepping down without a quorum, and calls that time out.
+Those deadlines are heartbeats, a leader stepping down without a quorum, and calls that time out.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from raftlog.raft.server.deferred import run
 SHORTEST_WAIT: Final = 0.001  # seconds for which the thread yields the monitor, even if more is due
 # The thread wakes at least this often, so it needs no notification for deadlines that are further away.
 LONGEST_WAIT: Final = 0.05
-SLOW_LONGEST_WAIT: Final = 0.25  # with slow heartbeats it wakes twice per heartbeat instead, but at least this often
+# With slow heartbeats the thread wakes twice per heartbeat instead, but at least this often.
+SLOW_LONGEST_WAIT: Final = 0.25
 
 
 def election_timer_main(state: ConsensusState, set_status: Callable[[str], None]) -> None:
@@ -55,7 +56,8 @@ def step_down_timer_main(state: ConsensusState, set_status: Callable[[str], None
                 due_at = max(due_at, now + SHORTEST_WAIT)
             if now < due_at:
                 set_status("waiting for the next deadline")
-                # Under load, this thread wakes by itself for delayed messages, so that commits need not wake it.
+                # Under load, this thread wakes by itself for delayed messages, so that commits need not wake the
+                # thread.
                 look_at = state.commit_notice_at if state.commit_notice_at > now else inf
                 state.step_down_timer_work.wait_until(min(due_at, look_at, now + longest_wait))
                 continue

@@ -1,10 +1,10 @@
 """Certificates for wss:// between members, without a certificate authority to operate.
 
 Each host makes its own key and certificate, so nothing is copied between hosts. The certificate has an *endorsement*
-for each of the host's secrets: an HMAC of its public key. A member accepts a certificate that one of its own secrets
-endorses. TLS therefore succeeds exactly when the handshake would, whenever two hosts share a secret, at every stage of
-a rotation. A chain of signatures cannot do that: it has one issuer, and certifying one authority with another would let
-whoever has the old secret impersonate members forever.
+for each of the host's secrets: an HMAC of the host's public key. A member accepts a certificate that one of the
+member's own secrets endorses. TLS therefore succeeds exactly when the handshake would, whenever two hosts share a
+secret, at every stage of a rotation. A chain of signatures cannot do that: a chain has one issuer, and certifying one
+authority with another would let whoever has the old secret impersonate members forever.
 
 For other clients, such as curl, the certificate is also signed by an authority derived from the first secret.
 
@@ -70,7 +70,7 @@ class Certificates(NamedTuple):
 
 
 def make_certificates(files: Certificates, cluster: str, secret_keys: Sequence[bytes], names: Sequence[str]) -> None:
-    """Write or replace this host's files. `names` are its host names and IP addresses. Raises OSError."""
+    """Write or replace this host's files. `names` are the host's host names and IP addresses. Raises OSError."""
     from cryptography import x509
     from cryptography.hazmat.primitives import serialization
     from cryptography.hazmat.primitives.asymmetric import ec
@@ -110,7 +110,8 @@ def is_current(files: Certificates, secret_keys: Sequence[bytes]) -> bool:
 def member_context(secret_keys: Sequence[bytes]) -> ssl.SSLContext:
     """Return a client context, for wrap_bio() only, that accepts the certificates that one of these secrets endorses.
 
-    Its handshake raises HandshakeRefused for a certificate of other secrets, and SSLError for any other certificate.
+    The context's handshake raises HandshakeRefused for a certificate of other secrets, and SSLError for any other
+    certificate.
     """
 
     class Session(ssl.SSLObject):
@@ -126,7 +127,7 @@ def member_context(secret_keys: Sequence[bytes]) -> ssl.SSLContext:
                 raise HandshakeRefused(WRONG_SECRET, "wrong secret: its certificate matches none of SECRET_KEYS here")
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.check_hostname = False  # raftlog's own handshake proves which member it is
+    context.check_hostname = False  # raftlog's own handshake proves the member's identity
     context.verify_mode = ssl.CERT_NONE  # Session verifies instead
     context.sslobject_class = Session
     context.sslsocket_class = None  # type: ignore[assignment]  # wrap_socket() must fail, as it would verify nothing
@@ -134,7 +135,7 @@ def member_context(secret_keys: Sequence[bytes]) -> ssl.SSLContext:
 
 
 def _compare(der: bytes, secret_keys: Sequence[bytes]) -> tuple[list[str], list[str]]:
-    """Return the endorsements in a certificate, and those that the secrets would give it. Raises ValueError."""
+    """Return the endorsements in a certificate, and the ones that the secrets would give. Raises ValueError."""
     from cryptography import x509
 
     try:

@@ -1,12 +1,13 @@
 """The client through which application processes and tools talk to a node (Proposer in server/ports.py).
 
-All threads of a process share one connection. If only one proposal is pending, its thread sends it directly, because
-waking another thread is slow. Otherwise a sender thread batches the queued proposals into one frame. A reader thread
-delivers the outcomes to the callers.
+All threads of a process share one connection. If only one proposal is pending, the caller's thread sends it directly,
+because waking another thread is slow. Otherwise a sender thread batches the queued proposals into one frame. A reader
+thread delivers the outcomes to the callers.
 
 Proposals, reads and requests that ask for it wait for a node that is down, until their timeout: the reader keeps trying
-to connect, and then sends all that have no answer. This is safe because each entry carries its session and sequence
-number (rules: applied once, restarts). A client with nothing outstanding stays disconnected until the next call.
+to connect, and then sends all that have no answer. This is safe because each entry carries its client session and
+sequence number (rules: applied once, restarts). A client with nothing outstanding stays disconnected until the next
+call.
 
 After a fork, the child starts with nothing outstanding, and creates its own connection and threads.
 """
@@ -65,7 +66,8 @@ CONNECT_TIMEOUT: Final = 2.0  # seconds
 FIRST_BACKOFF: Final = 0.02  # seconds between attempts to reconnect
 MAX_BACKOFF: Final = 0.2
 EXPIRY_INTERVAL: Final = 0.25  # seconds between checks for expired proposals and requests
-# The node enforces timeouts. If it does not, for example because it hangs, the client gives up this many seconds later.
+# The node enforces timeouts. If it does not, for example because it hangs, the client gives up this many seconds
+# later.
 GRACE: Final = 1.0
 
 CLOSED: Final = "this client is closed: create a new one"
@@ -81,7 +83,7 @@ class NodeClient:
     Args:
         target: "unix:/path", a path, "ws://host:port" or "wss://host:port" of the node.
         secret_keys, cluster: The same values as the node's.
-        max_waiting: The maximum number of proposals without an outcome. Exceeding it raises Overloaded.
+        max_waiting: The maximum number of proposals without an outcome. Exceeding this number raises Overloaded.
     """
 
     def __init__(
@@ -101,7 +103,7 @@ class NodeClient:
         self._client_tls = client_tls
         self._connect_timeout = connect_timeout
         self._max_waiting = max_waiting
-        self._closed = False  # close() sets it permanently, under `_lock`
+        self._closed = False  # close() sets this permanently, under `_lock`
         self._reset()
         _clients.add(self)
 
@@ -111,7 +113,7 @@ class NodeClient:
         self._ids = itertools.count(1)  # next() is atomic
         # Protects the fields below. Never held during I/O or a callback.
         self._lock = threading.Lock()
-        # Held by a caller while it connects, and acquired before `_lock`. The reader does not need it.
+        # Held by a caller while it connects, and acquired before `_lock`. The reader does not need this lock.
         self._connecting = threading.Lock()
         # Every connection has a reader. A reader without a connection is reconnecting.
         self._connection: Connection[ClientMessage] | None = None
@@ -153,8 +155,8 @@ class NodeClient:
     ) -> Any:
         """Send the request `name` and return its result. Raises NodeUnavailable or RequestFailed.
 
-        If `waits` is true, the request waits for a node that is down or restarts, so it must be safe to repeat.
-        It raises NodeSilent before its timeout if the node answers nothing at all for `silence` seconds.
+        If `waits` is true, the request waits for a node that is down or restarts, and so must be safe to repeat.
+        The method raises NodeSilent before the timeout if the node answers nothing at all for `silence` seconds.
         """
         answered: Future[RequestAnswer] = Future()
         message = Request(next(self._ids), name, arguments or {})
@@ -188,7 +190,7 @@ class NodeClient:
             except NodeSilent:
                 return answered.result(0)
             except (NodeUnavailable, RequestFailed):
-                pass  # it has answered, or the request has ended with the connection
+                pass  # the node has answered, or the request has ended with the connection
         return answered.result(max(deadline - clock.monotonic(), 0))
 
     def is_being_applied(self, key: bytes, timeout: float) -> bool:
@@ -230,7 +232,7 @@ class NodeClient:
         return page.read() if page else None
 
     def tell(self, name: str, arguments: dict[str, Any]) -> None:
-        """Send a request without waiting for its answer. Without a connection it is dropped."""
+        """Send a request without waiting for its answer. Without a connection the request is dropped."""
         with self._lock:
             if self._connection is None or self._closed:
                 return

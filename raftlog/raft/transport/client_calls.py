@@ -25,10 +25,10 @@ LOST: Final = RequestAnswer(
 class Proposal(msgspec.Struct):
     """A Propose that is still missing outcomes. Protected by the client's lock."""
 
-    payloads: dict[bytes, bytes]  # those without an outcome, by payload[KEY]
+    payloads: dict[bytes, bytes]  # the ones without an outcome, by payload[KEY]
     deadline: float
     done: Done
-    sent: bool = False  # whether the node may have it
+    sent: bool = False  # whether the node may have the proposal
     # An earlier copy was sent over a lost connection and may be in the log. "Not proposed" and "refused" then only
     # describe the newer copy, and the proposal's outcome is unknown.
     in_doubt: bool = False
@@ -43,7 +43,8 @@ class PendingRequest(NamedTuple):
 
     done: Callable[[RequestAnswer], None]
     deadline: float
-    # The message, if it waits for the node and is resent over each new connection. Otherwise it ends with this one.
+    # The message, if the call waits for the node and is resent over each new connection. Otherwise the call ends with
+    # this connection.
     message: Request | None = None
 
     def again(self, now: float) -> Request:

@@ -34,7 +34,7 @@ class Connection(MessageSocket[T]):
         self._url = self._target.url(handshake.path)
         self._handshake = handshake
         self._client_tls = client_tls
-        # A node on this host passes it with its first answer (rule: read leases).
+        # A node on this host passes the page with its first answer (rule: read leases).
         self.lease_page: LeasePage | None = None
 
     def open(self, timeout: float) -> RemoteHello:
@@ -94,11 +94,11 @@ class Connection(MessageSocket[T]):
             ) from error
 
     def _connect(self, deadline: float) -> socket.socket:
-        """Give each address a share of the remaining time, so that an unresponsive one cannot use it all up."""
+        """Give each address a share of the remaining time, so that an unresponsive one cannot use up all the time."""
         error: OSError | None = None
         addresses = self._target.sockets()
         for tried, (family, address) in enumerate(addresses):
-            sock = self._socket = socket.socket(family, socket.SOCK_STREAM)  # where close() can find it
+            sock = self._socket = socket.socket(family, socket.SOCK_STREAM)  # where close() can find the socket
             if self._closed:
                 raise TransportError("closed while connecting")
             now = clock.monotonic()

@@ -12,7 +12,7 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final
 
-from daphne.server import Server  # isort: skip  (first, because it installs the reactor)
+from daphne.server import Server  # isort: skip  (first, because this import installs the reactor)
 from daphne.http_protocol import HTTPFactory
 from twisted.internet import defer, error, interfaces, reactor
 from zope.interface import implementer
@@ -50,7 +50,7 @@ the_reactor: Any = reactor  # Twisted's annotations do not describe the installe
 class DaphneServer(Server):  # type: ignore[misc]
     """Daphne's server, extended with client certificates, backpressure, close reasons and limits for the public.
 
-    Call run() once, in the main thread. It raises AddressInUse, TransportError or OSError if it cannot listen.
+    Call run() once, in the main thread. Run() raises AddressInUse, TransportError or OSError if it cannot listen.
 
     Args:
         application: The ASGI application to serve.
@@ -59,7 +59,7 @@ class DaphneServer(Server):  # type: ignore[misc]
         refusals: Where to record the connections that exceed a limit.
         max_upload_bytes: The limit for the bodies of all requests together.
         on_listening: Called in the main thread with [(host, port)] once connections are accepted.
-        background: A coroutine function to run on the event loop from then on. It must not raise.
+        background: A coroutine function to run on the event loop from then on. The function must not raise.
     """
 
     def __init__(
@@ -90,7 +90,7 @@ class DaphneServer(Server):  # type: ignore[misc]
         self._on_listening = on_listening
         self._background = background
         self._task: asyncio.Task[None] | None = None  # keeps `background` from being garbage collected
-        self._is_stopping = False  # only the event loop's thread uses it
+        self._is_stopping = False  # only the event loop's thread uses this
 
     def stop(self) -> None:
         """Make run() return, even if it has not started yet. Idempotent and thread-safe."""
@@ -246,7 +246,7 @@ def _with_tls(factory: Any, files: TlsFiles) -> Any:
 
 @implementer(interfaces.IPushProducer)
 class Gate(asyncio.Event):
-    """Set while a connection's socket accepts more data. A consumer's send() waits for it."""
+    """Set while a connection's socket accepts more data. A consumer's send() waits for this gate."""
 
     pauseProducing = asyncio.Event.clear
     resumeProducing = asyncio.Event.set

@@ -10,11 +10,11 @@ for that direction. The receiver therefore detects any injected, modified, repla
 There are two kinds:
 
 - MESSAGES: a msgpack list of messages. All pending messages share a frame if they fit.
-- CHUNK: part of a message that is too large for a frame. It starts with the total size and the offset (8 bytes each,
-  big-endian), followed by at most CHUNK_BYTES of the message. Other messages may be sent between two chunks, but the
-  chunks of two messages are never interleaved.
+- CHUNK: part of a message that is too large for a frame. A chunk starts with the total size and the offset (8 bytes
+  each, big-endian), followed by at most CHUNK_BYTES of the message. Other messages may be sent between two chunks, but
+  the chunks of two messages are never interleaved.
 
-Every error ends the connection, and the side that opened it reconnects. close_codes.py has the remedies.
+Every error ends the connection, and the side that opened the connection reconnects. close_codes.py has the remedies.
 """
 
 from __future__ import annotations
@@ -147,7 +147,7 @@ class FrameReader(Generic[T]):
         self._codec = codec
         self._max_message_bytes = max_message_bytes
         self.sequence = 0  # expected of the next frame
-        # The part of a chunked message received so far, and its total size.
+        # The part of a chunked message received so far, and the message's total size.
         self._part = bytearray()
         self._total = 0
 

@@ -24,7 +24,7 @@ from raftlog.raft.transport.streams import TlsWire
 NO_TEXT: Final = "received a text frame, but raftlog's frames are binary"
 NOT_OPEN: Final = "the connection is not open"
 
-# The library would log every header and frame at DEBUG level. Its failures surface as exceptions.
+# The library would log every header and frame at DEBUG level. The library's failures surface as exceptions.
 protocol_logger = logging.getLogger("raftlog.transport.websockets")
 protocol_logger.setLevel(logging.CRITICAL)
 
@@ -39,9 +39,12 @@ def _closed_by_remote(code: int, detail: str) -> TransportError:
 
 
 class LengthPrefix:
-    """Each frame follows a close code and its length. If the code is not 0, the data is the reason for closing."""
+    """Each frame follows a close code and the frame's length.
 
-    # Set by decode(): what ends the connection, after the frames that it returned.
+    If the code is not 0, the data is the reason for closing.
+    """
+
+    # Set by decode(): what ends the connection, after the frames that decode() returned.
     error: TransportError | None = None
     # Whether the protocol itself has something to send, which encode() returns.
     has_output = False
@@ -77,7 +80,7 @@ class LengthPrefix:
 class WebSocketClient:
     """The same interface for the client side of a WebSocket. The first encode() returns the HTTP upgrade request.
 
-    The library's threaded client is not used because it cannot send without blocking, and because it hands every
+    The library's threaded client is not used because it cannot send without blocking, and hands every
     message from its own thread to the reader.
     """
 

@@ -1,6 +1,6 @@
 """The requests that a node passes to the leader for its application processes: locks and keys.
 
-A process's locks are released when its connection ends.
+A process's locks are released when that process's connection ends.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class LeaderRequests:
     def __init__(self, state: ConsensusState) -> None:
         self._state = state
         self._lock = threading.Lock()
-        # Client -> the keys of its claims, including some that have ended.
+        # Client -> the keys of the client's claims, including some that have ended.
         self._keys: dict[object, set[bytes]] = {}
 
     def deferred(self) -> dict[str, DeferredRequest]:
@@ -59,7 +59,7 @@ class LeaderRequests:
     def client_gone(self, client: object) -> None:
         """Release the locks of a client whose connection has ended."""
         with self._lock:
-            keys = self._keys.pop(client, set()).difference(*self._keys.values())  # it may have reconnected
+            keys = self._keys.pop(client, set()).difference(*self._keys.values())  # the process may have reconnected
         for key in keys:
             self._state.release_write_lock(key)
 

@@ -1,4 +1,4 @@
-"""Accepts connections as fast as they arrive, and passes those that are probably members' to Twisted first.
+"""Accepts connections as fast as they arrive, and passes the ones that are probably members' to Twisted first.
 
 Setting a connection up costs far more than accepting it. If the node did both at once, a flood would fill the kernel's
 queue, in which a member would wait for longer than its timeout (rule: public port).
@@ -33,7 +33,7 @@ class NewConnection:
     host: str
     port: int
     has_data: bool = False
-    is_urgent: bool = False  # it may be a member's, although anyone can make it look so
+    is_urgent: bool = False  # the connection may be a member's, although anyone can make a connection look so
 
 
 class Listener:
@@ -103,7 +103,7 @@ class Listener:
             self._port.reactor.adoptStreamConnection(sock.fileno(), sock.family, self._public)
 
     def _drop_one(self, reason: str) -> None:
-        """The address with the most new connections loses its oldest, so that a flood displaces its own."""
+        """The address with the most new connections loses its oldest, so that a flood displaces its own connections."""
         if not self._new:
             return
         ((host, _),) = Counter(each.host for each in self._new).most_common(1)

@@ -1,8 +1,8 @@
 """The Unix socket on which a node serves the application processes of its host.
 
-It carries the same handshake and frames as a WebSocket, prefixed with their length. Each connection's service thread
-reads the socket itself, and the thread that produces a reply writes it, so a request never passes through Daphne.
-The first reply also passes the file descriptor of the shared memory with the host's read lease.
+The socket carries the same handshake and frames as a WebSocket, prefixed with their length. Each connection's service
+thread reads the socket itself, and the thread that produces a reply writes that reply, so a request never passes
+through Daphne. The first reply also passes the file descriptor of the shared memory with the host's read lease.
 """
 
 from __future__ import annotations
@@ -133,7 +133,10 @@ class LocalConnection:
             return None
 
     def _flush(self, rest: Callable[[], None] | None = None) -> None:
-        """Send the queued replies. Sending moves to a new thread, which starts with `rest`, only if it would block."""
+        """Send the queued replies.
+
+        Sending moves to a new thread, which starts with `rest`, only if the send would block.
+        """
         try:
             if rest is not None:
                 rest()

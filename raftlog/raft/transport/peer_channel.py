@@ -25,15 +25,15 @@ class WebSocketPeerChannel:
     """A PeerChannel over WebSocket. The callbacks run on the thread that calls connect() and receive()."""
 
     peer_id: str
-    # Called by each connect(), because addresses can change. It may raise TransportError.
+    # Called by each connect(), because addresses can change. The function may raise TransportError.
     address: Callable[[], str]
     identity: Identity
     client_tls: ClientTls = ssl.create_default_context
     connect_timeout: float = CONNECT_TIMEOUT
     send_timeout: float = SEND_TIMEOUT
-    # Called once the peer is authenticated. It may still refuse this node.
+    # Called once the peer is authenticated. The peer may still refuse this node.
     on_proved: Callable[[RemoteHello], None] = lambda remote: None
-    # Called with the peer's description of itself, before anything is sent to it.
+    # Called with the peer's description of itself, before anything is sent to the peer.
     on_hello: Callable[[RemoteHello], None] = lambda remote: None
     # Called with the close code, reason and peer when this side refuses a frame.
     on_refused: Callable[[int, str, str], None] = lambda code, reason, peer: None

@@ -1,7 +1,7 @@
 """Bounds the descriptors, memory, disk space and time that unauthenticated connections take from a node.
 
 Members and the site's visitors use the same port, and a member is only known after its handshake. A new connection is
-therefore always accepted, and an idle one is closed to make room for it (rule: public port).
+therefore always accepted, and an idle one is closed to make room for the new one (rule: public port).
 
 Everything here runs on Daphne's event loop. Like daphne.py, import this module only in a process that serves.
 """
@@ -31,7 +31,10 @@ READ_BYTES: Final = 16 * 1024
 
 
 class Quota:
-    """A number of bytes that connections share. If they exceed it, the connection that holds the most is refused."""
+    """A number of bytes that connections share.
+
+    If they exceed the quota, the connection that holds the most is refused.
+    """
 
     def __init__(self, limit: int, refuse: Callable[[PublicConnection], None]) -> None:
         self.limit = limit
@@ -40,7 +43,7 @@ class Quota:
         self._total = 0
 
     def add(self, connection: PublicConnection, size: int) -> None:
-        """Count `size` more bytes for the connection, or fewer if it is negative."""
+        """Count `size` more bytes for the connection, or fewer if `size` is negative."""
         held = max(0, self.release(connection) + size)
         if held:
             self._held[connection] = held
@@ -98,7 +101,7 @@ class PublicConnections(WrappingFactory):
         super().__init__(factory)  # type: ignore[no-untyped-call]
         self.refusals = refusals
         self.members_hosts: set[str] = set()  # the addresses from which a connection has been authenticated
-        self.next_is_urgent = False  # the listener sets this before it passes a connection on
+        self.next_is_urgent = False  # the listener sets this before passing a connection on
         self._reads, self._urgent_reads = ReadQueue(), ReadQueue()
         self.uploads = Quota(max_upload_bytes, self._refuse_upload)
         self.buffers = Quota(MAX_BUFFERED_BYTES, self._refuse_buffer)
@@ -110,7 +113,7 @@ class PublicConnections(WrappingFactory):
         return PublicConnection(self, self.wrappedFactory.buildProtocol(addr), reads, addr.host, addr.port)
 
     def add_idle(self, connection: PublicConnection) -> None:
-        """The address with the most idle connections loses one, so that a flood displaces its own."""
+        """The address with the most idle connections loses one, so that a flood displaces its own connections."""
         self.idle[connection] = None
         if len(self.idle) > self._max_idle:
             ((host, _),) = Counter(each.host for each in self.idle).most_common(1)
@@ -131,11 +134,11 @@ class PublicConnections(WrappingFactory):
 
 
 class PublicConnection(ProtocolWrapper):
-    """One TCP connection, below TLS. The limits apply to it until it calls exempt().
+    """One TCP connection, below TLS. The limits apply until exempt() is called.
 
     Attributes:
         can_write: Set while the socket accepts more data, and once the connection has ended.
-        on_read: Called with the size of each read, after the protocol has handled it.
+        on_read: Called with the size of each read, after the protocol has handled the data.
         on_end: Called when the connection has ended.
     """
 
@@ -147,9 +150,9 @@ class PublicConnection(ProtocolWrapper):
         self.can_write.set()
         self.on_read: Callable[[int], None] | None = None
         self.on_end: Callable[[], None] | None = None
-        self.is_limited = True  # until it is exempt or has ended
+        self.is_limited = True  # until the connection is exempt or has ended
         self._reads = reads
-        self._has_grant = False  # whether its next read need not wait
+        self._has_grant = False  # whether the connection's next read need not wait
         self._is_paused = False  # whether the protocol wants no data at present
         self._is_member = False
         self._users = 0
@@ -258,7 +261,7 @@ class PublicConnection(ProtocolWrapper):
 
 
 class _WatchedProducer:
-    """Passes Twisted's flow control on to `producer`, and mirrors it in an event."""
+    """Passes Twisted's flow control on to `producer`, and mirrors that control in an event."""
 
     def __init__(self, producer: Any, can_write: asyncio.Event) -> None:
         self._producer, self._can_write = producer, can_write

@@ -1,4 +1,4 @@
-"""Passes what a public client sends to the application, without keeping more than a little of it in memory.
+"""Passes what a public client sends to the application, keeping only a little of the input in memory.
 
 By themselves, Twisted parses a whole form in memory, and Daphne puts the whole body or every WebSocket message into an
 unbounded queue. Like daphne.py, import this module only in a process that serves.
@@ -22,7 +22,7 @@ TOO_LARGE: Final = b"HTTP/1.1 413 Content Too Large\r\nConnection: close\r\nCont
 
 
 class SpooledRequest(WebRequest):  # type: ignore[misc]
-    """An HTTP request whose body waits in a temporary file. To Twisted and Daphne, it appears to have none."""
+    """An HTTP request whose body waits in a temporary file. To Twisted and Daphne, the request appears to have none."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -87,7 +87,8 @@ class SpooledRequest(WebRequest):  # type: ignore[misc]
 class WebSocketInput:
     """Counts what one WebSocket has sent and its application has not handled, towards MAX_BUFFERED_BYTES.
 
-    It counts the bytes of the socket, so that it also covers unfinished messages, and pings whose answers are not read.
+    This class counts the bytes of the socket, and so also covers unfinished messages, and pings whose answers are not
+    read.
     """
 
     def __init__(self, protocol: Any) -> None:
@@ -98,7 +99,7 @@ class WebSocketInput:
         self._handling = 0  # the size of the message that the application has received last
 
     async def receive(self, from_daphne: Receive) -> Any:
-        """Return the next ASGI event. Its message counts until the application asks for another."""
+        """Return the next ASGI event. The event's message counts until the application asks for another."""
         handled, self._handling = self._handling, 0
         self._count(-handled)
         event = await from_daphne()
@@ -117,5 +118,5 @@ class WebSocketInput:
             buffers.release(self.connection)
 
     def _on_end(self) -> None:
-        """Timers and reference cycles keep the protocol for a while, and it would keep its unfinished message."""
+        """Timers and reference cycles keep the protocol for a while, and would keep an unfinished message too."""
         self._protocol.data, self._protocol.message_data, self._protocol.frame_data = b"", [], []

@@ -40,12 +40,12 @@ from raftlog.utils.log_fields import log_fields
 logger = logging.getLogger("raftlog.transport")
 
 MAX_REQUESTS: Final = 64  # unanswered requests per client
-# These are accepted beyond MAX_REQUESTS, because the holder of a lock must not queue behind those who wait for it.
+# These are accepted beyond MAX_REQUESTS, because the holder of a lock must not queue behind that lock's waiters.
 NEVER_REFUSED: Final = ("renew_write_lock", "release_write_lock")
 REQUEST_THREADS: Final = 4
 MAX_TIMEOUT: Final = 86_400.0  # the longest timeout of a proposal, in seconds
 
-# A request handler that may block. It runs in a thread pool.
+# A request handler that may block. The handler runs in a thread pool.
 BlockingRequest = Callable[[dict[str, Any]], Any]
 # A handler that waits only for the monitor: (client, arguments, done). Any thread may call `done`, once.
 DeferredRequest = Callable[[object, dict[str, Any], Callable[[Any], None]], None]
@@ -65,7 +65,7 @@ class Inbound:
     # Handlers for client requests, by name.
     requests: Mapping[str, BlockingRequest] = field(default_factory=dict)
     deferred_requests: Mapping[str, DeferredRequest] = field(default_factory=dict)
-    # Called off the event loop with the `client` of deferred requests when its connection has ended.
+    # Called off the event loop with the `client` of deferred requests when that client's connection has ended.
     client_gone: Callable[[object], None] = lambda client: None
     # Called off the event loop when a peer connects.
     on_hello: Callable[[RemoteHello], None] = lambda remote: None
@@ -78,7 +78,8 @@ class Inbound:
         self.peers: dict[str, Any] = {}
         self.unauthenticated: dict[Any, None] = {}
         self.pool = ThreadPoolExecutor(REQUEST_THREADS, "raftlog-request", staleness.enter)
-        # A single thread keeps connects and disconnects in order. Unlike the event loop, it may wait for the monitor.
+        # A single thread keeps connects and disconnects in order. Unlike the event loop, this thread may wait for the
+        # monitor.
         self._events = ThreadPoolExecutor(1, "raftlog-peer-events")
         self._closed = False
 
@@ -108,9 +109,9 @@ class Outbox:
     """A bounded, thread-safe queue of the replies on one connection.
 
     Args:
-        limit: The maximum number of queued messages. Exceeding it calls `refuse`.
-        flush: Called when the queue is no longer empty. It must not block, and must arrange for take() to be called
-            until that returns nothing.
+        limit: The maximum number of queued messages. Exceeding the limit calls `refuse`.
+        flush: Called when the queue is no longer empty. The function must not block, and must arrange for take() to be
+            called until take() returns nothing.
     """
 
     def __init__(self, limit: int, flush: Callable[[], None], refuse: Callable[[Refusal], None]) -> None:
@@ -211,7 +212,7 @@ class ClientService(Outbox):
 
     def _is_stopping(self) -> bool:
         """A stopping node keeps its refusals to itself and closes the connection, so that the client sends its calls
-        to the next one (rule: restarts)."""
+        to the next node (rule: restarts)."""
         return self.inbound.service.state.stopping
 
     def _request(self, message: Request) -> None:

@@ -9,8 +9,8 @@
 
 The network is in memory, as are the nodes' data directories on Linux. Both commands and transactions work.
 
-A cluster does not need Django's test database. It cannot run inside the transaction of a TestCase, because a thread of
-the leader runs the commands, on another connection and without a time limit.
+A cluster does not need Django's test database. A cluster cannot run inside the transaction of a TestCase, because a
+thread of the leader runs the commands, on another connection and without a time limit.
 """
 
 from __future__ import annotations
@@ -41,8 +41,8 @@ START_TIMEOUT = 30.0  # seconds: the machine may be busy
 class Cluster:
     """A single-use context manager that runs a cluster. The nodes' databases are always SQLite.
 
-    Only the thread that entered it may call its methods, but other threads may propose commands and use the ORM.
-    Methods that take a node's name raise ValueError if there is no such node.
+    Only the thread that entered the cluster may call its methods, but other threads may propose commands and use the
+    ORM. Methods that take a node's name raise ValueError if there is no such node.
 
     Args:
         nodes: The number of nodes, from 1 to 9. They are named a, b, c, …
@@ -148,13 +148,13 @@ class Cluster:
     # Faults
 
     def kill(self, name: str) -> None:
-        """Stop the named node abruptly. It keeps its data directory and its database."""
+        """Stop the named node abruptly. The node keeps its data directory and its database."""
         self._node(name).kill()
         if self.running:
             self._databases.leave(name, self.running[0])
 
     def kill_leader(self) -> str:
-        """Wait for a leader as leader() does, kill it, and return its name."""
+        """Wait for a leader as leader() does, kill that node, and return its name."""
         leader = self.leader()
         self.kill(leader)
         return leader
@@ -179,7 +179,10 @@ class Cluster:
         self._connect()
 
     def pause(self, name: str) -> None:
-        """Stop the named node from receiving, sending and applying until resume(). Its election timer keeps running."""
+        """Stop the named node from receiving, sending and applying until resume().
+
+        The node's election timer keeps running.
+        """
         self._node(name).gate.clear()
         self._connect()
 

@@ -1,7 +1,7 @@
 """An in-process network whose links can be cut, for tests with real threads.
 
 Every message goes through the real wire codec, which rejects anything that it cannot encode. Each connection is served
-by a single thread on the peer, so its messages are never reordered.
+by a single thread on the peer, so a connection's messages are never reordered.
 
 A TransportError here represents a broken link, after which the node reconnects automatically.
 """
@@ -28,9 +28,9 @@ class MemoryNetwork:
 
     def __init__(self) -> None:
         self._lock = threading.Lock()  # protects all fields below
-        self._nodes: dict[str, RaftServer] = {}  # those that are registered and have not crashed since
+        self._nodes: dict[str, RaftServer] = {}  # the nodes that are registered and have not crashed since
         self._cut: set[frozenset[str]] = set()  # pairs of nodes that cannot reach each other
-        # Each connected channel -> the peer, and the queue of requests in flight to it, which None terminates.
+        # Each connected channel -> the peer, and the queue of requests in flight to that peer, which None terminates.
         self._connections: dict[MemoryChannel, tuple[RaftServer, Requests]] = {}
 
     def register(self, node_id: str, service: RaftServer) -> None:
@@ -39,7 +39,7 @@ class MemoryNetwork:
             self._nodes[node_id] = service
 
     def channel_factory(self, node_id: str) -> ChannelFactory:
-        """Return the factory for this node's channels. It may be called before register()."""
+        """Return the factory for this node's channels. The factory may be called before register()."""
         return partial(MemoryChannel, self, node_id)
 
     def cut(self, pairs: Iterable[tuple[str, str]]) -> None:
@@ -61,13 +61,14 @@ class MemoryNetwork:
 
 
 class MemoryChannel:
-    """An in-memory PeerChannel. The network keeps its connection, under the network's lock."""
+    """An in-memory PeerChannel. The network keeps the channel's connection, under the network's lock."""
 
     def __init__(self, network: MemoryNetwork, node_id: str, peer_id: str) -> None:
         self.node_id = node_id
         self.peer_id = peer_id
         self._network = network
-        # The responses on the latest connection, followed by the reason it ended. Replaced by connect().
+        # The responses on the latest connection, followed by the reason why that connection ended. Replaced by
+        # connect().
         self._answers: SimpleQueue[PeerMessage | str] = SimpleQueue()
 
     def connect(self) -> None:

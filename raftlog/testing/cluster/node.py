@@ -52,7 +52,7 @@ class BareNode(Node):
 
 
 class ClusterNode:
-    """A node that can start again after kill() or stop(). Only the thread of the Cluster changes it."""
+    """A node that can start again after kill() or stop(). Only the Cluster's thread changes the node."""
 
     def __init__(self, settings: Settings, network: MemoryNetwork) -> None:
         self.name = settings.node_id
@@ -67,7 +67,7 @@ class ClusterNode:
 
     @property
     def failure(self) -> str:
-        """The name of a thread that has failed, and its error. "" if none has."""
+        """The name of a thread that has failed, and that thread's error. "" if none has."""
         return self.server.failure if self.is_running else ""
 
     @property

@@ -175,7 +175,7 @@ def test_a_constraint_or_index_that_needs_a_setting_of_the_session_is_refused(ho
     one, other = hosts
     one.run("SET app.tenant = 'a'")
     one.run("CREATE FUNCTION tenant() RETURNS text IMMUTABLE AS $$SELECT current_setting('app.tenant')$$ LANGUAGE sql")
-    with pytest.raises(DatabaseError, match="needs a setting of the session"):
+    with pytest.raises(DatabaseError, match="needs a setting of the database session"):
         one.run(sql)
     one.run("ALTER TABLE worded ALTER word SET DEFAULT tenant()")
     one.run("CREATE POLICY own ON worded USING (word = tenant())")

@@ -177,7 +177,7 @@ def test_other_kinds_of_entries_are_described_in_one_line():
     opening = client_payload(
         kind=OPEN_SESSION, session=bytes(16), sequence=0, acknowledged_below=0, body=b"gunicorn (process 7) on web-1"
     )
-    assert line_of(entry_of(opening)) == f"session {32 * '0'} of gunicorn (process 7) on web-1"
+    assert line_of(entry_of(opening)) == f"client session {32 * '0'} of gunicorn (process 7) on web-1"
     configuration = Configuration("c" * 32, {n: Server(f"ws://{n}") for n in "abc"}, ("a", "b"), learners=("c",))
     assert line_of(entry_of(encode_configuration(configuration))) == "voters a, b; learners c"
 

@@ -1,9 +1,9 @@
 """Applies transaction entries to PostgreSQL (rules: primary, commit).
 
-The primary commits the prepared transaction. Every other host repeats its rows, with session_replication_role set to
-`replica`, so the connection's role must be allowed to set that parameter. No triggers fire, because their effects were
-captured on the primary, which has also checked the foreign keys. Nothing is certified: a row that differs from what the
-transaction saw means that a database has diverged.
+The primary commits the prepared transaction. Every other host repeats the transaction's rows, with
+session_replication_role set to `replica`, so the connection's role must be allowed to set that parameter. No triggers
+fire, because their effects were captured on the primary, which has also checked the foreign keys. Nothing is certified:
+a row that differs from what the transaction saw means that a database has diverged.
 
 This runs in the connection's thread, without a lock.
 """
@@ -87,19 +87,20 @@ class TransactionApplier(BaseApplier):
         schema = Schema(cursor, project_schema)
         super().__init__(cursor, schema, TableRows(cursor, schema), Versions(cursor, project_schema), binary=True)
         self.settings = SessionSettings(cursor, schema)
-        # Called with each error before it becomes a result. ApplyPort.cancel_blockers() sets it.
+        # Called with each error before the error becomes a result. ApplyPort.cancel_blockers() sets this.
         self.on_error: Callable[[psycopg.Error], None] = lambda error: None
         self.notified: set[tuple[str, str]] = set()  # the channel and payload of each notification in this transaction
         self.node_id = ""  # of the node that applies the log through this connection, if any
         self.has_rows = False  # whether this connection has already committed the entry's rows (InlineCommit)
-        self.merged = MergedSteps(cursor, self.rows)  # it has steps only inside pipelined()
+        self.merged = MergedSteps(cursor, self.rows)  # this has steps only inside pipelined()
         # Whether the pipelined transaction must commit soon, because queries see the effects of one of its entries only
         # after the commit, or because a caller waits for that entry.
         self.needs_commit = False
         self._gate: Gate | None = None
-        # The last epoch in which this server has lost a transaction, and has therefore closed its gate.
+        # The last epoch in which this server has lost a transaction, and has therefore closed the epoch's gate.
         self._lost_epoch = 0
-        # The transactions whose rows this server got with a copy of the primary's, although it has not applied them.
+        # The transactions whose rows this server got with a copy of the primary's, although this server has not applied
+        # them.
         self.copied_commits: set[str] = set()
 
     def new_entry(self, index: int, write_set: WriteSet) -> TransactionEntry:
@@ -122,7 +123,8 @@ class TransactionApplier(BaseApplier):
     def gate(self) -> Iterator[Gate]:
         """Yield the gate, which has a connection of its own.
 
-        A database error in the block becomes an OperationalError, so that it is never taken for the entry's result.
+        A database error in the block becomes an OperationalError, so that it is never taken for the entry's
+        result.
         """
         try:
             if self._gate is None:
@@ -153,7 +155,8 @@ class TransactionApplier(BaseApplier):
     def leave_copied_transactions(self) -> None:
         """Unless this is the primary, end the transactions that a base backup of the primary has brought along.
 
-        Nothing else would end a prepared one, and its locks would block the log. Its entry has the same rows.
+        Nothing else would end a prepared one, and the transaction's locks would block the log. The transaction's entry
+        has the same rows.
         """
         primary = self.versions.positions().primary
         if primary is None or primary.node_id != self.node_id:
@@ -220,7 +223,7 @@ class TransactionApplier(BaseApplier):
     def use_path(self, schemas: str) -> None:
         """Use the origin's search path, because indexes and constraints may call functions by name."""
         if schemas != self.settings.path:
-            self.merged.flush()  # its rows were written under the earlier path
+            self.merged.flush()  # the merged rows were written under the earlier path
             self.settings.set_path(schemas)
 
     def prepare(self) -> None:
@@ -263,10 +266,10 @@ class TransactionEntry(BaseEntry):
         self.cursor = applier.cursor
         self.schema = applier.schema
         self.versions = applier.versions
-        self.is_certified = False  # whether it belongs to the current epoch, so that it should succeed
-        self._altered: dict[str, bytes] = {}  # the fingerprints of the tables that its statements have altered
-        self._differences: list[str] = []  # how the result of its statements differs from the primary's
-        self._tracker: Tracker | None = None  # from its first statement on
+        self.is_certified = False  # whether the entry belongs to the current epoch, and so should succeed
+        self._altered: dict[str, bytes] = {}  # the fingerprints of the tables that the entry's statements have altered
+        self._differences: list[str] = []  # how the result of the entry's statements differs from the primary's
+        self._tracker: Tracker | None = None  # from the entry's first statement on
 
     def run(self) -> ApplyResult:
         write_set = self.write_set
@@ -298,7 +301,7 @@ class TransactionEntry(BaseEntry):
             raise Refused(ApplyStatus.ABORTED, "the transaction was rolled back, because its commit took too long")
         self.is_certified = True
         if self._is_primary(recent.primary):
-            # Without a gid, it has only notified or used sequences, and its own connection commits it.
+            # Without a gid, the transaction has only notified or used sequences, and its own connection commits it.
             has_rows = not origin.gid or applier.commit_prepared(origin, changes_schema=self.write_set.is_schema)
             applier.has_committed = has_rows
             return has_rows
@@ -422,7 +425,7 @@ class TransactionEntry(BaseEntry):
                 self.cursor.execute(f"SET CONSTRAINTS ALL IMMEDIATE; {SCHEMA_CHANGES}".encode())
 
     def _record_altered(self, altered: Altered, *, has_rows: bool) -> None:
-        """Make an altered table's rows equal to the primary's, if the entry has those, and set its versions."""
+        """Make an altered table's rows equal to the primary's, if the entry has them, and set the table's versions."""
         name = altered.table
         unhashed = 0
         if altered.sum is not None:
@@ -436,7 +439,7 @@ class TransactionEntry(BaseEntry):
             earlier = self.versions.table(name)
             fingerprint = earlier.fingerprint
             unhashed = earlier.unhashed
-        else:  # the primary has not read its rows, so the background scan must
+        else:  # the primary has not read the table's rows, so the background scan must
             fingerprint = EMPTY
             unhashed = self.index
 
@@ -459,7 +462,7 @@ class TransactionEntry(BaseEntry):
         return Unexplained("", None, f"its result differs from the primary's ({listed})", is_refusal=True)
 
     def unexplained(self, reason: str, row: tuple[str, tuple[Any, ...]] | None) -> Unexplained | None:
-        """Report a refusal as divergence if the entry is certified, because the primary has accepted it."""
+        """Report a refusal as divergence if the entry is certified, because the primary has accepted the entry."""
         tables = ", ".join(sorted(name for name, _ in self.write_set.tables))
         table, key = row or (tables, None)
         return (self.other_result() or Unexplained(table, key, reason)) if self.is_certified else None
@@ -470,7 +473,7 @@ def _epoch_of(primary: Primary | None) -> int:
     return primary.epoch if primary else 0
 
 
-# The type of a step -> the method that applies it.
+# The type of a step -> the method that applies such a step.
 _STEPS: Final[dict[type, Callable[[TransactionEntry, Any], None]]] = {
     Inserts: TransactionEntry._write_rows,
     Updates: TransactionEntry._write_rows,

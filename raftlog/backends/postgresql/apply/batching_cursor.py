@@ -1,10 +1,10 @@
 """Sends the statements of an apply transaction to PostgreSQL in one message (rule: predicted results).
 
-A statement is *deferred* if apply can predict its result. It is then written so that it fails if the prediction is
+A statement is *deferred* if apply can predict its result. Such a statement is then written to fail if the prediction is
 wrong, and the batch is applied again one statement at a time. Any other statement first sends the deferred ones.
 
-The message is a string of EXECUTE statements, because libpq sends it and skips its results in a single call. The
-pipeline mode of the protocol would release the GIL several times for each statement.
+The message is a string of EXECUTE statements, because libpq sends the string and skips the results in a single call.
+The pipeline mode of the protocol would release the GIL several times for each statement.
 
 This runs in the connection's thread, without a lock.
 """
@@ -29,7 +29,7 @@ MAX_PREPARED: Final = 1_000  # each takes some tens of kilobytes in the server
 
 
 class Prediction(NamedTuple):
-    """The SQL around a statement that makes it fail unless it has the predicted result."""
+    """The SQL around a statement that causes an error unless the result is as predicted."""
 
     before: str
     after: str
@@ -44,7 +44,10 @@ _PREPARED: Final = r"SELECT name FROM pg_prepared_statements WHERE name LIKE 'ra
 
 
 class BatchingCursor(psycopg.Cursor[Any]):
-    """The applier's cursor, which sends several statements in one message. Outside transaction(), it defers nothing."""
+    """The applier's cursor, which sends several statements in one message.
+
+    Outside transaction(), nothing is deferred.
+    """
 
     def __init__(self, connection: psycopg.Connection[Any]) -> None:
         super().__init__(connection, row_factory=tuple_row)
@@ -74,7 +77,10 @@ class BatchingCursor(psycopg.Cursor[Any]):
                     self.execute("ROLLBACK")
 
     def defer(self, sql: str, parameters: Sequence[Any], prediction: Prediction = SUCCEEDS) -> None:
-        """Run a statement whose result is not needed. Only inside transaction() may it have a `prediction`."""
+        """Run a statement whose result is not needed.
+
+        Only inside transaction() may the statement have a `prediction`.
+        """
         if not self.defers:
             assert prediction is SUCCEEDS
             self.execute(sql.encode(), parameters)
@@ -88,7 +94,7 @@ class BatchingCursor(psycopg.Cursor[Any]):
             self._send()
 
     def _prepare(self, sql: str, parameter_count: int, prediction: Prediction) -> str:
-        """Defer a PREPARE for the statement, and return the name that it will have."""
+        """Defer a PREPARE for the statement, and return the statement's future name."""
         placeholders = tuple(f"${number}" for number in range(1, parameter_count + 1))
         text_sql = sql.replace("%b::", "%s::")  # EXECUTE takes literals, so no parameter is binary
         try:

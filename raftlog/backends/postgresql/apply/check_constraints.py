@@ -1,8 +1,9 @@
 """Suspends the PostgreSQL constraints that may reject a row which the primary has accepted (rule: repeated checks).
 
 PostgreSQL evaluates a CHECK constraint whenever a row is written, also on a replica and during a restore, and has no
-setting that turns this off. The result can differ from the primary's if the constraint is NOT VALID, or if it reads the
-clock, a setting or another table. Such a constraint is therefore dropped, and added again in the same transaction.
+setting that turns this off. The result can differ from the primary's if the constraint is NOT VALID, or if it
+reads the clock, a setting or another table. Such a constraint is therefore dropped, and added again in the
+same transaction.
 
 The functions are stateless, and run in the caller's transaction.
 """
@@ -44,7 +45,7 @@ class Constraint(NamedTuple):
     definition: str
     comment: str | None
     is_valid: bool
-    is_local: bool  # False if its table only inherits it
+    is_local: bool  # False if its table only inherits the constraint
 
 
 @contextmanager
@@ -73,7 +74,10 @@ def suspended(cursor: psycopg.Cursor[Any], tables: Sequence[int]) -> Iterator[bo
 
 
 def write_rows(cursor: psycopg.Cursor[Any], table: int, write: Callable[[], object]) -> None:
-    """Call `write`. If the database rejects its rows, call it again with the constraints of that table suspended."""
+    """Call `write`.
+
+    If the database rejects the rows, call `write` again with the constraints of that table suspended.
+    """
     if (error := attempt(cursor, write)) is not None:
         with suspended(cursor, [table]) as is_suspended:
             if not is_suspended:
@@ -103,7 +107,7 @@ def _run_without_validation(cursor: psycopg.Cursor[Any], sql: str, execute: Call
         named = ConstraintName(kind=keywords[1], owner=owner, name=name)
         found = cursor.execute(_SQL["constraints_to_validate"], named._asdict()).fetchall()
     elif "CHECK" in keywords and words.has(("ADD",), ("CHECK", "CONSTRAINT")):
-        # The constraint may have no name, so it is found by comparing the catalog before and after.
+        # The constraint may have no name, and so is found by comparing the catalog before and after.
         before = set(cursor.execute(_SQL["not_valid_constraints"]).fetchall())
         last = max(position for position in range(len(words)) if words[position] != ";")
         execute(f"{sql[: words.tokens[last].stop]} NOT VALID")
@@ -116,7 +120,7 @@ def _run_without_validation(cursor: psycopg.Cursor[Any], sql: str, execute: Call
 
 
 def _mark_valid(cursor: psycopg.Cursor[Any], named: ConstraintName) -> None:
-    """Mark a constraint as valid in the catalog, without checking its rows.
+    """Mark a constraint as valid in the catalog, without checking the rows.
 
     Only a superuser may do that. Any other role runs VALIDATE CONSTRAINT, so a violated constraint stays NOT VALID.
     """

@@ -1,8 +1,8 @@
 """Keeps a repeated statement from gaining the privileges of the node's role (rule: roles).
 
-SET ROLE is not enough for that, because the statement's code can run RESET ROLE. Inside a SECURITY DEFINER function,
-PostgreSQL forbids that. If a statement was first run under another login than the node's, it therefore runs in such a
-function, which the statement's role owns and which exists only for that moment.
+SET ROLE is not enough, because the statement's code can run RESET ROLE. Inside a SECURITY DEFINER function,
+PostgreSQL forbids RESET ROLE. If a statement was first run under another login than the node's, the statement therefore
+runs in such a function, which the statement's role owns and which exists only for that moment.
 
 This runs in the apply transaction.
 """
@@ -42,7 +42,8 @@ def runner(cursor: psycopg.Cursor[Any], step: Statement) -> Iterator[Callable[[s
 def _create_function(cursor: psycopg.Cursor[Any], role: str) -> None:
     """Create the function with `role` as its owner.
 
-    PostgreSQL requires a new owner to have CREATE on the schema, so a role that lacks it gets it for that moment.
+    PostgreSQL requires a new owner to have CREATE on the schema, so a role that lacks that privilege gets it for that
+    moment.
     """
     ((may_create,),) = cursor.execute("SELECT has_schema_privilege(%s, 'raftlog', 'CREATE')", [role]).fetchall()
     statements = [_SQL["run_confined_function"], f"ALTER FUNCTION {_FUNCTION} OWNER TO {quoted(role)}"]

@@ -1,9 +1,10 @@
 """Gives a materialized view the rows that its query has returned on another host (rule: the origin's rows).
 
-Running the query again is not enough, because it may read the clock, or rows that have been written since. PostgreSQL
-has no statement that stores given rows in a materialized view. It accepts INSERT and DELETE on one only while a REFRESH
-… CONCURRENTLY is merging its result, with the usual checks of privileges. raftlog therefore refreshes a helper view of
-its own, whose index calls a function that does the writing. This needs no more privileges than the view's owner has.
+Running the query again is not enough, because it may read the clock, or rows that have been written since.
+PostgreSQL has no statement that stores given rows in a materialized view. PostgreSQL accepts INSERT and DELETE on such
+a view only while a REFRESH … CONCURRENTLY is merging its result, with the usual checks of privileges. raftlog therefore
+refreshes a helper view of its own, whose index calls a function that does the writing. This needs no more privileges
+than the view's owner has.
 
 The functions are stateless, and run in the caller's transaction.
 """
@@ -24,7 +25,7 @@ _SQL: Final = load_sql(__name__)
 
 @contextmanager
 def refilling(cursor: psycopg.Cursor[Any], view: str) -> Iterator[psycopg.Copy]:
-    """Replace the rows of a populated view with those that the block copies in. `view` is its name in SQL."""
+    """Replace the rows of a populated view with the ones that the block copies in. `view` is the view's name in SQL."""
     cursor.execute(_SQL["begin_refill"].format(view=view).encode())
     with cursor.copy("COPY raftlog.refill_rows FROM STDIN") as copy:
         yield copy

@@ -38,7 +38,7 @@ class _TableSteps:
 
 
 class MergedSteps:
-    """What one transaction has yet to write. Call flush() before it commits, and before the search path changes."""
+    """What one transaction has yet to write. Call flush() before the commit, and before the search path changes."""
 
     def __init__(self, cursor: BatchingCursor, rows: TableRows) -> None:
         self._cursor = cursor
@@ -68,7 +68,7 @@ class MergedSteps:
         merged.old += step.old
 
     def move_sequence(self, name: str, last: int, is_called: bool, may_go_back: bool) -> None:
-        if may_go_back:  # it overrides the earlier ones
+        if may_go_back:  # this move overrides the earlier ones
             self._moves.pop(name, None)
         self._moves.setdefault(name, []).append(_Move(last, is_called, may_go_back))
 

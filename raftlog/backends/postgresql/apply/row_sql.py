@@ -54,10 +54,10 @@ def select_by_key(table: PostgreSQLTable) -> str:
 
 
 def select_by_image(table: PostgreSQLTable, columns: Sequence[int]) -> str:
-    """Returns the text of each image, and addresses of rows that have it.
+    """Returns the text of each image, and addresses of rows that have that image.
 
     Parameters: the most addresses to return for an image, an array of the values in each of `columns`, and the texts of
-    the images. The values only let the server use an index, or skip a row without building its text.
+    the images. The values only let the server use an index, or skip a row without building the row's text.
     """
     conditions = []
     for position in columns:
@@ -84,7 +84,10 @@ def update_by_address(table: PostgreSQLTable, columns: tuple[int, ...]) -> str:
 
 @_cached
 def update_all_if_unchanged(table: PostgreSQLTable, columns: tuple[int, ...]) -> str:
-    """Fails unless it finds every row. Parameters: arrays() of those of update_if_unchanged(), and how many rows."""
+    """Fails unless it finds every row.
+
+    Parameters: arrays() of the parameters of update_if_unchanged(), and how many rows.
+    """
     given, (*values, image) = _given(len(columns) + len(table.key) + 1)
     new = values[: len(columns)]
     key = values[len(columns) :]

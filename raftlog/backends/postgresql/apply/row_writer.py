@@ -36,7 +36,7 @@ class RowWriter:
         self._key_width = len(table.key)  # a step's row has the key, the old row's hash and the new values
 
     def write(self, step: Inserts | Updates | Deletes) -> None:
-        """Raises Refused, before it changes anything, if an old row is missing or has changed."""
+        """Raises Refused, before changing anything, if an old row is missing or has changed."""
         if isinstance(step, Inserts):
             self._insert(step.rows)
         elif isinstance(step, Deletes):
@@ -48,7 +48,8 @@ class RowWriter:
 
     def _can_update_in_place(self, step: Updates) -> bool:
         """PostgreSQL checks a unique index after each row, so an UPDATE of several rows might fail halfway."""
-        if not self._table.always_identity.isdisjoint(step.columns):  # only an INSERT can override its value
+        # Only an INSERT can override such a column's value.
+        if not self._table.always_identity.isdisjoint(step.columns):
             return False
         return len(step.rows) == 1 or self._table.unique.isdisjoint(step.columns)
 

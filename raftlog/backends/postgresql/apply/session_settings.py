@@ -1,4 +1,4 @@
-"""The settings of the session that applies entries: no triggers, no capture, and rows as canonical text.
+"""The settings of the database session that applies entries: no triggers, no capture, and rows as canonical text.
 
 A transaction normally sets them with SET LOCAL. Between transactions that are sent as one message (batching_cursor.py),
 they stay in the session instead.

@@ -1,12 +1,14 @@
 """Repeats a schema statement, and makes its result equal to the primary's (rules: same definitions, the origin's rows).
 
-Only the statement's changes to the schema are wanted from it. Its code may also read and write rows, and here it would
-meet the commits of transactions that ran beside it on the primary. A host therefore takes these steps:
+Only the statement's changes to the schema are wanted. The statement's code may also read and write rows, and here the
+code would meet the commits of transactions that ran beside the statement on the primary. A host therefore takes these
+steps:
 
-1. It gives the small tables that the code has used the rows that the code saw on the primary.
-2. It runs the statement with capture, and compares the definitions that have changed with the primary's.
-3. It undoes the captured changes, including those of step 1. The primary's own changes follow as further steps.
-4. It adopts the primary's rows for the tables that the statement has created or rewritten.
+1. The host gives the small tables that the code has used the rows that the code saw on the primary.
+2. The host runs the statement with capture, and compares the definitions that have changed with the primary's.
+3. The host undoes the captured changes, including the changes of step 1. The primary's own changes follow as further
+   steps.
+4. The host adopts the primary's rows for the tables that the statement has created or rewritten.
 
 This runs in the connection's thread, inside the entry's transaction.
 """
@@ -80,7 +82,7 @@ class StatementRepeater:
         self.differences += [f"the rows of {name} differ" for name in differing]
 
     def _run_with_fewest_effects(self, capture: Capture) -> list[str]:
-        """Run the statement without the project's triggers, unless it turns out that those have changed the schema."""
+        """Run the statement without the project's triggers, unless those triggers turn out to change the schema."""
         self._cursor.execute("SAVEPOINT raftlog_statement")
         try:
             is_same = not self._run(capture, with_triggers=False)
@@ -107,7 +109,8 @@ class StatementRepeater:
             cursor.execute(BEGIN_SCHEMA_STATEMENT)
             if with_triggers:
                 cursor.execute("SET LOCAL session_replication_role = origin")
-            # The primary has checked the body of a function, which may name its session's temporary tables.
+            # The primary has checked the body of a function, which may name temporary tables of a database session
+            # there.
             self._settings.switch_to_origin(step.settings | {"check_function_bodies": "off"})
             check_constraints.run_statement(cursor, step.sql, execute)
             if with_triggers:  # now, so that what they write is undone too

@@ -1,6 +1,6 @@
 """Finds rows, and reads and rewrites the tables that a schema entry has altered (rule: the origin's rows).
 
-TableRows implements apply.transactions.altered.Rows. It runs in the connection's thread, without a lock.
+TableRows implements apply.transactions.altered.Rows. The class runs in the connection's thread, without a lock.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ class TableRows:
 
     def images(self, table_schema: PostgreSQLTable, *, in_order: bool = False) -> Iterator[Image]:
         if table_schema.is_view and not self._cursor.execute(_IS_POPULATED, (table_schema.oid,)).fetchall()[0][0]:
-            return  # it was created or refreshed WITH NO DATA, and cannot be read
+            return  # the view was created or refreshed WITH NO DATA, and cannot be read
         sql = f"SELECT {table_schema.image_text} FROM {table_schema.rows}"
         if in_order and not table_schema.is_view:  # a view's rows are already in the order of its query
             key = "1" if table_schema.hidden_key else ", ".join(table_schema.names(table_schema.key, "raftlog_row."))
@@ -67,14 +67,16 @@ class TableRows:
         conditions: dict[int, list[str]] = {}
         for position, column in enumerate(row_sql.arrays(counts)):
             values = set(column)
-            # With a list of values for several columns of an index, PostgreSQL would search it for every combination.
+            # With a list of values for several columns of an index, PostgreSQL would search the index for every
+            # combination.
             multiplies_searches = position in table_schema.trailing and len(values) > 1
             if table_schema.types[position].is_hashable and None not in values and not multiplies_searches:
                 conditions[position] = list(values)
         sql = row_sql.select_by_image(table_schema, list(conditions))
         parameters = [max(counts.values()), *conditions.values(), list(map(record, counts))]
         found: list[StoredRow] = []
-        # PostgreSQL only hashes an array that is a constant, which it is not in a prepared statement's generic plan.
+        # PostgreSQL only hashes an array that is a constant, which the array is not in a prepared statement's generic
+        # plan.
         for text, addresses in self._cursor.execute(sql.encode(), parameters, prepare=False).fetchall():
             image = table_schema.parse_image(text)
             found += (StoredRow(image, address) for address in addresses[: counts[image]])
@@ -87,7 +89,7 @@ class TableRows:
 
     @contextmanager
     def old_rows_may_stay(self, table_schema: PostgreSQLTable) -> Iterator[None]:
-        """Suspend the constraints that may reject an old row, which PostgreSQL checks again if it is rewritten."""
+        """Suspend the constraints that may reject an old row, which PostgreSQL checks again if the row is rewritten."""
         with check_constraints.suspended(self._cursor, [table_schema.oid]):
             yield
 

@@ -37,13 +37,13 @@ def parameters_of(connection: psycopg.Connection[Any]) -> dict[str, Any]:
 
 
 class Unblocker(threading.Thread):
-    """Ends the sessions that keep blocking one connection.
+    """Ends the database sessions that keep blocking one connection.
 
-    It lives as long as that connection: see ApplyPort.cancel_blockers() and Transaction.close().
+    The Unblocker lives as long as that connection: see ApplyPort.cancel_blockers() and Transaction.close().
 
     Args:
-        yields: Whether to cancel the connection's own statement if it is in a deadlock with a reader. PostgreSQL would
-            usually fail the reader, although only the state machine can try again unnoticed.
+        yields: Whether to cancel the connection's own statement if that statement is in a deadlock with a reader.
+            PostgreSQL would usually fail the reader, although only the state machine can try again unnoticed.
     """
 
     def __init__(
@@ -53,8 +53,8 @@ class Unblocker(threading.Thread):
         self._pid = connection.pgconn.backend_pid
         self._parameters = parameters_of(connection)
         self._stopping = threading.Event()
-        # A new object for each open transaction, or None. Its identity tells whether the previous check saw the same
-        # transaction. The connection's thread assigns it without a lock.
+        # A new object for each open transaction, or None. The object's identity tells whether the previous check saw
+        # the same transaction. The connection's thread assigns this without a lock.
         self._open_transaction: object = None
         self.timeout = BLOCKING_TIMEOUT  # for the open transaction, and also assigned without a lock
         self._exempts_readers = exempts_readers
@@ -116,7 +116,7 @@ class Unblocker(threading.Thread):
             blocking_since = {pid: blocking_since.get(pid, now) for pid, *_ in blockers}
             last_seen = self._open_transaction
             for pid, name, state, was_signalled in blockers:
-                if was_signalled:  # its statement is not logged, because that includes the parameters
+                if was_signalled:  # its statement is not logged, because the text includes the parameters
                     logger.warning(
                         "database process %d (%s, %s) blocked the log and was cancelled. Shorten its transaction if "
                         "this happens often",

@@ -1,6 +1,6 @@
 """The open transaction's row changes, as reported by the triggers, interleaved with notes about statements.
 
-Everything is kept in the order in which it happened. A row must be parsed with the schema that its table had at the
+Everything is kept in the order of occurrence. A row must be parsed with the schema that its table had at the
 time, so the table schemas of the rows captured so far are looked up before each schema statement.
 
 Runs in the connection's thread, without a lock.
@@ -67,7 +67,7 @@ class PendingStatement:
     """A schema statement that has its place among the rows, but is not described yet."""
 
     number: int  # of its note
-    truncated: set[int] = field(default_factory=set)  # the OIDs of the tables that it has truncated
+    truncated: set[int] = field(default_factory=set)  # the OIDs of the tables that the statement has truncated
 
 
 class Capture:
@@ -97,7 +97,7 @@ class Capture:
         self._failure: BaseException | None = None  # why the stack is incomplete
         self._notes: dict[int, Note] = {_NOTIFICATION: Notifications([])}  # by number
         self._pending: PendingStatement | None = None  # the last result of begin_statement()
-        # The note of a schema statement -> the tables whose rows it sends whole, or that it has dropped.
+        # The note of a schema statement -> the tables whose rows the statement sends whole, or has dropped.
         self._replaced: dict[int, frozenset[int]] = {}
         # (the note of the last schema statement before a row, the OID of the row's table) -> the table at that time
         self._old_schemas: dict[tuple[int, int], PostgreSQLTable] = {}
@@ -136,7 +136,7 @@ class Capture:
         self._cursor.execute(self.statement_to_note(what).encode())
 
     def statement_to_note(self, what: Note) -> str:
-        """Like note(), but return the SQL, so that the caller can send it together with other statements."""
+        """Like note(), but return the SQL, so that the caller can send that SQL together with other statements."""
         self._last_note += 1
         self._notes[self._last_note] = what
         return _report(self._last_note)
@@ -149,7 +149,7 @@ class Capture:
         return self._pending
 
     def end_statement(self, pending: PendingStatement, statement: Statement, replaced: frozenset[int]) -> None:
-        """Describe the statement. What it has written to the tables with the OIDs `replaced` is left out."""
+        """Describe the statement. What the statement has written to the tables with the OIDs `replaced` is left out."""
         self._cursor.execute(f"{_report(_END_OF_STATEMENT)}; {END_SCHEMA_STATEMENT}".encode())
         self._replaced[pending.number] = replaced
         self._notes[pending.number] = statement

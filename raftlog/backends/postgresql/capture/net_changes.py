@@ -1,7 +1,7 @@
-"""Builds the steps of a PostgreSQL write set from the net effect of its row changes (rule: net changes).
+"""Builds the steps of a PostgreSQL write set from the net effect of the transaction's row changes (rule: net changes).
 
 No trigger fires where rows are repeated, so only the state before each statement and at the end matters. A row is
-followed through its changes by its whole image, because a table may have no key, and two rows may briefly share a
+followed through its changes by the row's whole image, because a table may have no key, and two rows may briefly share a
 deferrable one. Rows with equal images are interchangeable.
 
 Only the committing thread uses a builder.
@@ -38,7 +38,7 @@ class _NetChanges:
     def __init__(self, search_path: str) -> None:
         self.search_path = search_path
         self.deleted: list[Image] = []
-        # The current image -> the original image of each row that has it, or None for a new row.
+        # The current image -> the original image of each row that has that image, or None for a new row.
         self._written: dict[Image, list[Image | None]] = {}
 
     def change(self, old: Image | None, new: Image | None) -> None:
@@ -68,7 +68,7 @@ class NetStepBuilder(StepBuilder):
         super().__init__(table_schemas)
         self._pending: dict[int, _NetChanges] = {}  # by capture's number of the table
         self._path_of_rows = search_path  # under which the next captured row was written
-        self._path_of_steps: str | None = search_path  # in effect after the steps so far, or None if it is unknown
+        self._path_of_steps: str | None = search_path  # in effect after the steps so far, or None if unknown
         self._old_row_bytes = 0
 
     def all_steps(self) -> list[Step]:

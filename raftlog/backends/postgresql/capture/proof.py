@@ -11,7 +11,7 @@ from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable
 
 
 def run_with_checksum(cursor: psycopg.Cursor[Any], table_schema: PostgreSQLTable, step: Replay) -> tuple[int, int]:
-    """Return the number of rows and their checksum. The session must have the step's settings."""
+    """Return the number of rows and their checksum. The database session must have the step's settings."""
     row = f"ROW({', '.join(table_schema.names(step.columns))})::text"
     sql = (
         f'WITH raftlog_changed AS ({step.sql} RETURNING pg_catalog.hashtext({row} COLLATE "C") AS hash) '

@@ -1,7 +1,7 @@
 """Asks PostgreSQL whether every host would get the same rows from a statement (rule: large statements).
 
-EXPLAIN lists the tables and functions of a statement, including those of its defaults. The catalog knows the rest.
-These functions run in the connection's thread, inside its transaction.
+EXPLAIN lists the tables and functions of a statement, including the ones of column defaults. The catalog knows the
+rest. These functions run in the connection's thread, inside its transaction.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _NONDETERMINISTIC_NAMES: Final = frozenset(
 )
 _LABELS: Final = ("Name", "Alias", "Schema", "Type")  # of what is not an expression in a plan
 _MOMENTS: Final = ("now", "today", "tomorrow", "yesterday")
-# Functions that are only stable, because they depend on settings. Those are replicated with the statement.
+# Functions that are only stable, because they depend on settings. Those settings are replicated with the statement.
 _BY_SETTINGS: Final = [
     *("concat", "concat_ws", "format", "length", "to_char", "to_jsonb", "jsonb_build_object", "jsonb_build_array"),
     *("date", "time", "timetz", "timestamp", "timestamptz", "interval", "numeric", "varchar", "text", "bpchar"),
@@ -43,12 +43,12 @@ _SQL: Final = load_sql(__name__, is_replicated=IS_REPLICATED)
 class _Relation(NamedTuple):
     """A table in a statement's plan."""
 
-    is_plain: bool  # a query of it sees just the rows that the log has put there
-    has_no_cascades: bool  # a DELETE from it changes no other table
+    is_plain: bool  # a query of the table sees just the rows that the log has put there
+    has_no_cascades: bool  # a DELETE from the table changes no other table
 
 
 def as_replay(cursor: psycopg.Cursor[Any], schema: Schema, sql: str, settings: dict[str, str]) -> Replay | None:
-    """Return the statement as a step without its proof, or None if its rows must be replicated instead."""
+    """Return the statement as a step without its proof, or None if the statement's rows must be replicated instead."""
     words = Words(postgresql_tokens(sql))
     sql = with_clock_read(sql, words, _clock_calls(words), lambda call: _literal(cursor, call))
     words = Words(postgresql_tokens(sql))
@@ -125,7 +125,7 @@ def _nodes(plan: Any) -> Iterator[dict[str, Any]]:
 
 
 def _expressions(node: dict[str, Any]) -> Iterator[str]:
-    """Yield a node's texts, except for the ctid and tableoid by which any plan finds the rows that it changes."""
+    """Yield a node's texts, except for the ctid and tableoid by which any plan finds the rows to change."""
     for label, value in node.items():
         if not isinstance(value, list) and label.endswith(_LABELS):
             continue

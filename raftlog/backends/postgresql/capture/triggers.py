@@ -1,11 +1,12 @@
 """The server's side of change capture: the triggers of each replicated table, in triggers.sql (rule: capture).
 
 An AFTER trigger's function runs once its statement has ended, when other triggers may already have changed the row
-again. Its WHEN clause runs as the row is written. The capture therefore happens in that clause, which is always false.
+again. The trigger's WHEN clause runs as the row is written. The capture therefore happens in that clause, which is
+always false.
 
 Each change is sent to the client at once, as an INFO message, and the client keeps them on a stack (stack.py). The
-setting `raftlog.capture` names the top of that stack. PostgreSQL restores a setting on every kind of rollback, so it
-tells the client which changes have survived. Its values are:
+setting `raftlog.capture` names the top of that stack. PostgreSQL restores a setting on every kind of rollback, so the
+setting tells the client which changes have survived. The setting's values are:
 
     HEIGHT:HASH   the number of changes, and a hash that covers all of them
     off           nothing is captured, because the log is being applied
@@ -13,9 +14,9 @@ tells the client which changes have survived. Its values are:
 
 The triggers are enabled ALWAYS, so neither session_replication_role nor a subscription bypasses them.
 
-A second setting, `raftlog.rows_left`, is about one statement (rule: large statements). It is the number of rows that
-the statement may still change, `off` if it is replicated as SQL instead of as rows, and otherwise empty. During a
-schema statement it is `schema`, and a truncated table is then reported without its rows.
+A second setting, `raftlog.rows_left`, is about one statement (rule: large statements). The value is the number of rows
+that the statement may still change, `off` if the statement is replicated as SQL instead of as rows, and otherwise
+empty. During a schema statement the value is `schema`, and a truncated table is then reported without its rows.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 Counting the catalog rows that the transaction has written is cheap, and shows that most statements have changed
 nothing. Only if a count has risen are the catalogs compared with their earlier state. A cursor that was declared before
-the statement still sees that state, and costs little unless it is read.
+the statement still sees that state, and costs little unless the cursor is read.
 
 Runs in the connection's thread, inside its transaction.
 """
@@ -18,7 +18,7 @@ from raftlog.apply.transactions.table_schema import quoted
 from raftlog.backends.postgresql.catalog.settings import query
 from raftlog.sql.files import load_sql
 
-# Catalogs of objects that have a schema, and so may be temporary, with the column that names it.
+# Catalogs of objects that have a schema, and so may be temporary, with the column that names the schema.
 _IN_SCHEMA: Final = {
     "pg_proc": "pronamespace",
     "pg_type": "typnamespace",
@@ -33,7 +33,7 @@ _IN_SCHEMA: Final = {
     "pg_ts_parser": "prsnamespace",
     "pg_ts_template": "tmplnamespace",
 }
-# Catalogs of objects that belong to a table, with the column that names it.
+# Catalogs of objects that belong to a table, with the column that names the table.
 _OF_TABLE: Final = {
     "pg_trigger": "tgrelid",
     "pg_rewrite": "ev_class",
@@ -101,13 +101,13 @@ class Counts(NamedTuple):
     """The result of COUNT: the catalog rows that the transaction has written, even if that was rolled back."""
 
     compared: int  # in the catalogs that a CatalogState summarizes
-    unreadable: int  # in those that cannot be compared, because most roles may not read them
-    not_replicated: int  # in those of objects that raftlog does not replicate, such as roles
+    unreadable: int  # in catalogs that cannot be compared, because most roles may not read them
+    not_replicated: int  # in the catalogs of objects that raftlog does not replicate, such as roles
     is_read_only: bool  # the transaction's access mode
 
 
 class CatalogState(NamedTuple):
-    """The result of STATE. Its summaries change with the definition of any object of their kind."""
+    """The result of STATE. The summaries change with the definition of any object of their kind."""
 
     temporary: str  # a summary of the session's temporary objects
     permanent: str  # a summary of the permanent objects

@@ -1,4 +1,4 @@
-"""The SQL that converts the text of a value to its column's type, and compares it with the column.
+"""The SQL that converts the text of a value to the column's type, and compares the value with the column.
 
 Every name is qualified, because rows are applied under the search path of their origin.
 """
@@ -38,7 +38,10 @@ class ColumnType(NamedTuple):
     def of(
         cls, name: list[str], base: list[str], operator_schema: str, is_hashable: bool, has_cast: bool
     ) -> ColumnType:
-        """`has_cast`: a cast from text is defined, as for regclass. It may not accept all of the type's output."""
+        """`has_cast`: a cast from text is defined, as for regclass.
+
+        That cast may not accept all of the type's output.
+        """
         equals = f"OPERATOR({identifier(operator_schema)}.=)"
         source = "text::bpchar" if has_cast else "text"
         return cls(identifier(*name), identifier(*base), equals, is_hashable, source)
@@ -46,7 +49,7 @@ class ColumnType(NamedTuple):
     def to_store(self, text: str) -> str:
         if self.name == self.base:
             return self.to_compare(text)
-        # An outer join can leave NULL in a column whose domain forbids it. An empty subquery does the same.
+        # An outer join can leave NULL in a column whose domain forbids NULL. An empty subquery does the same.
         return (
             f"(SELECT {self.to_compare('v')}::{self.name} FROM (VALUES ({text}::text)) AS one (v) WHERE v IS NOT NULL)"
         )

@@ -1,12 +1,12 @@
 """Describes the project's objects by name, so that hosts can compare them (rule: same definitions).
 
-The *inventory* lists the objects with a version for each. A transaction reads all of it once, and around each schema
-statement only the part that may have changed. The objects that the statement has changed are then described. Their
-digests go into the entry, and a host that repeats the statement must arrive at the same ones.
+The *inventory* lists the objects with a version for each. A transaction reads the whole inventory once, and around each
+schema statement only the part that may have changed. The objects that the statement has changed are then described.
+Their digests go into the entry, and a host that repeats the statement must arrive at the same ones.
 
-A host that has installed a snapshot has parsed the text of each definition again, after which PostgreSQL may print it
-with other casts, parentheses and aliases. A digest therefore leaves those out. Another major version prints definitions
-differently, so only the names are compared with such a server.
+A host that has installed a snapshot has parsed the text of each definition again, after which PostgreSQL may print the
+definition with other casts, parentheses and aliases. A digest therefore leaves those details out. Another major version
+prints definitions differently, so only the names are compared with such a server.
 
 Everything runs in the caller's thread and transaction.
 """
@@ -70,7 +70,7 @@ def inventory(cursor: psycopg.Cursor[Any]) -> Inventory:
 
 
 def _read_inventory(cursor: psycopg.Cursor[Any], since: str | None, locked: Collection[int]) -> Inventory:
-    """Return the objects whose OIDs are `locked`, and those that transaction `since` or a later one has written."""
+    """Return the objects whose OIDs are `locked`, and the ones that transaction `since` or a later one has written."""
     ((encoded,),) = query(cursor, "SELECT raftlog.inventory(%s::xid, %s::oid[])", since, list(locked))
     return _decode_inventory(encoded or "{}")
 
@@ -128,10 +128,11 @@ class _Recent(NamedTuple):
 
 
 class Tracker:
-    """Finds what each schema statement of one transaction changes. Create it before the first of them.
+    """Finds what each schema statement of one transaction changes. Create this before the first of them.
 
-    Other transactions may change objects at the same time. This one has written the catalog rows of its own, and holds
-    a lock on those that it has dropped. A rollback to a savepoint undoes both, so the tracker needs no notice of one.
+    Other transactions may change objects at the same time. This one has written the catalog rows of its own objects,
+    and holds a lock on the ones that it has dropped. A rollback to a savepoint undoes both, so the tracker needs no
+    notice of one.
     """
 
     def __init__(self, cursor: psycopg.Cursor[Any]) -> None:
@@ -163,7 +164,7 @@ class Tracker:
         cursor = self._cursor
         found = digests(self.changed())
         if unchanged := expected.keys() - found.keys():
-            # An object may have been here before, or may differ in ways that made the statement skip it.
+            # An object may have been here before, or may differ in ways that made the statement skip the object.
             found |= digests(
                 describe(cursor, {k: each for k, each in inventory(cursor).items() if each.name in unchanged})
             )
@@ -187,7 +188,7 @@ class Tracker:
 
 
 def _in_order(found: Mapping[str, bytes], expected: Mapping[str, bytes]) -> list[str]:
-    """A table's name is shorter than those of its parts, so the likely cause comes first."""
+    """A table's name is shorter than the names of its parts, so the likely cause comes first."""
     return sorted(found.keys() | expected.keys(), key=lambda name: (len(name), name))
 
 

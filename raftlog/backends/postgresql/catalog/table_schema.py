@@ -68,7 +68,7 @@ class _Index(NamedTuple):
 
     is_primary: bool
     is_unique: bool  # or an exclusion constraint
-    is_plain: bool  # it only compares the values of columns, in all rows
+    is_plain: bool  # the index only compares the values of columns, in all rows
     numbers: list[int]  # of its columns
 
 
@@ -77,16 +77,16 @@ class PostgreSQLTable(TableSchema):
     """A TableSchema with the parts of PostgreSQL's statements (row_sql.py). They call the table `raftlog_row`."""
 
     oid: int  # on this server
-    # For statements, with its schema. It is not valid as a regclass.
+    # For statements, with its schema. This name is not valid as a regclass.
     sql_name: str
     types: tuple[ColumnType, ...]
-    # For each column in the text of a row: whether images have it. They leave generated columns out.
+    # For each column in the text of a row: whether images have that column. They leave generated columns out.
     is_stored: tuple[bool, ...]
     # The columns that are GENERATED ALWAYS AS IDENTITY. They count as unique, because no UPDATE can set them.
     always_identity: frozenset[int]
     # The columns that are in an index, but are not the first column of any.
     trailing: frozenset[int]
-    # It has the project's own triggers, rules or policies, so a statement on it may read anything.
+    # The table has the project's own triggers, rules or policies, so a statement on the table may read anything.
     is_opaque: bool
     # A materialized view: its rows come from a query.
     is_view: bool
@@ -145,13 +145,13 @@ class CodeNames(NamedTuple):
 class Catalog:
     """The tables as of one schema entry, loaded lazily.
 
-    Connections share it (sessions/catalog_cache.py). That is safe because the dicts only grow, and concurrent loads
-    agree.
+    Connections share the catalog (sessions/catalog_cache.py). Sharing is safe because the dicts only grow, and
+    concurrent loads agree.
     """
 
     by_oid: dict[int, PostgreSQLTable] = field(default_factory=dict)
     by_name: dict[str, PostgreSQLTable] = field(default_factory=dict)
-    names: dict[str, frozenset[str]] = field(default_factory=dict)  # query -> the names that it returned
+    names: dict[str, frozenset[str]] = field(default_factory=dict)  # query -> the names that the query returned
     session_effects: dict[str, SessionEffects] | None = None  # by the name of a function or relation
 
 
@@ -162,7 +162,7 @@ class Schema:
         self._cursor = cursor
         self.project_schema = schema
         self.default_path = _array_text(schema)  # under which entries are applied, in the form of SearchPath.schemas
-        # It is also UNKNOWN_VERSION once this transaction has changed the schema.
+        # This is also UNKNOWN_VERSION once this transaction has changed the schema.
         # Changes: refresh_to(), share(), forget().
         self.version = UNKNOWN_VERSION
         self._catalog = Catalog()  # the tables at `version`
@@ -241,7 +241,7 @@ class Schema:
         return bool(self._names(_DEFERRABLE_TRIGGERS))
 
     def _names(self, sql: str) -> frozenset[str]:
-        """Return the names that a query selects. It runs only once for each version of the schema."""
+        """Return the names that a query selects. The query runs only once for each version of the schema."""
         if sql not in self._catalog.names:
             self._catalog.names[sql] = frozenset(name for (name,) in query(self._cursor, sql))
         return self._catalog.names[sql]
@@ -260,14 +260,14 @@ class Schema:
         return self._names("SELECT relname FROM pg_class WHERE relkind IN ('v', 'm')")
 
     def _load(self, sql: str, *parameters: object) -> PostgreSQLTable:
-        """Read the table that `sql` finds from the catalog, and cache it. Raises KeyError if there is none."""
+        """Read the table that `sql` finds from the catalog, and cache the table. Raises KeyError if there is none."""
         found = query(self._cursor, sql, *parameters)
         if not found:
             raise KeyError(parameters[-1])
         oid, schema, table, is_opaque, is_view = found[0]
         name = self.name(schema, table)
 
-        # A column's number is PostgreSQL's attnum. Its position is its place in a row image.
+        # A column's number is PostgreSQL's attnum. The column's position is its place in a row image.
         columns = [_Column.of(row) for row in query(self._cursor, _SQL["columns"], oid)]
         stored = [column for column in columns if not column.is_generated]
         positions = {column.name: position for position, column in enumerate(stored)}

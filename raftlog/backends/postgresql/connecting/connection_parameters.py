@@ -1,9 +1,9 @@
 """The parameters for connecting to this host's PostgreSQL server, and to those of other hosts.
 
 Applications may use Django's pool (OPTIONS["pool"]) and an external pooler such as PgBouncer. The node keeps settings,
-prepared statements and locks in its sessions, and must never wait for a connection that a blocked application holds.
-Its connections therefore bypass both (rule: direct connections). They may also log in as a role of their own, which has
-privileges that the project must not have (rule: roles).
+prepared statements and locks in its database sessions, and must never wait for a connection that a blocked application
+holds. Its connections therefore bypass both (rule: direct connections). They may also log in as a role of their own,
+which has privileges that the project must not have (rule: roles).
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from raftlog.conf import Problem, SettingsError, load_settings
 
 NEEDS_DIRECT: Final = (
-    "the connection to PostgreSQL goes through a pooler such as PgBouncer, but the node needs sessions of its own. Set "
-    "RAFTLOG['DIRECT_CONNECTION'] to the parameters that reach the server itself, for example 'port=5432'"
+    "the connection to PostgreSQL goes through a pooler such as PgBouncer, but the node needs database sessions of "
+    "its own. Set RAFTLOG['DIRECT_CONNECTION'] to the parameters that reach the server itself, for example 'port=5432'"
 )
 _LOCAL: Final = re.compile(r"[/@]|localhost$|127\.|::1$")
 _CREDENTIALS: Final = ("user", "password", "passfile", "sslcert", "sslkey", "sslpassword")
@@ -34,7 +34,7 @@ _ACROSS_HOSTS: Final = {
     "keepalives_count": 5,
     "tcp_user_timeout": 10_000,  # keepalives are not sent while data is unacknowledged
 }
-# The server should soon notice that a host is gone, because its sessions hold locks.
+# The server should soon notice that a host is gone, because that host's sessions hold locks.
 KEEP_ALIVE: Final = (
     "SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 5; "
     "SET tcp_user_timeout = 10000"
@@ -42,10 +42,10 @@ KEEP_ALIVE: Final = (
 
 
 def node_parameters() -> dict[str, Any]:
-    """Return the parameters that replace those of DATABASES on the node's own connections. Raises SettingsError."""
+    """Return the parameters that replace the ones of DATABASES on the node's own connections. Raises SettingsError."""
     try:
         return dict(conninfo_to_dict(load_settings().direct_connection))
-    except psycopg.ProgrammingError:  # its message may contain the password
+    except psycopg.ProgrammingError:  # the error's message may contain the password
         message = "RAFTLOG['DIRECT_CONNECTION'] is not a libpq connection string."
         raise SettingsError([Problem("E004", "DIRECT_CONNECTION", message, "Use the form 'port=5432'.")]) from None
 
@@ -59,7 +59,7 @@ def direct_parameters() -> dict[str, Any]:
 
 
 def application_parameters(alias: str) -> dict[str, Any]:
-    """Return the parameters of DATABASES, without those of DIRECT_CONNECTION that the node's threads get."""
+    """Return the parameters of DATABASES, without the ones of DIRECT_CONNECTION that the node's threads get."""
     return dict(connections[alias].application_parameters())  # type: ignore[attr-defined]
 
 

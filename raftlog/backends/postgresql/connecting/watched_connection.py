@@ -16,10 +16,13 @@ WATCH_INTERVAL: Final = 0.5  # seconds
 
 
 class WatchedConnection(psycopg.Connection[Any]):
-    """Calls `watch` every WATCH_INTERVAL while it waits for the server. If `watch` raises, the connection is closed."""
+    """Calls `watch` every WATCH_INTERVAL while the connection waits for the server.
+
+    If `watch` raises, the connection is closed.
+    """
 
     watch: Callable[[], None] | None = None
-    has_pooler = False  # whether it goes through a pooler such as PgBouncer. Session sets it
+    has_pooler = False  # whether the connection goes through a pooler such as PgBouncer. Session sets this
 
     def wait(self, gen: Any, *arguments: Any, **keywords: Any) -> Any:
         if self.pgconn.transaction_status == TransactionStatus.ACTIVE:
@@ -43,7 +46,7 @@ class WatchedConnection(psycopg.Connection[Any]):
         return self._is_ready(waiting.Wait.R)
 
     def _also_reading(self, gen: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
-        """Wrap one of psycopg's generators, so that it also reads from the socket while it waits to write.
+        """Wrap one of psycopg's generators, to also read from the socket while waiting to write.
 
         During COPY FROM, the capture triggers send each row back. If the client did not read those messages, the server
         would stop reading too, and each would wait for the other.

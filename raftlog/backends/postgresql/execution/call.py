@@ -65,7 +65,7 @@ class Call(NamedTuple):
         try:
             if not self.info.is_rewritten:
                 self.send(self.sql, self.parameters)
-            elif self.info.word == "NOTIFY" and not self.is_many:  # it becomes a query, but must not return a row
+            elif self.info.word == "NOTIFY" and not self.is_many:  # a NOTIFY becomes a query, but must not return a row
                 session.run(rewriting.rewritten(self.merged_sql()))
                 self.send(NO_RESULT, None)
             else:
@@ -82,8 +82,8 @@ class Call(NamedTuple):
     def run_between(self, before: str, after: Sequence[str]) -> list[PGresult]:
         """Send the statement in one message with raftlog's own, which saves round trips to the primary.
 
-        The cursor must use the right session already, and ends up as if only the statement had run. Each item of
-        `after` is a single statement, and their results are returned.
+        The cursor must use the right database session already, and ends up as if only the statement had run. Each item
+        of `after` is a single statement, and their results are returned.
 
         An error with a position quotes raftlog's statements too, so the caller should then use run_in().
         """

@@ -1,4 +1,4 @@
-"""Runs the statements inside a transaction that change its session or access mode, or that run stored code."""
+"""Runs the statements inside a transaction that change the database session or access mode, or that run stored code."""
 
 from __future__ import annotations
 
@@ -52,7 +52,8 @@ def change_access_mode(transaction: Transaction, call: Call) -> None:
 def run_code(transaction: Transaction, call: Call) -> None:
     """Capture the rows that functions and triggers write. If they change the schema, restart as a schema statement."""
     current = transaction.current
-    if Effect.RUNS_ANY_SQL in current.effects.in_session and call.parameters:  # a parameter may be the SQL that it runs
+    # A parameter may be the SQL that the statement runs.
+    if Effect.RUNS_ANY_SQL in current.effects.in_session and call.parameters:
         current.note_session_effects(describe(call.merged_sql()).effects)
     current.effects.may_write = True
     current.effects.ran_code = True

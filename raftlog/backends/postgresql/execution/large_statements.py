@@ -1,8 +1,8 @@
-"""Runs a statement that may change many rows, and if it does, replicates its SQL instead (rule: large statements).
+"""Runs a statement that may change many rows, and replicates a large one as SQL instead (rule: large statements).
 
-The statement first runs in a savepoint, with a limit on its rows. If the capture triggers report that it exceeds the
-limit, it is rolled back and restarted without capture. If other hosts might get other rows from its SQL, it is
-restarted with capture and without the limit.
+The statement first runs in a savepoint, with a limit on its rows. If the capture triggers report that the statement
+exceeds the limit, the statement is rolled back and restarted without capture. If other hosts might get other rows from
+the SQL, the statement is restarted with capture and without the limit.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ def run(transaction: Transaction, call: Call) -> None:
     session = current.session
     # Once raftlog has released a savepoint of its own, a rollback to an outer one no longer wakes the sessions that
     # wait for the statement's rows. Inside the application's savepoints, a statement therefore runs without
-    # raftlog's savepoint if the planner expects it to be small.
+    # raftlog's savepoint if the planner expects the statement to be small.
     if current.pending.savepoints and _is_planned_small(session, call):
         call.run_in(session)
         return
@@ -130,12 +130,12 @@ def _fail_as_single_statement(session: Session, call: Call, error: psycopg.Error
 
 
 def _replicate_as_sql(transaction: Transaction, call: Call) -> bool:
-    """Run the statement without capture, and record its SQL. Returns False, having done nothing, if that is unsafe."""
+    """Run the statement without capture, and record its SQL. Returns False, having done nothing, if this is unsafe."""
     session = transaction.session
     isolation, lock_timeout = session.fetch_row(
         "SELECT current_setting('transaction_isolation'), current_setting('lock_timeout')"
     )
-    if not isolation.startswith("read "):  # its snapshot may lack rows that the other hosts will see
+    if not isolation.startswith("read "):  # the transaction's snapshot may lack rows that the other hosts will see
         return False
     settings = transaction.current.read_settings()
     step = as_replay(session.cursor, session.schema, call.merged_sql(), settings)
@@ -153,7 +153,7 @@ def _replicate_as_sql(transaction: Transaction, call: Call) -> bool:
 
 
 def _may_all_hosts_run(transaction: Transaction, step: Replay) -> bool:
-    """Return whether every host can run the statement as its role, and read the rows for its checksum."""
+    """Return whether every host can run the statement under the same role, and read the rows for the checksum."""
     session = transaction.session
     table = session.schema.sql_name(step.table)
     if not query(session.cursor, "SELECT WHERE has_table_privilege(%s, 'SELECT')", table):

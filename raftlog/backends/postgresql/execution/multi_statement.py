@@ -54,7 +54,7 @@ def run(transaction: Transaction, call: Call, execute: Execute) -> None:
 
     collector.finish()
     # finish() takes the row count from the first result. If that statement was replicated as SQL (large_statements.py),
-    # its result is a placeholder without a count, so restore the count that it reported.
+    # the result is a placeholder without a count, so restore the count that the statement reported.
     psycopg_internals.set_rowcount(call.cursor, row_counts[0])
 
 

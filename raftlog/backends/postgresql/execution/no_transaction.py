@@ -1,8 +1,8 @@
 """Runs a statement in autocommit mode that needs no transaction on the primary: a query, a SET, or maintenance.
 
 A query runs on this host's own copy. It may reach a function that writes, which would change only this host, so it is
-made read-only (rule: read-only queries). The session's default_transaction_read_only cannot serve for that, because
-that setting belongs to the application.
+made read-only (rule: read-only queries). The database session's default_transaction_read_only cannot serve for that,
+because that setting belongs to the application.
 """
 
 from __future__ import annotations
@@ -50,9 +50,9 @@ def _prepare_local_query(transaction: Transaction, info: ReadInfo) -> bool:
     """Wait until this host's copy is fresh enough for a query. Returns False if it must run on the primary."""
     if transaction.router.reads_on_primary or info.needs_primary:
         return False
-    if info.names_read_only and info.word != "SHOW":  # it would see the mode of raftlog's own transaction
+    if info.names_read_only and info.word != "SHOW":  # the statement would see the mode of raftlog's own transaction
         return False
-    if info.sets_time_zone:  # it reads no table, and the checks below would cost each new connection a query
+    if info.sets_time_zone:  # the statement reads no table, and the checks below would cost each new connection a query
         return True
 
     local = transaction.local
@@ -67,7 +67,7 @@ def _prepare_local_query(transaction: Transaction, info: ReadInfo) -> bool:
 
 
 def run(session: Session, call: Call) -> None:
-    """Run a statement, read-only if it is a query. Raises errors.ReadOnlySqlTransaction if that tries to write."""
+    """Run a statement, read-only if it is a query. Raises errors.ReadOnlySqlTransaction if the query tries to write."""
     info = call.info
     if info.kind is not StatementKind.READ or info.word in ("LOCK", "SHOW"):
         call.run_in(session)

@@ -1,10 +1,12 @@
 """Runs a statement that changes the schema, and records its SQL for the other hosts to repeat (rule: schema entries).
 
 The entry also has the statement's result here, which the other hosts must reach (apply/statements.py): the definitions
-that it has changed, and the rows of the tables that it has filled. The rows that it writes elsewhere are captured as
-usual. A statement whose definitions would differ on another host is refused, as far as that can be told here.
+that the statement has changed, and the rows of the tables that the statement has filled. The rows that the statement
+writes elsewhere are captured as usual. A statement whose definitions would differ on another host is refused, as far as
+that can be told here.
 
-A statement that changes only temporary objects is not recorded, because those exist in just this session.
+A statement that changes only temporary objects is not recorded, because those objects exist in just this database
+session.
 """
 
 from __future__ import annotations
@@ -37,8 +39,8 @@ from raftlog.sql.tokens import Words, postgresql_tokens
 _SQL: Final = load_sql(__name__, is_unlogged=IS_UNLOGGED)
 
 _READS_SETTING: Final = (
-    "needs a setting of the session, which other hosts lack when they repeat a row. Check the setting in a trigger or "
-    "policy instead"
+    "needs a setting of the database session, which other hosts lack when they repeat a row. Check the setting in a "
+    "trigger or policy instead"
 )
 _IS_UNLOGGED: Final = (
     "is unlogged, so it would be emptied on a host that crashes, but not on the others; remove UNLOGGED"
@@ -137,7 +139,7 @@ def _note_sequence_positions(session: Session) -> None:
 
 
 def _check_new_objects(session: Session) -> None:
-    """Abort the transaction if other hosts could not maintain an object that it has made."""
+    """Abort the transaction if other hosts could not maintain an object that the transaction has made."""
     for (name,) in query(session.cursor, _SQL["new_objects_that_read_settings"]):
         refuse_and_abort(session, f"{name} {_READS_SETTING}")
     for (name,) in query(session.cursor, _SQL["new_unlogged_relations"]):
@@ -155,9 +157,11 @@ def _check_same_result(session: Session, first_run: FirstRun) -> None:
 
 
 def _run_if_only_temporary(current: CurrentTransaction, call: Call) -> bool:
-    """Try a statement, and keep its effects if it changes only temporary objects. Otherwise undo it, and return False.
+    """Try a statement, and keep its effects if it changes only temporary objects.
 
-    Raises NotReplicable if it uses temporary objects to change permanent ones.
+    Otherwise undo the statement, and return False.
+
+    Raises NotReplicable if the statement uses temporary objects to change permanent ones.
     """
     session = current.session
     sql = call.merged_sql()
@@ -187,5 +191,5 @@ def _run_if_only_temporary(current: CurrentTransaction, call: Call) -> bool:
 
 
 def _names_temporary_schema(sql: str) -> bool:
-    """That is the only way to call a temporary function."""
+    """Naming that schema is the only way to call a temporary function."""
     return Words(postgresql_tokens(sql)).has(("PG_TEMP",), (".",))

@@ -1,8 +1,8 @@
 """Begins, runs and prepares an INSERT, UPDATE or DELETE in autocommit mode with one message (rule: single writes).
 
 The message assumes that what the session's last transaction has found still holds: the epoch, the schema's version, and
-that transactions can be prepared. Its first query checks that. If anything is different, the transaction is rolled
-back, and the statement takes the usual path.
+that transactions can be prepared. The message's first query checks these assumptions. If anything is different, the
+transaction is rolled back, and the statement takes the usual path.
 """
 
 from __future__ import annotations
@@ -23,21 +23,22 @@ from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.sql.statements import StatementKind
 
-# The limit for a statement's text together with its parameters, in characters. A longer one may make its transaction
+# The limit for a statement's text together with its parameters, in characters. A longer one may make the transaction
 # too large to be prepared at once, which try_to_run() cannot undo for an INSERT.
 MAX_LENGTH: Final = 32 << 10
 MAX_UNMATCHED: Final = 1_000  # _unmatched is emptied at this size
 _SEQUENCE_FUNCTIONS: Final = frozenset({"nextval", "setval"})
 
 # The statements that changed no row when they last ran. Preparing them would cost two flushes of the server's log,
-# where the stock backend has none. It is only a hint, so threads share it without a lock.
+# where the stock backend has none. The set is only a hint, so threads share the set without a lock.
 _unmatched: set[str] = set()
 
 
 def try_to_run(transaction: Transaction, call: Call) -> bool:
-    """Run the statement in a new transaction, and prepare that. The caller commits it.
+    """Run the statement in a new transaction, and prepare that transaction. The caller commits.
 
-    Returns False if the statement must take the usual path. It has then had no effect, and no transaction is open.
+    Returns False if the statement must take the usual path. The statement has then had no effect, and no transaction is
+    open.
     """
     router = transaction.router
     if not (call.can_share_message and router.can_reuse_session and _is_candidate(call)):
@@ -45,13 +46,13 @@ def try_to_run(transaction: Transaction, call: Call) -> bool:
     try:
         if not (_runs_no_code(call.info, router.last.schema) and transaction.open_for_single_write()):
             return False
-    except psycopg.OperationalError:  # the session was lost while it was idle
+    except psycopg.OperationalError:  # the database session was lost while idle
         router.release()
         return False
 
     has_run = _send(transaction, call)
-    # A large transaction should be prepared only after its fragments are in the log, so it starts again. An INSERT
-    # does not, because that would use up the values of a sequence.
+    # A large transaction should be prepared only after its fragments are in the log, so the statement starts again. An
+    # INSERT does not, because that would use up the values of a sequence.
     if has_run and (transaction.session.capture.is_small or call.info.word == "INSERT"):
         return True
     transaction.rollback()
@@ -59,7 +60,7 @@ def try_to_run(transaction: Transaction, call: Call) -> bool:
 
 
 def note_result(sql: str, *, has_changes: bool) -> None:
-    """Remember whether a write in autocommit mode has changed any row, whichever path it took."""
+    """Remember whether a write in autocommit mode has changed any row, whichever path the write took."""
     if has_changes:
         _unmatched.discard(sql)
         return
@@ -100,7 +101,10 @@ def _runs_no_code(info: StatementInfo, schema: Schema) -> bool:
 
 
 def _send(transaction: Transaction, call: Call) -> bool:
-    """Send the message. Returns False if it has failed, and the statement should run again on the usual path."""
+    """Send the message.
+
+    Returns False if it has failed, and the statement should run again on the usual path.
+    """
     session = transaction.session
     beginning = [f"{session.discard_sequences_sql(session.epoch)}BEGIN", START]
     if large_statements.may_be_large(session.schema, call):
@@ -121,8 +125,8 @@ def _send(transaction: Transaction, call: Call) -> bool:
 def _is_due_to_the_message(error: psycopg.Error) -> bool:
     """Return whether the statement should run again on the usual path, instead of failing with this error.
 
-    That is so if it has exceeded the row limit, if the error has a position and so quotes the whole message, or if
-    raftlog.admit() has found that the message's assumptions no longer hold.
+    This is so if the statement has exceeded the row limit, if the error has a position and so quotes the whole message,
+    or if raftlog.admit() has found that the message's assumptions no longer hold.
     """
     diagnostics = error.diag
     if error.sqlstate == MANY_ROWS or diagnostics.statement_position is not None:

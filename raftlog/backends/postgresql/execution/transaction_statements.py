@@ -97,7 +97,7 @@ def reject(transaction: Transaction, call: Call) -> NoReturn:
 def check_syntax(transaction: Transaction, call: Call) -> None:
     """Have PostgreSQL parse the SQL without running it.
 
-    It parses all statements of a message before it runs the first, which here is one that always fails.
+    PostgreSQL parses all statements of a message before running the first, which here is one that always fails.
     """
     if not transaction.in_autocommit:
         transaction.ensure_open()

@@ -47,7 +47,7 @@ def transaction_block(cursor: psycopg.Cursor, begin: str) -> Iterator[None]:
 
 
 def own_schema(cursor: psycopg.Cursor) -> str:
-    """The schema of raftlog's tables: the project's own one, whatever the session's search_path is."""
+    """The schema of raftlog's tables: the project's own one, whatever the database session's search_path is."""
     return str(cursor.execute(f"SELECT {_SQL['project_schema']}".encode()).fetchall()[0][0])
 
 
@@ -55,8 +55,9 @@ class SessionInfo(NamedTuple):
     """What a new session needs to know about its server."""
 
     project_schema: str  # see own_schema()
-    database: str  # a unique name. It changes when the server restarts, because OIDs may then have been reused
-    has_pooler: bool  # its mode cannot be detected, so no setting may be left in its sessions
+    database: str  # a unique name. The name changes when the server restarts, because OIDs may then have been reused
+    # The pooler's mode cannot be detected, so no setting may be left in the pooler's database sessions.
+    has_pooler: bool
     idle_timeout: float  # idle_session_timeout, in seconds
 
 
@@ -69,7 +70,8 @@ def describe_session(cursor: psycopg.Cursor) -> SessionInfo:
 def _make_functions(cursor: psycopg.Cursor, schema: str) -> None:
     """Replace no function if the schema's comment shows that they are current.
 
-    Replacing one may wait for a migration that has used it in a trigger, while that migration waits for this node.
+    Replacing one may wait for a migration that has used the function in a trigger, while that migration waits for this
+    node.
     """
     statements = (
         *triggers.FUNCTIONS,

@@ -1,8 +1,9 @@
 """Finds the tables that a transaction's schema statements have altered, so that its entry can describe them.
 
 They are found by asking the server, because functions can alter tables too. Other transactions may change the schema at
-the same time, so a table counts only if this one has locked it. The rows of such a table are sent with the statement if
-they may differ between hosts (rule: the origin's rows). What a statement writes to any other table is captured.
+the same time, so a table counts only if this one has locked the table. The rows of such a table are sent with the
+statement if they may differ between hosts (rule: the origin's rows). What a statement writes to any other table is
+captured.
 
 Runs in the connection's thread, which owns all fields.
 """
@@ -60,19 +61,19 @@ class _TableState(NamedTuple):
     schema: str
     table: str
     is_view: bool  # a materialized view
-    is_replicated: bool  # the log has created it. Any materialized view counts as such
-    extension: str  # the extension to which it belongs, or ""
+    is_replicated: bool  # the log has created the table. Any materialized view counts as such
+    extension: str  # the extension to which the table belongs, or ""
     column_count: int  # including dropped columns
     file_node: int  # changes when the table is rewritten, truncated or refreshed
     rows_written: int  # by this transaction
     columns: str  # a summary of their numbers and types
     enum_labels: list[str]  # of the enum types of its columns
     names_objects: bool  # the text of its rows depends on composite types, or on the names of database objects
-    locks: list[str]  # the modes in which this transaction has locked it
+    locks: list[str]  # the modes in which this transaction has locked the table
 
     @property
     def is_locked(self) -> bool:
-        """Whether the transaction has locked it in a stronger mode than reading or writing rows takes."""
+        """Whether the transaction has locked the table in a stronger mode than reading or writing rows takes."""
         return not _ROW_LOCKS.issuperset(self.locks)
 
 
@@ -97,7 +98,7 @@ class Altering:
         self._session = session
         self._cursor = session.cursor
         self._schema = session.schema
-        # Each altered table's name before the transaction, or "" if the transaction has created it.
+        # Each altered table's name before the transaction, or "" if the transaction has created the table.
         self._old_names: dict[int, str] = {}
         # The tables whose row images a statement may have changed.
         self._changed: set[int] = set()
@@ -209,7 +210,7 @@ class Altering:
 
     @contextmanager
     def _reading(self) -> Iterator[TableRows]:
-        """Let the block read rows as every host does, and then restore the session's own settings."""
+        """Let the block read rows as every host does, and then restore the database session's own settings."""
         self._schema.forget()
         self._session.run(f"SAVEPOINT raftlog_reading; {SET_CANONICAL}")
         try:
@@ -222,7 +223,7 @@ class Altering:
     # The whole transaction
 
     def describe(self, *, has_snapshot: bool) -> list[Altered]:
-        """Return WriteSet.altered. Call this last, because it changes the transaction's settings."""
+        """Return WriteSet.altered. Call this last, because this method changes the transaction's settings."""
         self._session.run(SET_CANONICAL)
         self._schema.forget()
         states = self.states()
@@ -251,7 +252,7 @@ class Altering:
 
     @contextmanager
     def _all_rows_visible(self, oid: int, name: str) -> Iterator[None]:
-        """Let the block read all rows of a table, because the other hosts would delete those that the entry lacks.
+        """Let the block read all rows of a table, because the other hosts would delete the rows that the entry lacks.
 
         If the current role cannot, the block runs in a savepoint as the table's owner, without forced row security.
         """

@@ -26,8 +26,8 @@ _MIN_LENGTH: Final = len(":59.123")  # with fewer digits, an unrelated constant 
 def find(session: Session, sql: str, definitions: Mapping[str, str | None], given: set[str]) -> str:
     """Return the name of one of the `definitions` that has such a constant, or "" if none has.
 
-    A constant that the text of `sql` gives is the same on every host. Those are added to `given`, which also has the
-    ones of the transaction's earlier statements.
+    A constant that the text of `sql` gives is the same on every host. Such constants are added to `given`, which also
+    has the ones of the transaction's earlier statements.
     """
     seconds, dates = session.fetch_row(_MOMENTS)
     given.update(moment for moment in (seconds, *dates) if moment in sql)

@@ -1,7 +1,7 @@
 """Builds an index for CREATE INDEX CONCURRENTLY, outside the state machine thread (rule: concurrent indexes).
 
 The migration repeats its request until every node has finished. If the requests stop and no entry has adopted the
-index, the node drops it. That also cleans up after a crash, or after a snapshot that contained such an index.
+index, the node drops it. This also cleans up after a crash, or after a snapshot that contained such an index.
 """
 
 from __future__ import annotations
@@ -40,13 +40,13 @@ class IndexBuilder(Component):
         self._ask = ask
         self._lock = threading.Lock()  # protects the fields below
         self._build: Build | None = None  # from the latest request
-        self._status = BUILT  # of that build: BUILDING, BUILT, or the reason why it has failed
+        self._status = BUILT  # of that build: BUILDING, BUILT, or the reason why the build has failed
         self._requested_at = clock.monotonic()
         self.add_thread("indexes", self._main)
 
     @request(REQUEST)
     def _on_request(self, arguments: dict[str, Any]) -> dict[str, str]:
-        """Start arguments["build"] unless it has been started, and return its status by node ID.
+        """Start arguments["build"] if necessary, and return the build's status by node ID.
 
         The migration asks its own node, and sets arguments["everywhere"]. That node passes the build on to its peers,
         and responds with their statuses too.
@@ -87,7 +87,7 @@ class IndexBuilder(Component):
                 set_status("building an index")
                 status = self._run_build(build)
                 with self._lock:
-                    if build == self._build:  # otherwise a newer request has replaced it
+                    if build == self._build:  # otherwise a newer request has replaced this build
                         self._status = status
             elif self._is_abandoned():
                 self._drop_abandoned_indexes()
@@ -96,7 +96,7 @@ class IndexBuilder(Component):
         return clock.monotonic() - self._requested_at >= ABANDONED_AFTER
 
     def _drop_abandoned_indexes(self) -> None:
-        """If a table is in use, give up soon, because all its other users wait behind the DROP. _main() tries again."""
+        """If a table is in use, give up soon, because the table's other users wait behind the DROP. _main() retries."""
         with contextlib.suppress(psycopg.Error), connected(self._alias) as connection:
             connection.execute("SET lock_timeout = 100")
             drop_unfinished(connection)
@@ -115,7 +115,7 @@ class IndexBuilder(Component):
             return str(error).strip()
 
     def _create_index(self, connection: psycopg.Connection[Any], build: Build) -> str:
-        """Run the statement through libpq's nonblocking API, so that this thread can cancel it."""
+        """Run the statement through libpq's nonblocking API, so that this thread can cancel the statement."""
         pgconn = connection.pgconn
         pgconn.send_query(build.sql.encode())
         while pgconn.flush() or pgconn.is_busy():

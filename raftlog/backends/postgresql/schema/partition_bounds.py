@@ -1,7 +1,8 @@
-"""Rewrites a statement that creates or attaches a partition, so that every host gives it the same bounds.
+"""Rewrites a statement that creates or attaches a partition, so that the bounds are the same on every host.
 
-A bound may be any expression, such as now() or a call of the project's own function. PostgreSQL evaluates it once, when
-the statement runs, which is later on the other hosts. They therefore get the constants that the primary has stored.
+A bound may be any expression, such as now() or a call of the project's own function. PostgreSQL evaluates the
+expression once, when the statement runs, which is later on the other hosts. Those hosts therefore get the constants
+that the primary has stored.
 
 Runs in the connection's thread, inside its transaction. Rule: the origin's rows.
 """

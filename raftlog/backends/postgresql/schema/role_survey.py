@@ -1,6 +1,7 @@
 """Tells applications which roles each member's PostgreSQL server has (rule: roles).
 
-A member that is down is represented by its last answer, so that a migration can still use the roles that it had then.
+A member that is down is represented by its last answer, so that a migration can still use the roles that the member had
+then.
 """
 
 from __future__ import annotations

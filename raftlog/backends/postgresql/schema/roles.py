@@ -1,7 +1,8 @@
-"""Checks that every member's server has the roles that a schema needs, before it is changed (rule: roles).
+"""Checks that every member's server has the roles that a schema needs, before the schema is changed (rule: roles).
 
-Roles belong to a server, so the log cannot carry them. A host that lacks one could not apply a statement that names it.
-Likewise, a node that may not act as an object's owner, or bypass its forced row security, could not write its rows.
+Roles belong to a server, so the log cannot carry them. A host that lacks one could not apply a statement that names
+that role. Likewise, a node that may not act as an object's owner, or bypass the object's forced row security, could not
+write the object's rows.
 
 These functions are stateless, and run in the caller's thread.
 """
@@ -36,11 +37,11 @@ class Need(enum.StrEnum):
     """What each member's server must offer."""
 
     ROLE = "role"  # the role exists
-    MEMBERSHIP = "membership"  # the node has the role's privileges, and may SET ROLE to it
+    MEMBERSHIP = "membership"  # the node has the role's privileges, and may SET ROLE to that role
     BYPASS = "bypass"  # the node bypasses row security
 
 
-# (need, the role that it is about) -> the reason, for the error message
+# (need, the role concerned) -> the reason, for the error message
 Requirements = dict[tuple[str, str], str]
 
 
@@ -53,7 +54,8 @@ class ServerRoles(msgspec.Struct, frozen=True):
     is_member: dict[str, bool]  # for each role, whether the node meets Need.MEMBERSHIP
 
 
-# The roles of each member by its node ID, or None if they are unknown, for example because its node has not answered.
+# The roles of each member by its node ID, or None if they are unknown, for example because the member's node has not
+# answered.
 Servers = Mapping[str, ServerRoles | None]
 
 _SQL: Final = load_sql(__name__)
@@ -172,7 +174,7 @@ def problems_of_this_host(alias: str) -> list[str]:
 
 
 def _problem(need: str, role: str, reason: str, server: ServerRoles | None) -> str:
-    """Return why a server does not meet a requirement and how to fix that, or "" if it does."""
+    """Return why a server does not meet a requirement and how to fix that, or "" if the requirement is met."""
     if server is None:
         what = "it can bypass row security" if need == Need.BYPASS else f"its server has the role {quoted(role)}"
         return f"the node has not confirmed that {what} ({reason}). Start that node and its server, or remove the host"
@@ -190,7 +192,7 @@ def _fix(server: ServerRoles, before_role: str, after_role: str) -> str:
     """Return the advice to run a statement that has the node's role between `before_role` and `after_role`.
 
     If the node logs in as the project's role, advise a separate role instead, because giving the project's role more
-    privileges would defeat its access rules.
+    privileges would defeat the project's access rules.
     """
     if server.node_role != server.project_role:
         return f"As a superuser, run: {before_role}{quoted(server.node_role)}{after_role}"
@@ -213,7 +215,7 @@ def can_all_act_as(cursor: psycopg.Cursor[Any], log: TransactionLog, role: str) 
 
 
 class RoleCheck:
-    """Decides whether every host can repeat one schema statement. Create it before that statement runs."""
+    """Decides whether every host can repeat one schema statement. Create this before that statement runs."""
 
     def __init__(self, cursor: psycopg.Cursor[Any], log: TransactionLog, settings: Mapping[str, str]) -> None:
         self._cursor = cursor
@@ -239,8 +241,9 @@ class RoleCheck:
                 "a statement that changes the schema cannot switch roles or name SESSION_USER, because the nodes do "
                 f"not log in as {quoted(self._login)}. Run SET ROLE as a statement of its own, and name the role"
             )
-        # A role that this database already uses may still be missing elsewhere, if an administrator has granted it
-        # something on just this server. Named roles are therefore always checked on the servers that have answered.
+        # A role that this database already uses may still be missing elsewhere, if an administrator has granted that
+        # role something on just this server. Named roles are therefore always checked on the servers that have
+        # answered.
         known = {key: reason for key, reason in named.items() if key not in new}
         answered = {node_id: server for node_id, server in servers.items() if server is not None}
         problems = "\n".join([*unmet(new, servers), *unmet(known, answered)])

@@ -21,7 +21,7 @@ def missing_lines(
 ) -> dict[str, list[str]]:
     """Return the lines to add to a server's configuration, by the name of the file.
 
-    `clients` maps the other members to the addresses of their nodes. `attempts` has the results of those members that
+    `clients` maps the other members to the addresses of their nodes. `attempts` has the results of the members that
     have tried to connect to the server.
     """
     files = {
@@ -57,7 +57,7 @@ def _missing_hba_lines(
     for node_id, address in sorted(clients.items()):
         attempt = attempts.get(node_id)
         if isinstance(attempt, ConnectionFailure) and (refused := _NO_HBA_ENTRY.search(attempt.error)):
-            # Use the address that the server saw, which may differ from the member's if its host has several.
+            # Use the address that the server saw, which may differ from the member's if the member's host has several.
             lines += lines_for(refused["role"], refused["host"], node_id)
         elif attempt is None or not _is_reachable(server, attempts):
             client_host = parse_address(address)[1]

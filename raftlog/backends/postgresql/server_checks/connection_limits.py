@@ -1,6 +1,6 @@
-"""The formula for PostgreSQL's max_connections, which `raft check` and `raft deploy` apply (docs/operations.md).
+"""The formula for max_connections, which `raft check` and `raft deploy` apply (docs/howto/postgresql.md).
 
-Any member can become the primary, whose server has a session for each connection of every host's applications.
+Any member can become the primary, whose server has a database session for each connection of every host's applications.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from django.db import connections
 
 from raftlog.backends.postgresql.server_checks.inspection import ServerInfo
 
-# A node keeps about half of these open. It needs the others for snapshots, scans, index builds and upkeep.
+# A node keeps about half of these open. The node needs the others for snapshots, scans, index builds and upkeep.
 NODE_CONNECTIONS: Final = 12
 DEFAULT_MAX_CONNECTIONS: Final = 100
 DEFAULT_RESERVED: Final = 3
@@ -20,7 +20,7 @@ _DEFAULT_POOL_SIZE: Final = 4  # psycopg's
 
 
 class Limit(NamedTuple):
-    """One limit of a server, what the cluster needs of it, and how to raise it to that."""
+    """One limit of a server, what the cluster needs of that limit, and how to raise the limit that far."""
 
     name: str
     value: int

@@ -1,1 +1,1 @@
-"""A connection's sessions on the servers of this host and of the primary. Start with router.py."""
+"""A connection's database sessions on the servers of this host and of the primary. Start with router.py."""

@@ -1,7 +1,7 @@
-"""The process's cache of what it has read from each database's catalog, such as tables, views and functions.
+"""The process's cache of what was read from each database's catalog, such as tables, views and functions.
 
-By default, Django closes a connection after each request. All sessions on one database therefore share a Catalog, for
-as long as the version of its schema stays the same. Databases are identified by Session.database.
+By default, Django closes a connection after each request. All database sessions on one database therefore share a
+Catalog, for as long as the version of its schema stays the same. Databases are identified by Session.database.
 
 The cache needs no lock, because each change is one atomic operation on a dictionary.
 """

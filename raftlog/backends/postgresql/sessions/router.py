@@ -1,9 +1,9 @@
-"""Finds the primary, begins transactions on its server, and keeps a connection's two sessions in sync (rule: sessions).
+"""Finds the primary, begins transactions there, and keeps a connection's database sessions in sync (rule: sessions).
 
 A connection is *pinned* to a session that has state which cannot be copied, such as an advisory lock or a temporary
-table. All of its statements then run in that session.
+table. All of the connection's statements then run in that session.
 
-Only the connection's thread uses a Router, except for cancel(). Its caller must have bypassed the interceptor.
+Only the connection's thread uses a Router, except for cancel(). The caller must have bypassed the interceptor.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ _NOT_READY: Final = (
 )
 _CLOSED: Final = "the connection was closed while it waited for the primary; nothing was changed. Connect again"
 STATE_LOST: Final = (
-    "the connection is closed, because it has lost a session with advisory locks, temporary tables, settings or other "
-    "state. Close it, and connect again"
+    "the connection is closed, because it has lost a database session with advisory locks, temporary tables, settings "
+    "or other state. Close the connection, and connect again"
 )
 
 # The primary that this process has seen last, by the Session.database of this host's database.
@@ -75,7 +75,7 @@ def primary_of(session: Session) -> Primary | None:
 def _await_entry_sql(index: int, epoch: int) -> str:
     """Return SQL that waits until the server has applied an entry, and returns the last three fields of a Begun.
 
-    The wait has a transaction of its own, so that the application's transaction takes its snapshot afterwards.
+    The wait has a separate transaction, so that the application's transaction takes its snapshot afterwards.
     """
     return (
         "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; "
@@ -84,7 +84,7 @@ def _await_entry_sql(index: int, epoch: int) -> str:
 
 
 class Router:
-    """The sessions of one connection. `parameters` are those with which it has connected."""
+    """The sessions of one connection. `parameters` are the ones with which it has connected."""
 
     def __init__(self, connection: WatchedConnection, log: TransactionLog, parameters: dict[str, Any]) -> None:
         self.log = log
@@ -93,7 +93,7 @@ class Router:
         self.setting_names: set[str] = set()  # of the custom settings that the project may have made
         # Whether the application has used SET or LISTEN, beyond what Django does for each new connection.
         self.has_own_state = False
-        # Whether the application has asked for the server's process ID, with which it may cancel queries.
+        # Whether the application has asked for the server's process ID, with which the application may cancel queries.
         self.is_pid_known = False
         self.is_failed_over = False  # whether a failover has ended the local session
         self._parameters = parameters
@@ -102,7 +102,7 @@ class Router:
         self._primary: Primary | None = None  # of the latest transaction
         # Whether a session was closed although it had state that the application relies on, such as a lock.
         self._has_given_up_state = False
-        self._is_cancelled = False  # since begin() was called. Any thread may set it
+        self._is_cancelled = False  # since begin() was called. Any thread may set this
 
         # A statement changes the settings of one session, and use() copies them before the other one runs anything.
         self._settings_source = self.local  # the session that has the current settings
@@ -133,7 +133,8 @@ class Router:
     def running(self) -> Session:
         """The session that is running a statement, or else the local one. Any thread may ask."""
         remote = self._remote
-        # Checking only the status would miss a statement that has just been sent, because libpq sets it afterwards.
+        # Checking only the status would miss a statement that has just been sent, because libpq sets the status
+        # afterwards.
         if remote is not None and (self._in_use is remote or remote.status is TransactionStatus.ACTIVE):
             return remote
         return self.local
@@ -148,7 +149,10 @@ class Router:
         return self.log.node_id if session is self.local or self._primary is None else self._primary.node_id
 
     def note_effects(self, effects: SessionEffects) -> bool:
-        """Call this before a statement runs. Returns whether it names a custom setting for the first time."""
+        """Call this before a statement runs.
+
+        Returns whether the statement names a custom setting for the first time.
+        """
         self.is_pid_known |= Effect.PID in effects.flags
         self._sets_idle_timeout |= "idle_session_timeout" in effects.setting_names
         new = {name for name in effects.setting_names if "." in name} - self.setting_names
@@ -176,7 +180,10 @@ class Router:
                 self._remote.run("DISCARD SEQUENCES")
 
     def use(self, session: Session) -> Session:
-        """Prepare a session for the next statement, outside a transaction. If it is remote, call release() later."""
+        """Prepare a session for the next statement, outside a transaction.
+
+        If the session is remote, call release() later.
+        """
         if session is not self._settings_source and not self._are_settings_copied:
             session.copy_settings(self._settings_source, self.setting_names)
             self._settings_source = self.local
@@ -205,11 +212,12 @@ class Router:
         is_due = session.idle_timeout > 0 and idle_time * PINGS_PER_IDLE_TIMEOUT > session.idle_timeout
         if is_due and session.status is TransactionStatus.IDLE:
             session.used_at = clock.monotonic()
-            with suppress(psycopg.OperationalError, PrimaryLost, ReadNotConfirmed):  # its next use reports that
+            # The session's next use reports that.
+            with suppress(psycopg.OperationalError, PrimaryLost, ReadNotConfirmed):
                 session.run("")
 
     def drop_lost(self) -> None:
-        """Give up the remote session if either one is lost, which also releases its locks."""
+        """Give up the remote session if either one is lost, which also releases the remote session's locks."""
         if self._remote is not None and (self._remote.connection.closed or self.local.connection.closed):
             self._drop_remote()
 
@@ -351,7 +359,7 @@ class Router:
     def confirm(self, *, accepts_lease: bool = True) -> None:
         """Check that the open transaction is still on the primary, whose server may not know that it is deposed.
 
-        If this host was the primary, its node has ended the session before it confirms the read.
+        If this host was the primary, its node has ended the session before confirming the read.
         """
         if accepts_lease and self._is_up_to_date(self._primary):
             return
@@ -386,7 +394,7 @@ class Router:
     def _require_pinned_session(self, primary: Primary | None) -> None:
         """Close the connection and raise an error if the session that pins it cannot continue on this primary.
 
-        Another host may have been the primary since the session's epoch, and have granted its lock to others.
+        Another host may have been the primary since the session's epoch, and have granted the session's lock to others.
         """
         session = self.last
         if primary is None or not session.is_pinned:
@@ -409,7 +417,7 @@ class Router:
         return self._remote or self.local
 
     def _attach(self, remote: Session) -> None:
-        """Make a new session the remote one, and note whether it needs the local session's settings."""
+        """Make a new session the remote one, and note whether the new session needs the local session's settings."""
         local_connection = self.local.connection
         remote_connection = remote.connection
         remote_connection.local_transaction = local_connection.local_transaction  # type: ignore[attr-defined]

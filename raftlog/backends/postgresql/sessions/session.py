@@ -1,4 +1,4 @@
-"""One session on a PostgreSQL server, and what raftlog knows about its state (rule: sessions).
+"""One database session on a PostgreSQL server, and what raftlog knows about its state (rule: sessions).
 
 An application's connection has a session on this host's server and, unless this host is the primary, a second one on
 the primary's. router.py chooses between the two, and makes them look like one connection.
@@ -40,7 +40,7 @@ _SQL: Final = load_sql(__name__)
 class _OwnCursor(psycopg.Cursor[Any]):
     """The cursor for raftlog's own SQL, which ignores the project's `prepare_threshold` if there are no parameters.
 
-    Such SQL may consist of several statements, and PostgreSQL cannot prepare those together.
+    Such SQL may consist of several statements, and PostgreSQL cannot prepare those statements together.
     """
 
     def execute(self, query: Any, params: Any = None, **options: Any) -> Any:
@@ -62,23 +62,23 @@ class Session:
         self.idle_timeout = info.idle_timeout
         self.schema = Schema(self.cursor, info.project_schema)
         self.capture = Capture(self.cursor, self.schema)
-        # The server's process ID, or 0 if a pooler hides it.
+        # The server's process ID, or 0 if a pooler hides the ID.
         self.pid = 0 if connection.has_pooler else connection.pgconn.backend_pid
         self.opened_at = clock.monotonic()
-        self.used_at = self.opened_at  # when it last received a statement, as far as its Router knows
+        self.used_at = self.opened_at  # when the session last received a statement, as far as its Router knows
 
         # What the application's statements have left in the session.
         self.has_settings = False  # whether settings have been made or copied here
-        self.has_temporary = False  # whether it has ever had temporary objects
-        self.has_lock = False  # whether it holds a session-level advisory lock
-        self.has_objects = False  # whether it has temporary objects, prepared statements or held cursors
+        self.has_temporary = False  # whether the session has ever had temporary objects
+        self.has_lock = False  # whether the session holds a session-level advisory lock
+        self.has_objects = False  # whether the session has temporary objects, prepared statements or held cursors
         self.has_unlisted_state = False  # whether a statement has ever had Effect.UNLISTED
 
         # What Router.begin() has found for the session's latest transaction.
         self.epoch = 0
         self.can_prepare = False
 
-        self._suspended_timeout = ""  # while idle_session_timeout is switched off: the value that restores it
+        self._suspended_timeout = ""  # while idle_session_timeout is switched off: the value that restores the timeout
         self._type_oids = TypeOids(self.cursor)
 
     # raftlog's own statements
@@ -116,7 +116,7 @@ class Session:
 
     @property
     def is_pinned(self) -> bool:
-        """Whether it has state that cannot be copied, so that all statements must run here."""
+        """Whether the session has state that cannot be copied, so that all statements must run here."""
         return self.has_lock or self.has_objects or self.has_unlisted_state
 
     def assume_effects(self, effects: Effect) -> None:
@@ -132,7 +132,7 @@ class Session:
     def has_ended(self) -> bool:
         """Return whether the server has closed this idle session, without a round trip."""
         with suppress(psycopg.OperationalError):
-            self.connection.pgconn.consume_input()  # its last message
+            self.connection.pgconn.consume_input()  # the server's last message
             self.connection.pgconn.consume_input()  # the end of the stream
         return bool(self.connection.closed)
 
@@ -145,7 +145,7 @@ class Session:
     # Settings
 
     def copy_settings(self, source: Session, names: Iterable[str]) -> None:
-        """Replace this session's settings with those of `source`. `names` are the project's custom settings."""
+        """Replace this session's settings with the ones of `source`. `names` are the project's custom settings."""
         settings.copy_session(source.cursor, self.cursor, names)
         self.has_settings = True
         self._suspended_timeout = ""
@@ -161,7 +161,7 @@ class Session:
         self.idle_timeout = self.fetch_value(f"SELECT {IDLE_TIMEOUT}")
 
     def suspend_idle_timeout(self) -> None:
-        """Keep the server from ending this idle session while the connection is busy in its other one."""
+        """Keep the server from ending this idle session while the connection is busy in the other session."""
         if self.idle_timeout and not (self._suspended_timeout or self.connection.has_pooler):
             self._suspended_timeout = self.fetch_value(_SQL["suspend_idle_timeout"])
 

@@ -27,7 +27,7 @@ class _Oids(NamedTuple):
 
 
 class TypeOids:
-    """The OIDs that types have on one session's server, which are looked up by name when they are first needed."""
+    """The OIDs that types have on one database session's server, which are looked up by name when first needed."""
 
     def __init__(self, cursor: psycopg.Cursor[Any]) -> None:
         self._cursor = cursor

@@ -5,11 +5,11 @@ The format is plain SQL because pg_restore rejects archives from a newer pg_dump
 To create a snapshot, a read transaction reads the log position and exports its MVCC snapshot for pg_dump to use.
 The rows of the materialized views follow pg_dump's output, which would only run their queries again.
 
-To install one, a single transaction renames the project's schemas, creates those of the dump under the original names,
-and finally drops the renamed ones. Readers see the old data until the commit, and block only while the old schemas are
-dropped. An extension that is not relocatable, such as PostGIS, is dropped and recreated, which blocks its readers from
-that point. If the role may not move an extension, as is usual for a non-superuser, the transaction instead drops the
-project's objects at the start, and all readers block until it ends.
+To install one, a single transaction renames the project's schemas, creates the schemas of the dump under the original
+names, and finally drops the renamed ones. Readers see the old data until the commit, and block only while the old
+schemas are dropped. An extension that is not relocatable, such as PostGIS, is dropped and recreated, which blocks the
+extension's readers from that point. If the role may not move an extension, as is usual for a non-superuser, the
+transaction instead drops the project's objects at the start, and all readers block until the transaction ends.
 
 The `raftlog` schema is local to this host, so it is neither dumped nor replaced. Tablespaces and publications are also
 host-specific and are left out. Owners and privileges are kept (privileges.py).
@@ -156,7 +156,7 @@ def make_durable(alias: str) -> int:
 
 
 def dump(alias: str, target: Path) -> None:
-    """Write the whole database to a file for pg_restore. It is not a snapshot. Raises SnapshotError, OSError."""
+    """Write the whole database to a file for pg_restore. The file is not a snapshot. Raises SnapshotError, OSError."""
     create_private(target)
     with snapshot_session(alias, f"DATABASES[{alias!r}] could not be dumped") as connection:
         run_pg_dump(connection, alias, "--format=custom", f"--file={target}")
@@ -179,7 +179,7 @@ def space_to_install(alias: str, size: Size) -> list[Need]:
 def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
     """Rewrite one table at a time. Returns the database's size in bytes before and after. Raises SnapshotError.
 
-    Like the state machine, this cancels the transactions that block it.
+    Like the state machine, this cancels the transactions that block the vacuum.
     """
     with snapshot_session(alias, f"DATABASES[{alias!r}] could not be vacuumed") as connection:
         before = fetch_value(connection, _SIZE)
@@ -194,7 +194,7 @@ def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
 
 
 def run_upkeep(alias: str, statement: UpkeepStatement, meanwhile: Callable[[], None]) -> None:
-    """Run an ANALYZE or VACUUM. It gets a second attempt, because a schema entry that it blocks cancels it."""
+    """Run an ANALYZE or VACUUM. There is a second attempt, because a blocked schema entry cancels the first."""
     with snapshot_session(alias, f"{statement.sql} failed") as connection:
         connection.execute("SELECT set_config('search_path', %s, false)", (statement.search_path,))
         connection.execute("SELECT set_config('role', %s, false)", (statement.role,))
@@ -252,7 +252,10 @@ def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
 def _restore(
     connection: psycopg.Connection[Any], alias: str, path: Path, header: SnapshotHeader, on_progress: Progress
 ) -> tuple[Position, list[str]]:
-    """Begin a transaction, and load the snapshot in it. Returns its position, and the schemas with the old content."""
+    """Begin a transaction, and load the snapshot in it.
+
+    Returns the snapshot's position, and the schemas with the old content.
+    """
     connection.execute("BEGIN READ WRITE; SET LOCAL client_min_messages = warning")
     connection.execute(_SQL["create_placeholders"])
     try:

@@ -1,7 +1,7 @@
 """Lets a PostgreSQL dump restore exactly its own owners and privileges, even if the node is not a superuser.
 
-pg_dump describes privileges as the difference from those in a new database. The schemas and default privileges that an
-installation finds on the host must therefore be reset first.
+pg_dump describes privileges as the difference from the privileges in a new database. The schemas and default privileges
+that an installation finds on the host must therefore be reset first.
 
 The functions are stateless, and run in the caller's transaction.
 """
@@ -30,7 +30,7 @@ def prepare(connection: psycopg.Connection[Any]) -> None:
 
 
 def reset_default_privileges(connection: psycopg.Connection[Any]) -> None:
-    """Undo ALTER DEFAULT PRIVILEGES, which would otherwise also apply to objects that are older than it."""
+    """Undo ALTER DEFAULT PRIVILEGES, which would otherwise also apply to objects that are older than that statement."""
     _run_generated_sql(connection, _SQL["reset_defaults"])
 
 
@@ -45,9 +45,9 @@ def reset_schemas(connection: psycopg.Connection[Any]) -> None:
 
 
 def restore_public_schema(connection: psycopg.Connection[Any], sql: bytes) -> None:
-    """Run the dump's SQL for the schema `public`, unless this server refuses the owner that it names.
+    """Run the dump's SQL for the schema `public`, unless this server refuses the owner that the dump names.
 
-    In a database from before PostgreSQL 15, the schema belongs to a superuser. It then keeps its present owner.
+    In a database from before PostgreSQL 15, the schema belongs to a superuser. The schema then keeps its present owner.
     """
     with suppress(InsufficientPrivilege, psycopg.errors.UndefinedObject), connection.transaction():
         connection.execute(sql)
@@ -64,7 +64,10 @@ def restore_grants(connection: psycopg.Connection[Any], sql: bytes) -> None:
 
 
 def create_extension(connection: psycopg.Connection[Any], sql: bytes, owner: str) -> None:
-    """A dump has no owners of extensions. Prefer the project's role, so that its migrations can alter or drop them."""
+    """A dump has no owners of extensions.
+
+    Prefer the project's role, so that the project's migrations can alter or drop them.
+    """
     try:
         with connection.transaction():
             connection.execute("SELECT set_config('role', %s, true)", [owner])

@@ -1,4 +1,4 @@
-"""Loads the SQL of pg_dump through an open transaction, so that the caller decides whether it commits.
+"""Loads the SQL of pg_dump through an open transaction, so that the caller decides whether to commit.
 
 The dump is adapted in four ways. Settings that only a newer server knows are skipped. Existing schemas and extensions
 are kept. Rows are loaded even if a CHECK constraint rejects them by now (rule: repeated checks). Finally, the project's
@@ -55,7 +55,7 @@ def heading(name: str, kind: str) -> bytes:
 
 
 def write_view_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> None:
-    """Append the rows of each materialized view to a dump. It changes the settings of the caller's transaction."""
+    """Append the rows of each materialized view to a dump. This changes the settings of the caller's transaction."""
     connection.execute(SET_CANONICAL.encode())
     connection.execute(SEARCH_EVERY_SCHEMA)  # as when they are loaded
     with gzip.GzipFile(filename="", mode="wb", compresslevel=1, fileobj=file, mtime=0) as dump:
@@ -81,7 +81,7 @@ def load(
     ):
         copy_rows = partial(_copy_rows, dump, lambda: on_progress(file.tell(), size))
         has_begun_project_rows = False
-        functions: list[str] = []  # those that have a search_path only while the dump is loaded
+        functions: list[str] = []  # the ones that have a search_path only while the dump is loaded
         for kind, name, sql in _objects(dump):
             if kind == PREAMBLE.encode():
                 _run_preamble(connection, sql)
@@ -130,15 +130,15 @@ def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: 
             connection.execute(sql)
         privileges.open_schemas(connection)
         connection.execute(SEARCH_EVERY_SCHEMA)
-    elif kind == b"CHECK CONSTRAINT":  # it follows the rows if it is NOT VALID, or if it depends on its table
+    elif kind == b"CHECK CONSTRAINT":  # the constraint follows the rows if it is NOT VALID, or depends on its table
         check_constraints.run_statement(
             connection.cursor(), sql.decode(), lambda text: connection.execute(text.encode())
         )
     elif kind == b"EXTENSION":
         privileges.create_extension(connection, sql, project_role)
-    elif kind == b"COMMENT" and name.startswith(b"EXTENSION "):  # only the extension's owner may set it
+    elif kind == b"COMMENT" and name.startswith(b"EXTENSION "):  # only the extension's owner may set the comment
         connection.execute(re.sub(rb"COMMENT ON EXTENSION [^']*'(?:[^']|'')*';", b"", sql, count=1))
-    elif kind == b"MATERIALIZED VIEW DATA":  # its query runs as the view's owner, to whom policies may apply
+    elif kind == b"MATERIALIZED VIEW DATA":  # the view's query runs as the view's owner, to whom policies may apply
         connection.execute(b"SET row_security = on;" + sql)
     else:
         connection.execute(sql)

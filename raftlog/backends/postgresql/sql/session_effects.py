@@ -1,9 +1,9 @@
-"""What a statement or a function may leave in its session, as far as its text shows (rule: sessions).
+"""What a statement or a function may leave in its database session, as far as the text shows (rule: sessions).
 
 PostgreSQL does not list custom settings such as `app.tenant`, so their names must be found here. The text is also all
-that is known about a session that was lost before it could be asked. If in doubt, an effect is assumed.
+that is known about a session that was lost before answering. If in doubt, an effect is assumed.
 
-Everything here is immutable, so all threads share it.
+Everything here is immutable, so all threads share these objects.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _BEFORE_EXECUTE: Final = (*_BEFORE_STATEMENT, "IN", "QUERY", "FOR")
 _KEYWORD_FORMS: Final = ("ALL", "AUTHORIZATION", "CHARACTERISTICS", "NAMES", "ROLE", "SCHEMA", "SESSION", "TIME", "XML")
 _PLAIN_NAME: Final = re.compile(r"[\w$.\x80-\U0010ffff]+")  # without an escape sequence or a placeholder
 _LOCKS: Final = re.compile(r"pg_(try_)?advisory_lock(_shared)?")
-# With a space before it, a string is more likely the second part of an UPDATE.
+# With a space before the word, a string is more likely the second part of an UPDATE.
 _QUOTED_SET: Final = re.compile(r"(^|^\s*\n\s*|;\s*)set(\s|$)|set_config|setseed", re.IGNORECASE)
 _MENTIONS: Final = re.compile(r"set_config|setseed|advisory_lock|['\"]\s*set\s", re.IGNORECASE)
 
@@ -53,7 +53,7 @@ def combine(first: Effect, second: Effect) -> Effect:
 
 
 class SessionEffects(NamedTuple):
-    """`setting_names` are those of the settings that it sets, also with SET LOCAL, in lowercase."""
+    """`setting_names` names the settings that the SQL sets, also with SET LOCAL, in lowercase."""
 
     flags: Effect = Effect(0)
     setting_names: frozenset[str] = frozenset()
@@ -67,7 +67,7 @@ _UNKNOWN: Final = SessionEffects(Effect.SETTING | Effect.UNLISTED)
 
 
 def of_statement(words: Words) -> SessionEffects:
-    """Return the effects of one statement, without those of the functions that it calls."""
+    """Return the effects of one statement, without the effects of called functions."""
     if words[0] == "DO":
         bodies = [token.text for token in words.tokens if token.kind == TokenKind.STRING]
         language = words.text(words.find(("LANGUAGE",)) + 1) if words.has(("LANGUAGE",)) else "plpgsql"
@@ -79,11 +79,11 @@ def of_statement(words: Words) -> SessionEffects:
 def of_stored_code(
     functions: Iterable[tuple[str, str, str]], uses: Iterable[tuple[str, str]]
 ) -> dict[str, SessionEffects]:
-    """Return the effects of naming a function or relation, for those that have any.
+    """Return the effects of naming a function or relation, for each one that has any.
 
     Args:
         functions: The name, source and language of each function.
-        uses: Pairs of a relation and a function or relation that it uses, for example through a trigger.
+        uses: Pairs of a relation and a function or relation that the relation uses, for example through a trigger.
     """
     users: dict[str, set[str]] = defaultdict(set)
     pending = []
@@ -198,7 +198,7 @@ def _of_command(words: Words, start: int) -> SessionEffects:
 
 
 def _dotted_name(words: Words, start: int) -> str:
-    """Return the name of the setting in a SET or RESET, or "" if it is not written out."""
+    """Return the name of the setting in a SET or RESET, or "" if the name is not written out."""
     parts = []
     for position in range(start, len(words), 2):
         token = words.tokens[position]

@@ -14,15 +14,17 @@ from raftlog.backends.postgresql.apply.unblocker import Unblocker
 from raftlog.backends.postgresql.transaction import stored_code
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 
-# With more than 64 savepoints in a transaction, every session on the server has to look them up on disk. This leaves
-# room for those of the last call, and for raftlog's own.
+# With more than 64 savepoints in a transaction, every database session on the server has to look them up on disk. This
+# leaves room for the savepoints of the last call, and for raftlog's own.
 MAX_SAVEPOINTS: Final = 32
-BLOCKING_TIMEOUT: Final = 2.0  # seconds for which a transaction may block a command. It is below the default time limit
+# Seconds for which a transaction may block a command. This is below the default time limit.
+BLOCKING_TIMEOUT: Final = 2.0
 
 _SAVEPOINT: Final = "raftlog_call"
 # At this level, a command cannot overwrite a change that it has not seen.
 _MODES: Final = "ISOLATION LEVEL REPEATABLE READ, READ WRITE"
-# Without this, the server would finish the statement of a worker that was stopped, and keep its locks until then.
+# Without this, the server would finish the statement of a worker that was stopped, and keep its locks until
+# then.
 _WATCH_CLIENT: Final = "SET LOCAL client_connection_check_interval = 250"
 # After a second, PostgreSQL looks for a deadlock and may abort an application's transaction, so this times out first.
 _LOCK: Final = "SET LOCAL lock_timeout = 500; LOCK {} IN EXCLUSIVE MODE; SET LOCAL lock_timeout TO DEFAULT"
@@ -65,7 +67,7 @@ class PostgreSQLGroup(GroupPort):
 
     @contextmanager
     def savepoint(self) -> Iterator[None]:
-        """end_call() releases the savepoint, in the round trip that it needs anyway."""
+        """end_call() releases the savepoint, in the round trip that is needed anyway."""
         wrapper = self._wrapper
         self._calls += 1
         with self._request():

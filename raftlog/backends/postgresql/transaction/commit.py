@@ -6,8 +6,8 @@ A transaction that has written takes these steps:
 2. Its write set is proposed.
 3. The primary's node runs COMMIT PREPARED when it applies that entry.
 
-If PostgreSQL cannot prepare the transaction, it waits in the server until the node releases it. One that has only
-notified or used sequences has an entry but no marker, and one without any effect has neither.
+If PostgreSQL cannot prepare the transaction, it waits in the server until the node releases it. A
+transaction that has only notified or used sequences has an entry but no marker, and one without any effect has neither.
 
 An exception may interrupt any step, so the fields record how far the commit may have got (interruption.py).
 """
@@ -60,11 +60,12 @@ from raftlog.exceptions.database import (
 COMMIT: Final = "SET TRANSACTION READ ONLY; COMMIT"
 # These run the deferred constraints and triggers as COMMIT would, which is without a time limit.
 _RUN_DEFERRED: Final = ("SET LOCAL statement_timeout = 0", "SET CONSTRAINTS ALL IMMEDIATE")
-# These end the transaction's work, and return its FinalState.
+# These end the transaction's work, and return the FinalState.
 _FINAL_STATEMENTS: Final = (*_RUN_DEFERRED, FINAL_STATE)
 _HELD_CURSORS: Final = "SELECT statement FROM pg_cursors WHERE is_holdable AND creation_time >= now()"
 
-# The only results with which all hosts reject the entry of a transaction, so that it has certainly not committed.
+# The only results with which all hosts reject the entry of a transaction, so that it has certainly not
+# committed.
 _REJECTED_EVERYWHERE: Final = (
     ApplyStatus.OLD_EPOCH,
     ApplyStatus.ABORTED,
@@ -78,11 +79,11 @@ _HELD_CURSOR_WRITES: Final = (
 )
 _CANNOT_PREPARE: Final = (
     "a SERIALIZABLE transaction that writes must be prepared before it commits, and this one cannot be. Set "
-    "max_prepared_transactions in postgresql.conf, and use no temporary tables or held cursors in its session"
+    "max_prepared_transactions in postgresql.conf, and use no temporary tables or held cursors in its database session"
 )
 _LOCKED_TWICE: Final = (
-    "the transaction was rolled back, because it holds an advisory lock that its session holds too, and PostgreSQL "
-    "cannot prepare that. Take the lock at one of these levels only"
+    "the transaction was rolled back, because it holds an advisory lock that its database session holds too, and "
+    "PostgreSQL cannot prepare that. Take the lock at one of these levels only"
 )
 _REJECTED_HERE: Final = (
     "the primary has probably committed the transaction, but this host could not apply it: {}. Don't repeat it; run "
@@ -124,14 +125,15 @@ class Commit:
         self._session = current.session
         self._router = current.router
         self._sender = sender
-        # The transaction's global identifier, as in PREPARE TRANSACTION. It is set before the marker is inserted or the
-        # transaction is prepared, and is "" again once this connection is no longer responsible for ending it.
+        # The transaction's global identifier, as in PREPARE TRANSACTION. The identifier is set before the marker is
+        # inserted or the transaction is prepared, and is "" again once this connection is no longer responsible for
+        # ending the transaction.
         self.gid = ""
-        # The final state of a single write, once its message has prepared it.
+        # The final state of a single write, once the message has prepared the transaction.
         self.prepared_state: FinalState | None = None
         # Whether the log may have an entry that commits the transaction, so that only the log may roll it back.
         self.is_proposed = False
-        # Whether its entry has been applied, so that it has committed whatever happens next.
+        # Whether the transaction's entry has been applied, so that the transaction has committed whatever happens next.
         self.is_applied = False
 
     def prepare_with(self, send: SendWithEnding) -> None:
@@ -155,10 +157,10 @@ class Commit:
         try:
             self._commit_changes()
         except BaseException as error:
-            if isinstance(error, TransactionConflict | TransactionNotProposed):  # its entry will never be applied
-                self.is_proposed = False
+            if isinstance(error, TransactionConflict | TransactionNotProposed):
+                self.is_proposed = False  # the transaction's entry will never be applied
             elif isinstance(error, TransactionOutcomeUnknown):
-                self.gid = ""  # an Abort entry would get no answer either, so the primary's node proposes it later
+                self.gid = ""  # an Abort entry would get no answer either, so the primary's node proposes one later
             self.release_locks()
             raise
 
@@ -195,10 +197,11 @@ class Commit:
         session = self._session
         if not current.begun.can_prepare or session.has_temporary or current.effects.prevents_prepare:
             return False
-        if session.user != current.first_user:  # the node, or this session afterwards, may be unable to finish it
+        # The node, or this session afterwards, may be unable to finish the transaction.
+        if session.user != current.first_user:
             return False
         # PREPARE fails if the session and the transaction hold the same advisory lock. A serializable transaction has
-        # no other way to commit, so it tries anyway.
+        # no other way to commit, so the commit tries anyway.
         if current.effects.has_advisory_lock and (current.effects.may_pin or session.is_pinned):
             return bool(session.fetch_value("SHOW transaction_isolation") == "serializable")
         return True
@@ -251,7 +254,7 @@ class Commit:
     # The three ways to commit
 
     def _commit_writes(self, gid: str, final: FinalState, *, can_prepare: bool) -> None:
-        """The primary's node commits the transaction when it applies its entry."""
+        """The primary's node commits the transaction when applying the transaction's entry."""
         if not can_prepare:
             self._check_can_commit_unprepared(final)
         if self._current.altering is None:
@@ -266,20 +269,21 @@ class Commit:
         self._await_primary(has_committed=isinstance(apply_result, ResultOnPrimary))
 
     def _needs_only_primary(self, write_set: WriteSet) -> bool:
-        """Return whether the commit may return before this host has applied its entry (rule: primary first)."""
+        """Return whether the commit may return before this host has applied the entry (rule: primary first)."""
         if write_set.flags & (HAS_STATEMENTS | HAS_REPLAYS | HAS_NOTIFICATIONS) or self._current.group is not None:
             return False
         # On a site whose reads are not confirmed, the host's other processes would miss the commit.
         return self._session.capture.is_small and not limits().max_staleness
 
     def _await_primary(self, *, has_committed: bool) -> None:
-        """Wait until the primary's server has committed the transaction, so that later transactions see its rows.
+        """Wait until the primary's server has committed the transaction, so that later transactions see the rows.
 
-        With `has_committed`, the entry's result already shows that it has (ResultOnPrimary).
+        With `has_committed`, the entry's result already shows that the server has committed (ResultOnPrimary).
         """
         session = self._session
-        with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):  # it has committed whatever happens now
-            if session.status is TransactionStatus.ACTIVE:  # it is not prepared, and waits in the server
+        # The transaction has committed whatever happens now.
+        with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):
+            if session.status is TransactionStatus.ACTIVE:  # the transaction is not prepared, and waits in the server
                 results = psycopg_internals.fetch_results(session.connection)
                 if results[-1].status != ExecStatus.COMMAND_OK:  # the node has applied the rows instead
                     session.connection.close()
@@ -292,8 +296,9 @@ class Commit:
     def _commit_without_writes(self, gid: str, final: FinalState, *, can_prepare: bool) -> None:
         """Commit a transaction that has only notified or used sequences.
 
-        It may be read-only, or belong to a role that can only read, so it has no marker. Its entry is complete without
-        it, so this connection commits it afterwards. Until then its locks keep the notifications in order.
+        Such a transaction may be read-only, or belong to a role that can only read, and so has no marker. The entry is
+        complete without the transaction's commit, so this connection commits the transaction afterwards. Until then the
+        transaction's locks keep the notifications in order.
         """
         write_set = build_write_set(self._current, "", final)
         if can_prepare:
@@ -306,9 +311,10 @@ class Commit:
             self.is_proposed = False  # whatever becomes of the entry, the transaction may be rolled back
 
         if can_prepare:
-            with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):  # its entry has taken effect anyway
+            # The transaction's entry has taken effect anyway.
+            with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):
                 self._commit_prepared()
-        elif self._session.status is not TransactionStatus.IDLE:  # InlineCommit has committed it already
+        elif self._session.status is not TransactionStatus.IDLE:  # InlineCommit has committed the transaction already
             self._session.run(COMMIT)
 
     def commit_without_entry(self, gid: str = "") -> None:
@@ -339,13 +345,14 @@ class Commit:
         if apply_result.kind is ApplyStatus.ABORTED:
             self.is_proposed = False
             self.gid = ""
-            self._session.run("")  # if the server has ended the session, its error explains more
+            self._session.run("")  # if the server has ended the database session, the server's error explains more
         raise self._error_for(apply_result)
 
     def send_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         """Propose a fragment, or the entry that commits the transaction."""
         origin = write_set.origin
-        if origin is not None and origin.gid and not self.gid:  # its fragments, if any, are in the log by now
+        # The transaction's fragments, if any, are in the log by now.
+        if origin is not None and origin.gid and not self.gid:
             self._mark_and_hold(origin.gid)
         self.is_proposed = origin is not None
         return self._sender.log.commit(write_set, body)
@@ -400,9 +407,11 @@ class Commit:
     # After an exception
 
     def release_locks(self) -> None:
-        """End a transaction whose commit has raised. It is rolled back here only if no entry can commit it.
+        """End a transaction whose commit has raised.
 
-        If another exception interrupts this, a second call continues it.
+        The transaction is rolled back here only if no entry can commit it.
+
+        If another exception interrupts this, a second call continues the work.
         """
         session = self._session
         gid = self.gid
@@ -410,10 +419,10 @@ class Commit:
             return
         if not self.is_proposed:
             is_rolled_back = interruption.roll_back(session, gid)
-            # The node notices that a session has ended, unless a pooler hides its process ID.
+            # The node notices that a database session has ended, unless a pooler hides the session's process ID.
             if not is_rolled_back and gate.is_prepared(gid) and not session.pid:
                 interruption.propose_abort(gid, self._sender.log)
-        elif self.is_applied and gate.is_prepared(gid):  # the node commits it
+        elif self.is_applied and gate.is_prepared(gid):  # the node commits the transaction
             interruption.fetch_pending(session)
         else:
             interruption.resolve(session, gid, self._sender.log)
@@ -445,6 +454,6 @@ def _prepare_sql(gid: str) -> tuple[str, str]:
     """Return the statements that prepare a transaction.
 
     The role is reset first, so that the transaction belongs to the role that has logged in. The node can act only as
-    that role when it commits the transaction.
+    that role when committing the transaction.
     """
     return "SET LOCAL role = none", f"PREPARE TRANSACTION {quote(gid)}"

@@ -1,4 +1,4 @@
-"""What is known about a connection's current transaction. Its statements add to this, and its commit reads it."""
+"""What is known about a connection's current transaction. The statements add facts, and the commit reads them."""
 
 from __future__ import annotations
 
@@ -25,25 +25,27 @@ _NOTHING: Final = Effect(0)
 class PossibleEffects:
     """What a transaction's statements may have done, beside what is captured. A rollback to a savepoint resets none."""
 
-    # It may have written, notified or used a sequence, so the commit has to ask the server.
+    # The transaction may have written, notified or used a sequence, so the commit has to ask the server.
     may_write: bool = False
-    # One of its statements was meant to write, whether or not it has found a row.
+    # A statement was meant to write, whether or not it has found a row.
     has_write_statement: bool = False
-    # It may have run the project's functions or triggers.
+    # The transaction may have run the project's functions or triggers.
     ran_code: bool = False
-    # It may have become read-only after it had written.
+    # The transaction may have become read-only after a write.
     may_be_read_only: bool = False
-    # It has done something after which PostgreSQL refuses PREPARE TRANSACTION.
+    # The transaction has done something after which PostgreSQL refuses PREPARE TRANSACTION.
     prevents_prepare: bool = False
-    # It may hold an advisory lock of the kind that ends with the transaction.
+    # The transaction may hold an advisory lock of the kind that ends with the transaction.
     has_advisory_lock: bool = False
-    # It may have left something in its session that cannot be copied to another, or have removed such a thing.
+    # The transaction may have left something in its database session that cannot be copied to another, or have removed
+    # such a thing.
     may_pin: bool = False
-    # It may have changed a setting that outlasts the transaction.
+    # The transaction may have changed a setting that outlasts the transaction.
     may_change_settings: bool = False
-    # It may have changed a setting or the mode of a constraint, if only until it ends.
+    # The transaction may have changed a setting or the mode of a constraint, if only until its own end.
     has_local_settings: bool = False
-    # What it leaves in its session, as far as the text of its statements and of the project's functions shows.
+    # What the transaction leaves in its database session, as far as the text of its statements and of the project's
+    # functions shows.
     in_session: Effect = _NOTHING
 
 
@@ -55,14 +57,14 @@ class CurrentTransaction:
 
     def __init__(self, router: Router) -> None:
         self.router = router
-        self.session = router.local  # where its statements run
+        self.session = router.local  # where the transaction's statements run
         self.begun = Begun(router.local, epoch=0, base=0, schema_version=None, can_prepare=False)
-        self.first_user = b""  # the session user when it began
+        self.first_user = b""  # the session user when the transaction began
         self.effects = PossibleEffects()
         self.pending = PendingActions()
-        # Tracks the tables that the transaction alters. None until its first schema statement.
+        # Tracks the tables that the transaction alters. None until the first schema statement.
         self.altering: Altering | None = None
-        # The calls that a command worker has run in the transaction, once it is about to commit.
+        # The calls that a command worker has run in the transaction, once the worker is about to commit.
         self.group: CallGroup | None = None
         self._has_recent_base = False  # see update_base()
 
@@ -116,7 +118,7 @@ class CurrentTransaction:
         """Note the effects of the functions, triggers and views that a statement names."""
         schema = self.session.schema
         if info.kind is not StatementKind.SCHEMA:
-            if _is_plain_query(info):  # it fires no triggers
+            if _is_plain_query(info):  # such a query fires no triggers
                 names_of_code = info.calls | (info.words & schema.views())
             elif isinstance(info, DoInfo):
                 names_of_code = info.words | info.names_in_code
@@ -126,7 +128,7 @@ class CurrentTransaction:
         self.effects.may_write |= not _is_plain_query(info) or schema.needs_primary(info.words, info.calls)
 
     def _may_run_stored_code(self, info: StatementInfo) -> bool:
-        if info.kind is StatementKind.SCHEMA:  # every host runs it, and its code too
+        if info.kind is StatementKind.SCHEMA:  # every host runs the statement, and its code too
             return False
         schema = self.session.schema
         if info.kind is StatementKind.CODE or schema.needs_primary(info.words & schema.views(), calls=frozenset()):
@@ -146,10 +148,10 @@ class CurrentTransaction:
         self.pending.add_savepoint(name)
         self.effects.may_be_read_only = True
 
-    # What the transaction leaves in its session (rule: sessions)
+    # What the transaction leaves in its database session (rule: sessions)
 
     def assume_session_state(self) -> None:
-        """Assume all possible effects of the transaction, in case its session is lost before it can be asked."""
+        """Assume all possible effects of the transaction, in case the database session is lost before it answers."""
         left = self.effects.in_session
         if self.effects.may_pin:
             left |= Effect.OBJECT
@@ -158,7 +160,7 @@ class CurrentTransaction:
             self.router.settings_changed(self.session)
 
     def check_session_state(self) -> None:
-        """After the transaction, copy the settings that it has made, and ask whether its session is now pinned."""
+        """After the transaction, copy the settings that it made, and ask whether the database session is now pinned."""
         session = self.session
         effects = self.effects
         self.assume_session_state()

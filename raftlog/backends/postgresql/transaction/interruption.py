@@ -29,7 +29,10 @@ TIMEOUT: Final = 2.0  # seconds to wait for the server, and for the log
 
 
 def roll_back(session: Session, gid: str) -> bool:
-    """Roll back a transaction that has no entry, however far it has got. Returns False if it may still be prepared."""
+    """Roll back a transaction that has no entry, however far it has got.
+
+    Returns False if the transaction may still be prepared.
+    """
     with suppress(psycopg.Error), _with_time_limit(session):
         if session.status is TransactionStatus.ACTIVE:
             _cancel(session)
@@ -44,7 +47,10 @@ def roll_back(session: Session, gid: str) -> bool:
 
 
 def resolve(session: Session, gid: str, log: TransactionLog) -> None:
-    """End a transaction whose entry may or may not have been sent. If the entry is in the log, it still commits."""
+    """End a transaction whose entry may or may not have been sent.
+
+    If the entry is in the log, the transaction still commits.
+    """
     if not gate.is_prepared(gid):
         _resolve_unprepared(session)
     elif not _ends_soon(session, gid):
@@ -52,7 +58,10 @@ def resolve(session: Session, gid: str, log: TransactionLog) -> None:
 
 
 def propose_abort(gid: str, log: TransactionLog) -> None:
-    """Have the log end a prepared transaction. Without a leader that takes long, so another thread waits for it."""
+    """Have the log end a prepared transaction.
+
+    Without a leader that takes long, so another thread waits for the result.
+    """
     write_set = WriteSet.of_steps([Abort(gid)])
 
     def propose() -> None:
@@ -66,9 +75,9 @@ def propose_abort(gid: str, log: TransactionLog) -> None:
 
 
 def _ends_soon(session: Session, gid: str) -> bool:
-    """Wait briefly for the transaction's entry to end it, and return whether it has.
+    """Wait briefly for the transaction's entry to end the transaction, and return whether that has happened.
 
-    That usually avoids an Abort entry, of which an epoch has room for only a few.
+    This usually avoids an Abort entry, of which an epoch has room for only a few.
     """
     with suppress(psycopg.Error), _with_time_limit(session):
         session.run(gate.awaiting_end(gid, ENTRY_TIMEOUT))
@@ -87,14 +96,14 @@ def _resolve_unprepared(session: Session) -> None:
 
 
 def fetch_pending(session: Session) -> None:
-    """Make a session usable again if the exception has left a query under way."""
+    """Make a database session usable again if the exception has left a query under way."""
     if session.status is TransactionStatus.ACTIVE:
         with suppress(psycopg.Error), _with_time_limit(session):
             _fetch_results(session)
 
 
 def _fetch_results(session: Session) -> bool:
-    """Wait for the query that is under way, and return whether all of it has succeeded."""
+    """Wait for the query that is under way, and return whether the whole query has succeeded."""
     results = psycopg_internals.fetch_results(session.connection)
     return all(result.status != ExecStatus.FATAL_ERROR for result in results)
 

@@ -1,7 +1,7 @@
 """Begins and ends the transactions of one connection, and notices when the primary is lost (rules: primary, commit).
 
-A transaction runs on the primary's server, under that server's locks. current.py has what is known about it, and
-commit.py commits it through the log.
+A transaction runs on the primary's server, under that server's locks. current.py has what is known about the
+transaction, and commit.py commits the transaction through the log.
 
 As usual in Django, only one thread uses the connection at a time.
 """
@@ -49,7 +49,10 @@ ATTEMPTS: Final = 5  # the most times that a statement in autocommit mode runs, 
 
 
 class Transaction(BaseTransaction):
-    """The transactions of one connection, one after the other. `parameters` are those with which it has connected."""
+    """The transactions of one connection, one after the other.
+
+    `parameters` are the ones with which it has connected.
+    """
 
     def __init__(self, connection: Any, log: TransactionLog, parameters: dict[str, Any], *, max_bytes: int) -> None:
         super().__init__(log, max_bytes=max_bytes)
@@ -64,7 +67,7 @@ class Transaction(BaseTransaction):
         self.applies_log = False
         # Ends the transactions that block this connection. Only the node and its command worker have one.
         self.unblocker: Unblocker | None = None
-        # Whether the latest commit has succeeded although the connection was closed during it.
+        # Whether the latest commit has succeeded although the connection was closed meanwhile.
         self.is_loss_unreported = False
         self._has_schema_editor = False
         self._parameters = parameters
@@ -74,14 +77,14 @@ class Transaction(BaseTransaction):
         self.current = CurrentTransaction(self.router)
         self._commit: Commit | None = None  # once the commit has begun
         self._began_at = 0.0  # by the monotonic clock
-        self._activity: Wait | None = None  # lets those who wait for the transaction's locks name their holder
+        self._activity: Wait | None = None  # lets processes that wait for the transaction's locks name their holder
         self._node_watch: NodeWatch | None = None
         self._fatal_error = None
         self.state = State.IDLE  # last, so that everything is cleared again if an exception interrupts this
 
     @property
     def session(self) -> Session:
-        """The session of the open transaction, or else the local one."""
+        """The database session of the open transaction, or else the local one."""
         return self.current.session
 
     @cached_property
@@ -108,7 +111,7 @@ class Transaction(BaseTransaction):
 
     @contextmanager
     def internal(self) -> Iterator[None]:
-        """Bypass the interceptor, for raftlog's own statements and for those that it has already handled."""
+        """Bypass the interceptor, for raftlog's own statements and for the ones that it has already handled."""
         self.internal_depth += 1
         try:
             yield
@@ -150,12 +153,12 @@ class Transaction(BaseTransaction):
             self._die_with_session(error)
 
     def _die_with_session(self, error: Exception) -> None:
-        """Fail the open transaction, because its session is lost or is no longer on the primary."""
+        """Fail the open transaction, because its database session is lost or is no longer on the primary."""
         fatal_error = error
         if isinstance(error, psycopg.Error) and (_reports_lost_primary(error) or self._is_failover(error)):
             reason = f"the transaction has ended with its primary: {str(error).strip()}"
             fatal_error = PrimaryLost(f"{reason}. Nothing was changed; retry")
-        had_lock = self.session.has_lock  # the transaction may have released it, which a rollback does not undo
+        had_lock = self.session.has_lock  # the transaction may have released the lock, which a rollback does not undo
         self.die(fatal_error)
 
         if isinstance(fatal_error, PrimaryLost):
@@ -174,7 +177,8 @@ class Transaction(BaseTransaction):
         with suppress(psycopg.OperationalError, ReadNotConfirmed):
             self.router.check_pin()
         if not self.router.has_lost_state:
-            # If the failover has closed the connection, let ensure_connection() replace it, so that the retry can run.
+            # If the failover has closed the connection, let ensure_connection() replace the connection, so that the
+            # retry can run.
             self.router.is_failed_over = self.connection.closed
             return conflict
         error = psycopg.OperationalError(STATE_LOST)
@@ -182,7 +186,8 @@ class Transaction(BaseTransaction):
         return error
 
     def _is_failover(self, error: psycopg.Error) -> bool:
-        if self._commit is not None and self._commit.is_applied:  # it has committed, so it must not be retried
+        # The transaction has committed, so it must not be retried.
+        if self._commit is not None and self._commit.is_applied:
             return False
         if self._node_watch is not None and self._node_watch.has_terminated:
             return True
@@ -229,7 +234,7 @@ class Transaction(BaseTransaction):
         return True
 
     def _connection_modes(self) -> str:
-        """Return the modes that psycopg would add to a BEGIN, which it sends only outside autocommit mode."""
+        """Return the modes that psycopg would add to a BEGIN, which psycopg sends only outside autocommit mode."""
         modes = []
         if self._has_schema_editor:  # the entry must describe all rows of an altered table (schema/altering.py)
             modes.append("ISOLATION LEVEL READ COMMITTED")
@@ -275,13 +280,16 @@ class Transaction(BaseTransaction):
     # Autocommit mode
 
     def set_manual(self, manual: bool) -> None:
-        """Leave or enter autocommit mode. Entering it commits the open transaction, as psycopg2 did."""
+        """Leave or enter autocommit mode. Entering autocommit mode commits the open transaction, as psycopg2 did."""
         if self.manual and not manual and self.state is not State.IDLE:
             self.commit()
         self.manual = manual
 
     def run_and_commit(self, run: Callable[[], None]) -> None:
-        """Run a statement in a transaction of its own. If the primary changes meanwhile, run it on the new one."""
+        """Run a statement in a transaction of its own.
+
+        If the primary changes meanwhile, run the statement on the new one.
+        """
 
         def attempt(number: int) -> None:
             try:
@@ -300,13 +308,16 @@ class Transaction(BaseTransaction):
     # Commit
 
     def prepare_with(self, send: SendWithEnding) -> None:
-        """Have `send` append the statements that prepare a single write to its message."""
+        """Have `send` append the statements that prepare a single write to the write's message."""
         self.current.effects.may_write = True
         self.current.effects.has_write_statement = True
         self._start_commit().prepare_with(send)
 
     def commit(self) -> None:
-        """End the transaction, through the log if it changed anything. Raises an error unless it has committed."""
+        """End the transaction, through the log if it changed anything.
+
+        Raises an error unless the transaction has committed.
+        """
         refuse_end_of_transaction()
         try:
             with self.committing(), self.request():
@@ -328,7 +339,8 @@ class Transaction(BaseTransaction):
         commit = self._commit
         if commit is not None and commit.prepared_state is not None:
             return True
-        # An OPEN transaction has a gid, or is idle on the server, only if an exception has interrupted its end.
+        # An OPEN transaction has a gid, or is idle on the server, only if an exception has interrupted the
+        # transaction's end.
         if commit is not None and commit.gid:
             return False
         return self.session.status not in (TransactionStatus.INERROR, TransactionStatus.IDLE)
@@ -365,7 +377,8 @@ class Transaction(BaseTransaction):
                 with self.internal():
                     self._end_on_server(session)
         except BaseException:
-            # Close the session if the transaction is still open, because the next statement would continue it.
+            # Close the session if the transaction is still open, because the next statement would continue that
+            # transaction.
             if session.status is not TransactionStatus.IDLE:
                 session.connection.pgconn.finish()
             raise
@@ -390,7 +403,8 @@ class Transaction(BaseTransaction):
         if session.status is TransactionStatus.ACTIVE:  # the outcome is unknown, and is left to the server
             session.connection.pgconn.finish()
 
-        # If the session is lost and the transaction has no entry, whatever it did to the session was rolled back.
+        # If the session is lost and the transaction has no entry, whatever the transaction did to the session was
+        # rolled back.
         may_have_committed = commit is not None and (commit.is_proposed or commit.is_applied)
         has_effects = may_have_committed or not session.connection.closed
         if has_effects:
@@ -401,7 +415,7 @@ class Transaction(BaseTransaction):
             self.router.release()
         if commit is not None and commit.is_applied and self.connection.closed:
             # The transaction has committed although its connection was lost. Treat that as a failover, so that
-            # ensure_connection() replaces the connection unless it had state (rule: sessions).
+            # ensure_connection() replaces the connection unless the connection had state (rule: sessions).
             self.router.is_failed_over = True
 
     def close(self) -> None:

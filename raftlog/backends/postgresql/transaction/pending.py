@@ -1,7 +1,7 @@
 """A transaction's open savepoints, and the LISTEN and UNLISTEN statements that wait for its commit.
 
 The transaction runs on the primary, but the application listens on this host's server. Those statements are therefore
-held back until the commit, and a rollback to a savepoint must discard the ones that followed it.
+held back until the commit, and a rollback to a savepoint must discard the ones that followed that savepoint.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class PendingActions:
         self._actions.append(Savepoint(name))
 
     def release(self, name: str) -> None:
-        """Remove the savepoint and those inside it, but keep their LISTEN statements."""
+        """Remove the savepoint and the ones inside it, but keep their LISTEN statements."""
         position = self._find_savepoint(name)
         if position is not None:
             self._actions[position:] = [action for action in self._actions[position:] if isinstance(action, Listen)]

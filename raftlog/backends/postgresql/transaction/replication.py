@@ -41,7 +41,7 @@ class Replication(ABC):
 
     @abstractmethod
     def reach_primary(self, begin_and_roll_back: Callable[[], None]) -> None:
-        """Make sure that the connection's latest session is on the primary, if need be by calling the function."""
+        """Ensure that the connection's latest database session is on the primary, calling the function if need be."""
 
     @abstractmethod
     def propose_upkeep(self, transaction: BaseTransaction, statement: UpkeepStatement) -> None:

@@ -1,11 +1,11 @@
 """Runs the project's functions and triggers in a savepoint, and finds out what they did (rule: stored code).
 
-The rows that such code writes are captured as usual. Its other effects show only in the catalogs, so observe() checks
-those after the statement:
+The rows that such code writes are captured as usual. The code's other effects show only in the catalogs, so observe()
+checks the catalogs after the statement:
 
-- A refreshed materialized view is recorded, so that every host gets its rows.
+- A refreshed materialized view is recorded, so that every host gets the view's rows.
 - After a schema change, or a TRUNCATE whose rows cannot be replicated, the statement is rolled back. The caller
-  can then run it again as a schema statement, which every host repeats.
+  can then run the statement again as a schema statement, which every host repeats.
 - A change to something that raftlog does not replicate, such as a role, is rolled back and refused. So is one that
   drops or empties raftlog's own objects.
 
@@ -60,11 +60,14 @@ class FirstRun(NamedTuple):
     """The transaction's state after stored code had changed the schema, before that was rolled back."""
 
     definitions: dict[str, str]  # of the objects that the transaction had created or altered
-    locks: dict[int, list[str]]  # the modes of its locks, by OID
+    locks: dict[int, list[str]]  # the modes of the transaction's locks, by OID
 
 
 class SchemaChanged(NotReplicable):
-    """Stored code has changed the schema, so its statement was rolled back. It can only be replicated as SQL."""
+    """Stored code has changed the schema, so its statement was rolled back.
+
+    The statement can only be replicated as SQL.
+    """
 
     def __init__(self, first_run: FirstRun) -> None:
         super().__init__(_UNREPEATABLE)
@@ -75,7 +78,8 @@ class _CatalogChanges(NamedTuple):
     """What a statement's code has done, according to a comparison of the catalogs."""
 
     refreshed_views: list[Refilled]
-    needs_sql: bool  # whether other hosts must repeat the statement, because rows and refreshes cannot describe it
+    # Whether other hosts must repeat the statement, because rows and refreshes cannot describe its effects.
+    needs_sql: bool
 
 
 def truncate_may_miss_rows(session: Session) -> bool:
@@ -111,7 +115,8 @@ def observe(current: CurrentTransaction) -> Iterator[None]:
         refuse_and_abort(session, CHANGES_OWN_OBJECTS)
 
     if after.is_read_only and not before.is_read_only:
-        # The code has made the transaction read-only. Releasing the savepoint would undo that, so it stays open.
+        # The code has made the transaction read-only. Releasing the savepoint would undo that change, so the savepoint
+        # stays open.
         session.run("CLOSE raftlog_before")
         current.note_read_only_savepoint("raftlog_code")
     else:
@@ -122,7 +127,7 @@ def observe(current: CurrentTransaction) -> Iterator[None]:
 
 @contextmanager
 def forbid_schema_changes(current: CurrentTransaction) -> Iterator[None]:
-    """Wrap a COPY or deferred triggers. Other hosts cannot repeat those, so they must not change the schema."""
+    """Wrap a COPY or deferred triggers. Other hosts cannot repeat either, so they must not change the schema."""
     try:
         with observe(current):
             yield
@@ -131,7 +136,10 @@ def forbid_schema_changes(current: CurrentTransaction) -> Iterator[None]:
 
 
 def _check_catalogs(session: Session, before: Counts, after: Counts) -> list[Refilled]:
-    """Return the views that a statement has refreshed. Rolls it back and raises if it has done more to the catalogs."""
+    """Return the views that a statement has refreshed.
+
+    After any other change to the catalogs, rolls the statement back and raises.
+    """
     if after.not_replicated != before.not_replicated:
         session.run(_UNDO)
         refuse_and_abort(session, _NOT_REPLICATED)
@@ -149,8 +157,8 @@ def _check_catalogs(session: Session, before: Counts, after: Counts) -> list[Ref
 def _compare_catalogs(session: Session) -> _CatalogChanges:
     """Compare the catalogs with their state before the statement.
 
-    Rolls the statement back and raises NotReplicable if other hosts would have to repeat it, but lack its temporary
-    objects.
+    Rolls the statement back and raises NotReplicable if other hosts would have to repeat the statement, but lack its
+    temporary objects.
     """
     old_rows, new_rows, temporary_rows = session.run(f"FETCH raftlog_before; {STATE}; SELECT pg_my_temp_schema() <> 0")
     before = CatalogState(*old_rows[0])

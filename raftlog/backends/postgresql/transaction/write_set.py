@@ -34,15 +34,16 @@ class FinalState(NamedTuple):
     """What the server reports about a transaction that is about to commit."""
 
     top: str  # of the stack of captured changes (capture/stack.py)
-    sequences: str | None  # JSON with the position of each sequence that it has used (capture/effects.sql)
-    counts: str | None  # JSON with the number of rows that it has written to each table (capture/effects.sql)
+    sequences: str | None  # JSON with the position of each sequence that the transaction has used (capture/effects.sql)
+    # JSON with the number of rows that the transaction has written to each table (capture/effects.sql).
+    counts: str | None
     schema_version: int | None
     isolation: str
     is_read_only: bool
 
     @property
     def has_snapshot(self) -> bool:
-        """Whether all of its statements see one snapshot."""
+        """Whether all of the transaction's statements see one snapshot."""
         return not self.isolation.startswith("read ")
 
 
@@ -60,7 +61,7 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
     altered = current.altering.describe(has_snapshot=final.has_snapshot) if current.altering else []
 
     differences = {name: as_sum(total) for name, total in summary.differences.items()}
-    if altered:  # it may have written to a table, and then renamed or dropped it
+    if altered:  # the transaction may have written to a table, and then renamed or dropped that table
         differences = {name: difference for name, difference in differences.items() if schema.find(name)}
     altered_tables = [each.table for each in altered]
     origin = Origin(
@@ -91,7 +92,7 @@ class _Summary:
 
     def __init__(self, table_schemas: dict[int, TableSchema]) -> None:
         self._table_schemas = table_schemas
-        self.differences: dict[str, int] = defaultdict(int)  # by table: how much its fingerprint changes
+        self.differences: dict[str, int] = defaultdict(int)  # by table: how much the table's fingerprint changes
         self.replayed: list[str] = []  # the tables of the large statements that are replicated as SQL
         self.feed = ChangeCollector()
 

@@ -3,7 +3,7 @@
 The row count and the checksum are the statement's *proof*: a node that gets the origin's has changed the same rows.
 
 RETURNING gives a few columns of each row, which is much cheaper than capturing the row with a trigger. A statement
-that deletes rows or sets constants has no values to compare, so SQLite sums up its keys without returning any rows.
+that deletes rows or sets constants has no values to compare, so SQLite sums up the keys without returning any rows.
 """
 
 from __future__ import annotations
@@ -43,7 +43,8 @@ def run_with_checksum(cursor: sqlite3.Cursor, schema: Schema, step: Replay, keys
         return _run_with_checksum_by_keys(cursor, schema, step, step.selection)
     returned = _checksum_expressions(schema, step)
     width = len(returned)
-    # Each foreign key adds a slice to the returned rows: a flag for whether the reference dangles, then its values.
+    # Each foreign key adds a slice to the returned rows: a flag for whether the reference dangles, then the key's
+    # values.
     slices: list[tuple[ForeignKey, slice]] = []
     for key in keys:
         expressions = _reference_expressions(step.table, key, is_delete=step.operation == DELETE)

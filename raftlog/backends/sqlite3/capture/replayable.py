@@ -34,8 +34,8 @@ class Program(NamedTuple):
     """What EXPLAIN shows about a statement that gives the same result on every host."""
 
     reads: set[str]  # tables
-    indexed: set[str]  # those of them that it reads through an index
-    python_functions: set[str]  # the functions that it calls and that are not built into SQLite
+    indexed: set[str]  # the ones that the statement reads through an index
+    python_functions: set[str]  # the functions that the statement calls and that are not built into SQLite
 
 
 class _Function(NamedTuple):
@@ -50,7 +50,7 @@ class _Function(NamedTuple):
 
 
 def as_replay(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any, table: str) -> Replay | None:
-    """Return the statement as a step without its proof, or None if its rows must be replicated instead."""
+    """Return the statement as a step without its proof, or None if the statement's rows must be replicated instead."""
     words = Words(sqlite_tokens(sql))
     target = schema.find(table)
     if target is None or target.resolves:
@@ -72,7 +72,8 @@ def as_replay(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any,
         if (order := _order_by_key(words, schema, program)) is None:
             return None
         sql += order
-    # With a selection, capture/proof.py evaluates the WHERE clause a second time. That is slow if it calls Python.
+    # With a selection, capture/proof.py evaluates the WHERE clause a second time. That is slow if the clause calls
+    # Python.
     is_cheap = _is_rowid(target) and not program.python_functions
     selection = _selection_of(sql) if is_cheap and isinstance(parameters, (list, tuple)) else None
     operation, reads = OPERATIONS[words[0]], sorted(program.reads)
@@ -80,11 +81,11 @@ def as_replay(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any,
 
 
 def _order_by_key(words: Words, schema: Schema, program: Program) -> str | None:
-    """Return the SQL that makes an INSERT … SELECT number its rows on every host as it would on the origin, or None."""
+    """Return the SQL that makes an INSERT … SELECT number its rows on every host as on the origin, or None."""
     source = _source_of(words, schema)
     if source is None or not _is_rowid(source):
         return None
-    # Rows that tie come in the order of the origin's plan, which is that of the key unless it uses an index.
+    # Rows that tie come in the order of the origin's plan, which is that of the key unless that plan uses an index.
     if source.name in program.indexed:
         return None
     key = f"{quoted(source.name)}.{quoted(source.first_key_column)}"
@@ -95,7 +96,8 @@ def _order_by_key(words: Words, schema: Schema, program: Program) -> str | None:
 def _selection_of(sql: str) -> Selection | None:
     """Return the WHERE clause of a statement that deletes the rows of its table, or sets only constants in them.
 
-    A query with that clause must find the same rows. A subquery rules that out, because it may see the changes.
+    A query with that clause must find the same rows. A subquery rules that out, because the subquery may see the
+    changes.
     """
     words = Words(sqlite_tokens(sql))
     numbered = any(words[at] == "?" and words[at + 1].isdigit() for at in range(len(words)))
@@ -132,7 +134,7 @@ def copies_only(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: An
 
 
 def _clock_calls(words: Words) -> Iterator[range]:
-    """Yield the positions of each CURRENT_TIMESTAMP, and of each STRFTIME('…', 'now') as Django's Now() gives it."""
+    """Yield the positions of each CURRENT_TIMESTAMP, and of each STRFTIME('…', 'now') in the form of Django's Now()."""
     for at in range(len(words)):
         if words[at] == "CURRENT_TIMESTAMP":
             yield range(at, at + 1)

@@ -1,8 +1,8 @@
-"""The authorizer callback, which SQLite consults about each action of a statement that it prepares.
+"""The authorizer callback, which SQLite consults about each action of a statement being prepared.
 
-It refuses statements that would commit rows on this host only, or produce different rows on each node, and it records
-the tables that a statement reads and writes. It is never removed or replaced, and asks the application's own authorizer
-first. Rule: host's write lock.
+The callback refuses statements that would commit rows on this host only, or produce different rows on each node, and
+records the tables that a statement reads and writes. The callback is never removed or replaced, and asks the
+application's own authorizer first. Rule: host's write lock.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ _AS_TEMPORARY: Final = {
     sqlite3.SQLITE_CREATE_VTABLE: sqlite3.SQLITE_CREATE_TEMP_TABLE,
     sqlite3.SQLITE_CREATE_VIEW: sqlite3.SQLITE_CREATE_TEMP_VIEW,
     sqlite3.SQLITE_CREATE_TRIGGER: sqlite3.SQLITE_CREATE_TEMP_TRIGGER,
-    sqlite3.SQLITE_INSERT: sqlite3.SQLITE_CREATE_TEMP_TABLE,  # into its schema table, for `CREATE TRIGGER temp.name`
+    # Into the temporary schema table, for `CREATE TRIGGER temp.name`.
+    sqlite3.SQLITE_INSERT: sqlite3.SQLITE_CREATE_TEMP_TABLE,
 }
 _REFUSED_TRIGGER: Final = (
     "triggers would fire again on every node, and this version of Python cannot disable them; use Python 3.12 "
@@ -48,33 +49,35 @@ _ROW_ACTIONS: Final = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, s
 
 
 class Authorizer:
-    """One connection's callback. Its attributes are set for each statement, with the connection's lock held.
+    """One connection's callback. The attributes are set for each statement, with the connection's lock held.
 
-    As a reentrant context manager, it takes that lock and allows every action, for raftlog's own statements.
+    As a reentrant context manager, the authorizer takes that lock and allows every action, for raftlog's own
+    statements.
     """
 
     def __init__(self, lock: ConnectionLock, callbacks: Callbacks) -> None:
-        # Like RowSink (capture/sink.py), this must not refer to the connection. The lock does, so it is not stored.
+        # Like RowSink (capture/sink.py), this must not refer to the connection. The lock does, so the lock is not
+        # stored.
         self._acquire = lock.acquire
         self._release = lock.release
         # Triggers are allowed only if the state machine can stop them from firing a second time.
         self.allows_triggers = can_switch_triggers_off()
         self._callbacks = callbacks
-        # Whether the application's statement runs in a transaction that is ready to capture its rows.
+        # Whether the application's statement runs in a transaction that is ready to capture the statement's rows.
         self._may_write = False
-        # Whether statements may write to raftlog's own tables. ApplyPort sets it.
+        # Whether statements may write to raftlog's own tables. ApplyPort sets this.
         self.allows_own_tables = False
         # Whether the statement is replicated as SQL, in which case its rows need no capture triggers.
         self._is_replayed = False
         self.preparing: StatementInfo | None = None  # the application's current or most recent statement
-        # The modules of the virtual tables that this transaction created. Transaction._reset() clears it.
+        # The modules of the virtual tables that this transaction created. Transaction._reset() clears this.
         self.modules: set[str] = set()
-        # The tables that have capture triggers, and those that the statement writes to although they have none.
+        # The tables that have capture triggers, and the tables that the statement writes to although they have none.
         self._captured_tables: Container[str] = ()
         self.missing_triggers: set[str] = set()
         # Tables whose rows are not captured. SQLite itself ensures that only their modules write to the `shadows`.
         self.virtual_tables: VirtualTables = NO_VIRTUAL_TABLES
-        # Why the last statement was refused, or "". The caller clears it before each statement.
+        # Why the last statement was refused, or "". The caller clears this before each statement.
         self.refusal = ""
 
     def allow_captured_writes(
@@ -110,7 +113,10 @@ class Authorizer:
     def __call__(
         self, action: int, first: str | None, second: str | None, database: str | None, trigger_or_view: str | None
     ) -> int:
-        """`first` and `second` depend on the action. `trigger_or_view` is None unless one of those causes it."""
+        """`first` and `second` depend on the action.
+
+        `trigger_or_view` is None unless a trigger or view causes the action.
+        """
         if self._callbacks.authorizer is not None and not (trigger_or_view or "").startswith(OWN_TRIGGER_PREFIX):
             answer: int = self._callbacks.on_action(action, first, second, database, trigger_or_view)
             if answer == sqlite3.SQLITE_IGNORE and self._may_write:
@@ -159,7 +165,8 @@ class Authorizer:
 
     def _refusal_of(self, action: int, first: str, second: str | None, info: StatementInfo | None) -> str:
         if action in _ROW_ACTIONS:
-            # SQLite reports an update of sqlite_master when it opens a virtual table. It refuses a real one by itself.
+            # SQLite reports an update of sqlite_master when opening a virtual table. SQLite refuses a real update by
+            # itself.
             opens_virtual_table = action == sqlite3.SQLITE_UPDATE and first == "sqlite_master"
             if opens_virtual_table or first in self.virtual_tables.shadows:
                 return ""
@@ -189,7 +196,7 @@ class Authorizer:
         return ""
 
     def _is_schema(self, info: StatementInfo) -> bool:
-        """Return whether this is a schema statement. That includes a SELECT whose functions write."""
+        """Return whether this is a schema statement. This includes a SELECT whose functions write."""
         return self._is_replayed and info.kind is not StatementKind.WRITE
 
     def _row_refusal(self, table: str, info: StatementInfo | None) -> str:

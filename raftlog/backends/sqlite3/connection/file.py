@@ -1,8 +1,8 @@
-"""The database file: only the node creates it, and connections detect when it is deleted, renamed or replaced.
+"""The database file: only the node creates it, and connections detect when the file is deleted, renamed or replaced.
 
 SQLite keeps reading and writing a file that has been unlinked, and creates an empty one in its place. Applications
-therefore open the file with `mode=rw`, which never creates it, and check before each transaction that the path still
-refers to the open file. That costs one os.stat(), about a microsecond. Rule: installed snapshots.
+therefore open the file with `mode=rw`, which never creates it, and check before each transaction that the path
+still refers to the open file. The check costs one os.stat(), about a microsecond. Rule: installed snapshots.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class DatabaseFile:
 
 
 def is_complete(path: str) -> bool:
-    """Return whether the database file exists and the node has finished filling it."""
+    """Return whether the database file exists and the node has finished filling the file."""
     return os.path.exists(path) and not os.path.exists(path + FILLING)
 
 
@@ -67,7 +67,7 @@ def open_existing(path: str, connect: Callable[[str], Raw]) -> tuple[Raw, Databa
         connection = connect(f"file:{quote(path)}?mode=rw")
         if file.is_same():
             return connection, file
-        sqlite3.Connection.close(connection)  # it has no StatementInterceptor yet
+        sqlite3.Connection.close(connection)  # the connection has no StatementInterceptor yet
     raise DatabaseReplaced(
         f"the database file {path} was replaced {ATTEMPTS} times while it was being opened. Try again"
     )

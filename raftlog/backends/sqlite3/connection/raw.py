@@ -40,7 +40,7 @@ _ALLOWED_OPTIONS: Final = (
     "TRIGGER_EQP",
     "TRUSTED_SCHEMA",
 )
-# The descriptor of the text_factory that the sqlite3 module really uses. Connection.text_factory hides it.
+# The descriptor of the text_factory that the sqlite3 module really uses. Connection.text_factory hides this descriptor.
 _REAL_TEXT_FACTORY: Final[Any] = vars(sqlite3.Connection)["text_factory"]
 
 
@@ -65,7 +65,8 @@ class Interceptor(Protocol):
 class GuardedCursor(sqlite3.Cursor):
     """A cursor whose statements go through the StatementInterceptor, which calls clear() before each one.
 
-    Callers of run(), read_ahead() and fail_fetches() hold the connection's lock. The fetch methods take it themselves.
+    Callers of run(), read_ahead() and fail_fetches() hold the connection's lock. The fetch methods take the lock
+    themselves.
     """
 
     connection: Connection
@@ -73,7 +74,8 @@ class GuardedCursor(sqlite3.Cursor):
     _rows: Iterator[Any] | None = None
     # The error that fail_fetches() recorded, if the rest of the result cannot be fetched.
     _fetch_error: Exception | None = None
-    # The row count of a statement that raftlog has carried out without this cursor, or None if the cursor ran it.
+    # The row count of a statement that raftlog has carried out without this cursor, or None if the cursor ran the
+    # statement.
     _rowcount: int | None = None
 
     @property
@@ -139,7 +141,7 @@ class GuardedCursor(sqlite3.Cursor):
                 self._rows = iter(self._with_text_factory(super().fetchall))
 
     def read_ahead_within(self, max_rows: int) -> bool:
-        """Like read_ahead(). If the result has more than `max_rows` rows, discard it and return False."""
+        """Like read_ahead(). If the result has more than `max_rows` rows, discard the result and return False."""
         if self._rows is not None:
             return True
         rows = self._with_text_factory(super().fetchmany, max_rows + 1)
@@ -334,7 +336,7 @@ class Connection(sqlite3.Connection):
 
     @property
     def total_changes(self) -> int:
-        super().total_changes  # noqa: B018  (it raises if the connection is closed)
+        super().total_changes  # noqa: B018  (this raises if the connection is closed)
         return self.counted_changes
 
     @property
@@ -380,7 +382,7 @@ class Connection(sqlite3.Connection):
     create_collation = _function_creator("create_collation")
     create_function = _function_creator("create_function")
     create_window_function = _function_creator("create_window_function")
-    if hasattr(sqlite3.Connection, "load_extension"):  # it depends on how Python was built
+    if hasattr(sqlite3.Connection, "load_extension"):  # this depends on how Python was built
         enable_load_extension = _extension_loader("enable_load_extension")
         load_extension = _extension_loader("load_extension")
 
@@ -450,7 +452,7 @@ class Connection(sqlite3.Connection):
         for blob in self._blobs or ():
             try:
                 blob.tell()
-            except sqlite3.ProgrammingError:  # it is closed
+            except sqlite3.ProgrammingError:  # the blob is closed
                 continue
             raise NotReplicable("a connection cannot write while it has a blob from blobopen(); close the blob first")
 

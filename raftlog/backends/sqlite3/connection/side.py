@@ -1,8 +1,9 @@
 """Opens an SQLite file for raftlog's own use, with the project's functions, collations and extensions.
 
 A CHECK constraint, an index or a generated column may call anything that the project's connections have, and SQLite
-needs it to check, copy or even count the rows. So the connection is set up as Django sets up its own: by the backend's
-get_new_connection(), the `init_command` option and the receivers of `connection_created`. It captures nothing.
+needs those functions to check, copy or even count the rows. So the connection is set up as Django sets up its own
+connections: by the backend's get_new_connection(), the `init_command` option and the receivers of `connection_created`.
+This connection captures nothing.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from typing import Any, Final
 from django.db import connections
 from django.db.backends.signals import connection_created
 
-# The project's setup must not change the file, lock it, or restrict what raftlog does with it.
+# The project's setup must not change or lock the file, or restrict what raftlog does with the file.
 _IGNORED_PRAGMAS: Final = frozenset(
     {
         "application_id",
@@ -40,7 +41,7 @@ class SideConnection(sqlite3.Connection):
         super().__init__(database, **options)
         try:
             is_read_only = database.endswith("?mode=ro")
-            # Switching to WAL mode writes to the file, unless that is already its mode.
+            # Switching to WAL mode writes to the file, unless the file is already in that mode.
             keeps_mode = is_read_only and self.execute("PRAGMA journal_mode").fetchone() != ("wal",)
         except sqlite3.Error:
             self.close()

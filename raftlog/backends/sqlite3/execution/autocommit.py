@@ -1,7 +1,7 @@
 """Runs a statement that writes in autocommit mode, in a transaction of its own (rule: retries).
 
-raftlog can repeat such a statement without the application's help. Its first attempt therefore runs without the
-cluster's write lock, and only later ones take it.
+raftlog can repeat such a statement without the application's help. The first attempt therefore runs without the
+cluster's write lock, and only later ones take that lock.
 """
 
 from __future__ import annotations
@@ -44,8 +44,8 @@ def _may_retry(attempt: int, conflict: TransactionConflict) -> bool:
 def _attempt(transaction: Transaction, run: Callable[[], None], attempt: int) -> None:
     """Begin, run and commit.
 
-    A statement that fails or changes nothing proposes no entry, so nothing certifies that it saw current rows. If it
-    ran without the cluster's write lock, it is therefore repeated under that lock.
+    A statement that fails or changes nothing proposes no entry, so nothing certifies that the statement saw current
+    rows. If the statement ran without the cluster's write lock, it is therefore repeated under that lock.
     """
     transaction.state = State.BEGUN
     transaction.has_proposed = False

@@ -1,12 +1,12 @@
 """Fast path for a simple INSERT in autocommit mode, as `create()` generates it (rule: insert fast path).
 
-Normally a write runs locally, its row changes are captured, and it is rolled back before the changes are replicated.
-When the stored values can be predicted, this module skips the local run and proposes the rows directly. They get their
-keys when the entry is applied, so concurrent inserts are in order without a lock. Otherwise, or if the log refuses a
-row, the statement runs as usual, so that any error is raised where Django expects it.
+Normally a write runs locally, the row changes are captured, and the write is rolled back before the changes are
+replicated. When the stored values can be predicted, this module skips the local run and proposes the rows directly.
+They get their keys when the entry is applied, so concurrent inserts are in order without a lock. Otherwise, or if the
+log refuses a row, the statement runs as usual, so that any error is raised where Django expects the error.
 
 The compiler announces the statement (overrides.py), which then passes through Django's cursor like any other. Query
-logging and execute wrappers therefore see it. If a wrapper changes the SQL, the statement runs as usual.
+logging and execute wrappers therefore see the statement. If a wrapper changes the SQL, the statement runs as usual.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ class FastInsert:
         self._tables: dict[str, PredictableTable | None] = {}
 
     def add(self, sql: str, parameters: Parameters) -> list[int] | None:
-        """Add the rows of the announced statement and return their keys, or None if it must run as usual.
+        """Add the rows of the announced statement and return their keys, or None if the statement must run as usual.
 
         Raises DatabaseLocked, TransactionNotProposed or TransactionOutcomeUnknown.
         """
@@ -201,7 +201,7 @@ class FastInsert:
             return None
         if _UNPREDICTABLE.search(_FIELD_CHECKS.sub("", definition)):
             return None
-        if declared.keys() != table_schema.positions.keys():  # it has a generated column
+        if declared.keys() != table_schema.positions.keys():  # the table has a generated column
             return None
         affinities = [affinity(declared[name]) for name in table_schema.columns]
         required = required - {table_schema.autoincrement}

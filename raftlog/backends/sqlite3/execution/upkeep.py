@@ -33,7 +33,7 @@ from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.backends")
 
-# ANALYZE holds the host's write lock. If it takes longer than this many seconds, it starts over with a sample.
+# ANALYZE holds the host's write lock. If ANALYZE takes longer than this many seconds, it starts over with a sample.
 EXACT_TIME: Final = 1.0
 SAMPLE_ROWS: Final = 1_000  # of each index
 CHECK_STEPS: Final = 50_000  # SQLite virtual machine steps between two checks of the clock
@@ -41,7 +41,7 @@ OPTIMIZE_WAIT: Final = 0.5  # seconds that PRAGMA optimize waits for the host's 
 OPTIMIZE_PAUSE: Final = 60.0  # seconds for which PRAGMA optimize does nothing in this process after a failure
 ONLY_LIST: Final = 1  # with this bit in its argument, PRAGMA optimize lists its statements instead of running them
 
-# The monotonic time before which PRAGMA optimize does nothing, because it has failed. Any thread may set it.
+# The monotonic time before which PRAGMA optimize does nothing, because the PRAGMA has failed. Any thread may set this.
 _optimizes_from = -inf
 
 
@@ -94,7 +94,7 @@ def _run_locally(transaction: Transaction, cursor: GuardedCursor, sql: str, para
 
 
 def _optimize(transaction: Transaction, mask: int) -> None:
-    """Analyze the tables that SQLite suggests. Projects do this for every connection, so it never raises."""
+    """Analyze the tables that SQLite suggests. Projects do this for every connection, so this function never raises."""
     global _optimizes_from
     if clock.monotonic() < _optimizes_from:
         return
@@ -173,7 +173,7 @@ def _pragma_set(transaction: Transaction, pragma: str, value: int) -> Iterator[N
 
 def _vacuum(transaction: Transaction, alias: str) -> None:
     """Vacuum every member, as `raft vacuum` does. Only a failure on this host is an error."""
-    # snapshot.py imports models, which Django cannot load before it has loaded the backend.
+    # snapshot.py imports models, which Django cannot load before the backend.
     from raftlog.backends.sqlite3.snapshot import vacuum
 
     settings = load_settings()

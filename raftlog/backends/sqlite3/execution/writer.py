@@ -43,8 +43,8 @@ class Writer:
 
     def __init__(self, transaction: Transaction) -> None:
         self._transaction = transaction
-        # An *execution* runs the statement with one set of parameters. If it fails, SQLite undoes only that execution,
-        # so this many captured changes remain.
+        # An *execution* runs the statement with one set of parameters. If an execution fails, SQLite undoes only that
+        # execution, so this many captured changes remain.
         self._changes_before_execution = 0
         # How many changes raftlog had captured, and SQLite had counted, before the running statement.
         self._captured_before = 0
@@ -117,7 +117,8 @@ class Writer:
 
         The authorizer refuses a statement that writes to tables without capture triggers. The triggers are then
         installed and the statement is retried. With `may_replay`, a statement that changes too many rows is stopped,
-        and then run again and recorded as SQL. If that would be unsafe, it is captured again without the limit.
+        and then run again and recorded as SQL. If that would be unsafe, the statement is captured again without the
+        limit.
         """
         transaction = self._transaction
         authorizer = transaction.authorizer
@@ -159,7 +160,7 @@ class Writer:
         transaction = self._transaction
         sql = info.sql
         if self._has_no_triggers(info):
-            # SQLite consults the authorizer only when it prepares a statement, and prepared statements are cached by
+            # SQLite consults the authorizer only when preparing a statement, and prepared statements are cached by
             # their text. A plain sqlite3.Cursor could therefore run the same SQL later without being refused, and no
             # trigger would notice the write. The comment gives this statement a different text.
             sql += "\n/* raftlog */"
@@ -270,7 +271,7 @@ class Writer:
         return True
 
     def _foreign_keys_at_risk(self, step: Replay) -> list[ForeignKey]:
-        """Return the foreign keys that the statement may violate. SQLite would check those only on COMMIT."""
+        """Return the foreign keys that the statement may violate. SQLite would check those keys only on COMMIT."""
         schema = self._transaction.capture.schema
         if not self._transaction.database.pragma("foreign_keys"):
             return []
@@ -290,7 +291,8 @@ class Writer:
     ) -> None:
         """Run a statement and record it as SQL.
 
-        If it creates a trigger that cannot be replicated, `undo` is called with the error and must roll it back.
+        If the statement creates a trigger that cannot be replicated, `undo` is called with the error and must roll the
+        statement back.
         """
         transaction = self._transaction
         authorizer = transaction.authorizer

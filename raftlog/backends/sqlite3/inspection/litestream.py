@@ -1,7 +1,7 @@
 """Detects Litestream, which writes to the SQLite file that it backs up, and so makes a host diverge.
 
-Its tables show that it has run on a database, even if it is in another container or starts again at the next boot. On a
-host that has no database yet, only its process shows.
+Litestream's tables show that Litestream has run on a database, even if it is in another container or starts again at
+the next boot. On a host that has no database yet, only the Litestream process shows.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ def litestream_problem(alias: str) -> str:
 
 def _processes_that_replicate(database: Path) -> Iterator[str]:
     for process in sorted(PROCESSES.glob("[0-9]*")):
-        with contextlib.suppress(OSError):  # it has ended, or its files belong to another user
+        with contextlib.suppress(OSError):  # the process has ended, or its files belong to another user
             program, *arguments = os.fsdecode((process / "cmdline").read_bytes()).split("\0")
             if Path(program).name == "litestream" and arguments[:1] == ["replicate"]:
                 named = {(process / "cwd" / path).resolve() for path in _paths_in(process, arguments)}

@@ -1,4 +1,4 @@
-"""Reads a virtual table through its module, so that hosts can compare its contents however each one stores them.
+"""Reads a virtual table through its module, so that hosts can compare the contents however each one stores them.
 
 The functions are stateless and run in the thread of the caller's connection.
 """
@@ -12,7 +12,7 @@ from typing import Any, Final
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.backends.sqlite3.schema.virtual_tables import VirtualTables
 
-# Full-text module -> the module that lists the terms in its index, and that module's extra arguments.
+# Full-text module -> the module that lists the terms in the index, and that module's extra arguments.
 _VOCABULARIES: Final = {"fts5": ("fts5vocab", ", 'instance'"), "fts4": ("fts4aux", ""), "fts3": ("fts4aux", "")}
 _VOCABULARY: Final = "raftlog_vocabulary"
 
@@ -35,7 +35,7 @@ def passes_integrity_check(run: Callable[[str], Any], virtual_tables: VirtualTab
 def read_virtual_table(
     run: Callable[[str], Iterable[Any]], virtual_tables: VirtualTables, name: str
 ) -> Iterator[tuple[Any, ...]]:
-    """Yield all rows of a virtual table and all terms in its index. `run` executes a statement and returns its rows."""
+    """Yield all rows of a virtual table and all terms in its index. `run` executes a statement and returns the rows."""
     if not has_own_content(virtual_tables, name):
         return
     vocabulary, arguments = _VOCABULARIES.get(virtual_tables.modules[name], ("", ""))

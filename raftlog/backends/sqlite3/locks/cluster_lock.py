@@ -1,12 +1,13 @@
 """Decides when a connection's transaction takes the cluster's write lock (rules: retries, cluster's write lock).
 
-A transaction runs *optimistically*, without the lock, only if raftlog would retry it after a conflict: a single
-statement, or a request or function that has not committed anything yet. Every other transaction takes the lock, and so
-does a retry.
+A transaction runs *optimistically*, without the lock, only if raftlog would retry the transaction after a conflict: a
+single statement, or a request or function that has not committed anything yet. Every other transaction takes the lock,
+and so does a retry.
 
 The lock is taken when SQLite would take its own write lock: at BEGIN IMMEDIATE, or at the first write. A retry
-takes it earlier, before it reads, so that it cannot conflict again. A schema change holds the lock across any number of
-transactions, in which case it is called the *schema lock*. PostgreSQL uses the locks of the primary's server instead.
+takes the lock earlier, before reading, so that the retry cannot conflict again. A schema change holds the lock across
+any number of transactions, in which case the lock is called the *schema lock*. PostgreSQL uses the locks of the
+primary's server instead.
 """
 
 from __future__ import annotations
@@ -42,8 +43,8 @@ class TransactionWriteLock:
         # Whether each of those locks has been taken, even if it is None for that reason.
         self._has_transaction_lock = False
         self.has_schema_lock = False
-        self._is_only_for_commit = False  # whether the transaction wrote without the lock, and took it to commit
-        # The lock is granted through the log, so the connection that applies the log must never wait for it.
+        self._is_only_for_commit = False  # whether the transaction wrote without the lock, and took the lock to commit
+        # The lock is granted through the log, so the connection that applies the log must never wait for the lock.
         self.is_exempt = False
 
     @property
@@ -109,8 +110,8 @@ class TransactionWriteLock:
         with forks.using_node:
             held = self._log.take_write_lock(self, timeout, is_schema_lock=is_schema_lock)
             if held is not None:
-                # A thread renews the lock, and uWSGI's master stops its threads when it is not using the node. So the
-                # node counts as in use until _release().
+                # A thread renews the lock, and uWSGI's master stops its threads when the master is not using the node.
+                # So the node counts as in use until _release().
                 forks.using_node.__enter__()
         return held
 
@@ -139,7 +140,7 @@ class TransactionWriteLock:
 
 
 class NoClusterLock(TransactionWriteLock):
-    """The lock of a test database. It is never taken, because the host's write lock orders all writers."""
+    """The lock of a test database. This lock is never taken, because the host's write lock orders all writers."""
 
     @property
     def is_needed(self) -> bool:

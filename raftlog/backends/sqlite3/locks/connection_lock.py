@@ -15,7 +15,8 @@ from typing import Any, TypeVar
 
 Result = TypeVar("Result")
 
-# Held during a fork. Other threads take it to open a connection or to re-enter SQLite, and so wait for the fork to end.
+# Held during a fork. Other threads take this lock to open a connection or to re-enter SQLite, and so wait for the fork
+# to end.
 fork_lock = threading.Lock()
 
 
@@ -30,10 +31,11 @@ class ConnectionLock:
         self.__enter__ = self._lock.acquire
         self.acquire = self._lock.acquire
         self.release = self._lock.release
-        # Called with each error that leaves a `with` block. The Transaction sets it, to report an interrupt by the
+        # Called with each error that leaves a `with` block. The Transaction sets this, to report an interrupt by the
         # watchdog as a conflict.
         self.on_error: Callable[[BaseException], None] = lambda error: None
-        # Whether the holder is waiting outside SQLite, so that other threads may fork. It is cleared under `fork_lock`.
+        # Whether the holder is waiting outside SQLite, so that other threads may fork. This is cleared under
+        # `fork_lock`.
         self.is_outside_sqlite = False
 
     def outside_sqlite(self, wait: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:

@@ -27,16 +27,20 @@ class Watchdog:
         self.start_over()
 
     def start_over(self) -> None:
-        """Reset to having no thread and no write locks. A forked child calls this, because it inherits neither."""
-        # Protects the fields below. Callbacks run without it.
+        """Reset to having no thread and no write locks.
+
+        A forked child calls this, because it inherits neither.
+        """
+        # Protects the fields below. Callbacks run without this lock.
         self._condition = threading.Condition()
         self._watched: dict[object, _Watch] = {}  # by write lock
         self._thread: threading.Thread | None = None  # started by the first watch(), and never stopped
-        # When the thread will next wake up, or infinity if it is idle. A later deadline does not need to wake it.
+        # When the thread will next wake up, or infinity if it is idle. A later deadline needs no wakeup.
         self._wakes_at = inf
 
     def watch(self, write_lock: object, limit: float, on_expired: OnExpired) -> None:
-        if forks.is_uwsgi_master():  # a thread that wakes during its fork would leave the child without the GIL
+        # A thread that wakes during the master's fork would leave the child without the GIL.
+        if forks.is_uwsgi_master():
             return
         deadline = clock.monotonic() + limit
         with self._condition:

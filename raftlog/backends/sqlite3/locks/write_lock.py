@@ -1,7 +1,7 @@
 """The host's write lock: one blocking lock per database file, shared by all threads and processes.
 
 SQLite's own busy handler polls, so unlucky writers can wait for seconds. Here writers queue on a `flock`, which the
-kernel hands on, and releases when its process exits. The lock file describes the holder. The state machine has
+kernel hands on, and releases when the holder's process exits. The lock file describes the holder. The state machine has
 priority over waiting writers. An in-memory database uses an in-process lock instead. Rule: host's write lock.
 """
 
@@ -32,28 +32,31 @@ LONG_WAIT: Final = 2.0  # seconds; the node reports a problem if the state machi
 _PID_WIDTH: Final = 20
 _MAX_DESCRIPTION_BYTES: Final = 400
 
-# Name of an in-memory database -> its lock. It is changed by a single setdefault(), which is atomic.
+# Name of an in-memory database -> its lock. The dict is changed by a single setdefault(), which is atomic.
 _memory_locks: dict[str, threading.Lock] = {}
 
 
 class WriteLock:
-    """One connection's handle on the write lock. One thread uses it at a time, but any thread may call waits_for().
+    """One connection's handle on the write lock.
 
-    Writers line up on `_queue`. Only the first polls for the write lock itself, and it yields to the state machine.
+    One thread uses the handle at a time, but any thread may call waits_for().
+
+    Writers line up on `_queue`. Only the first polls for the write lock itself, and yields to the state machine.
     The state machine therefore waits for at most one open transaction, and never for a queued writer.
     """
 
     def __init__(self, database: str, *, in_memory: bool) -> None:
         # Whether this connection holds the write lock.
         self.held = False
-        # Whether this is the node's connection, which has priority. ApplyPort and host_write_lock() set it.
+        # Whether this is the node's connection, which has priority. ApplyPort and host_write_lock() set this.
         self.goes_first = False
         # When the state machine started waiting, or 0 if it is not waiting.
         self.waiting_since = 0.0
         self._in_memory = in_memory
         self._holds_queue = False  # whether release() must release `_queue`, too
-        # Three lock files. A writer holds `_queue` until it releases the write lock, so the other writers block there.
-        # The state machine holds `_priority` while it waits for the write lock, so that no writer can overtake it.
+        # Three lock files. A writer holds `_queue` until releasing the write lock, so the other writers block there.
+        # The state machine holds `_priority` while waiting for the write lock, so that no writer can overtake the state
+        # machine.
         self._write_lock = _FileLock(f"{database}-write-lock", database)
         self._queue = _FileLock(f"{database}-write-lock-queue", database)
         self._priority = _FileLock(f"{database}-write-lock-first", database)
@@ -62,10 +65,11 @@ class WriteLock:
         _write_locks.add(self)
 
     def take(self, timeout: float = inf, *, skip_queue: bool = False) -> bool:
-        """Wait for the write lock, and return whether this connection got it within `timeout` seconds.
+        """Wait for the write lock, and return whether this connection got the lock within `timeout` seconds.
 
         A wait in the queue cannot time out. A connection that may keep the lock for long therefore passes `skip_queue`,
-        so that no other writer is stuck there behind it. The node's connection always waits without a limit.
+        so that no other writer is stuck there behind that connection. The node's connection always waits without a
+        limit.
         """
         if self.held:
             return True
@@ -136,7 +140,10 @@ class WriteLock:
             self._queue.release()
 
     def holder_pid(self) -> int:
-        """Return the PID that last took the write lock, or 0 if unknown. It may have released the lock since."""
+        """Return the PID that last took the write lock, or 0 if unknown.
+
+        That process may have released the lock since.
+        """
         text = os.pread(self._write_lock.open(), _PID_WIDTH, 0).strip()
         return int(text) if text.isdigit() else 0
 
@@ -174,7 +181,7 @@ class WriteLock:
             lock.close()
 
     def __del__(self) -> None:
-        # A thread may end without closing its connection. The write lock must not outlive that.
+        # A thread may end without closing its connection. The write lock must not outlive the connection.
         self.close()
 
     def forked(self) -> None:

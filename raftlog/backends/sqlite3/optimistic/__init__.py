@@ -8,5 +8,6 @@ Other hosts commit while such a transaction runs, so it has three more concerns:
   (hold_watch.py, hold_limit.py), it is rolled back and later redone (pause.py, redo.py).
 - A simple INSERT depends on so little that it need not run locally at all (execution/fast_insert.py).
 
-A deferred transaction that takes the lock has a read set too, because it reads before its first write takes the lock.
+A deferred transaction that takes the lock has a read set too, because such a transaction reads before its first write
+takes the lock.
 """

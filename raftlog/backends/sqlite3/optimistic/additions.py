@@ -1,8 +1,8 @@
 """Recognizes an UPDATE that adds to integer columns, as `update(n=F("n") + 1)` generates it (rule: additions).
 
-The statement runs locally like any other. Its captured rows are then replaced with an Addition step, which each host
-evaluates at the entry's position (apply/additions.py), and the statement is left out of the read set. Any statement
-that is not recognized here keeps its captured rows.
+The statement runs locally like any other. The statement's captured rows are then replaced with an Addition step, which
+each host evaluates at the entry's position (apply/additions.py), and the statement is left out of the read set. Any
+statement that is not recognized here keeps its captured rows.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _TEST: Final = (
     r'(?P<negated>NOT )?"(?P<column>\w+)"'
     r"(?: IS (?:NOT )?NULL| [<>]=? \?|(?P<equality> = \?| IN \((?:\?, )*\?\)))?"
 )
-# What a CHECK may consist of, besides columns and constants. None of it can raise an error, whatever the row holds.
+# What a CHECK may consist of, besides columns and constants. None of these can raise an error, whatever the row holds.
 _SAFE_WORDS: Final = frozenset({"AND", "OR", "NOT", "IS", "NULL", "IN", "BETWEEN", "JSON_VALID"})
 _SAFE_SIGNS: Final = r"[-+*/<>=!(),.]|\d+(\.\d+)?"
 _CUSTOM_COLLATION: Final = r'(?i)\bCOLLATE\b(?!\s*"?(?:BINARY|NOCASE|RTRIM)\b)'
@@ -60,15 +60,15 @@ class ParsedAddition(NamedTuple):
     where: str
     first_where_parameter: int  # the position of the first parameter in `where`
     tested: set[str]  # the columns in `where`
-    searched: set[str]  # those of them that must equal a parameter
+    searched: set[str]  # the ones that must equal a parameter
 
 
 class AdditionColumns(NamedTuple):
     """What an addition may do with the columns of one table."""
 
-    changeable: frozenset[str] = frozenset()  # those that are neither unique nor part of a foreign key
+    changeable: frozenset[str] = frozenset()  # the columns that are neither unique nor part of a foreign key
     searchable: frozenset[str] = frozenset()  # the first column of the key and of each index
-    indexed: frozenset[str] = frozenset()  # those in any index
+    indexed: frozenset[str] = frozenset()  # the columns in any index
     names: frozenset[str] = frozenset()  # all columns
 
 
@@ -154,8 +154,8 @@ def _columns_of(schema: Schema, table: SQLiteTable) -> AdditionColumns:
         or table.watched is not None
         or table.resolves
         or any(index.is_computed for index in indexes)
-        or not declared.keys() <= table.positions.keys()  # it has a generated column
-        or "ANY" in map(str.upper, declared.values())  # its affinity depends on whether the table is STRICT
+        or not declared.keys() <= table.positions.keys()  # the table has a generated column
+        or "ANY" in map(str.upper, declared.values())  # that type's affinity depends on whether the table is STRICT
         or _has_unsafe_check(definition)
         or re.search(_CUSTOM_COLLATION, definition)
     ):
@@ -178,7 +178,7 @@ class Additions:
         # The cached results of columns(), and the table schemas that they were computed from.
         self._columns: dict[str, AdditionColumns] = {}
         self._table_schemas: dict[str, SQLiteTable] = {}
-        self.tables: set[str] = set()  # those that the open transaction has added to
+        self.tables: set[str] = set()  # the tables that the open transaction has added to
 
     def columns(self, name: str) -> AdditionColumns:
         if not is_replicated(name) or (table := self._capture.schema.find(name)) is None:

@@ -44,7 +44,7 @@ class Dependencies:
     def record_as_addition(self, info: StatementInfo, parameters: Any, start: int) -> bool:
         """Turn the statement that has just run into an addition, and return whether that was possible.
 
-        `start` is the position of its first captured change.
+        `start` is the position of the statement's first captured change.
         """
         addition = parse_addition(info.sql, parameters)
         if addition is None:
@@ -60,7 +60,8 @@ class Dependencies:
         """Record what the transaction has learned from the changes from `start` on, which a savepoint rolls back."""
         sink = self._capture.sink
         self.read_set.add_undone(sink.changes.between(start, len(sink.changes)), sink.table_schemas)
-        # The application has seen the row count of an addition, which no host checks once it is out of the entry.
+        # The application has seen the row count of an addition, which no host checks once the addition is out of the
+        # entry.
         undone = sink.changes.between(start, len(sink.changes))
         self.read_set.add_tables({change.table for change in undone if isinstance(change, Addition)})
 
@@ -96,4 +97,4 @@ class Dependencies:
         reads = self.read_set.resolve()
         write_set.read_tables = sorted(reads.tables | builder.read_tables)
         write_set.read_rows = [[builder.table_of(table_schema), *key] for (_, key), table_schema in reads.rows.items()]
-        write_set.tables = builder.tables  # now with those that were only read
+        write_set.tables = builder.tables  # now with the tables that were only read

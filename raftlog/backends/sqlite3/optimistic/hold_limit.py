@@ -10,7 +10,7 @@ from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
 from raftlog.utils import clock
 
 IDLE_LIMIT: Final = 0.005  # seconds without a statement after which the transaction releases the lock
-HOLD_LIMIT: Final = 0.25  # seconds after which even a busy transaction releases it, between two statements
+HOLD_LIMIT: Final = 0.25  # seconds after which even a busy transaction releases the lock, between two statements
 INTERRUPT_AFTER: Final = 1.0  # further seconds after which a running statement is interrupted
 REPEAT_INTERVAL: Final = 0.02  # seconds between checks after HOLD_LIMIT
 
@@ -19,8 +19,8 @@ class HoldLimit:
     """Watches one transaction while it holds the host's write lock.
 
     Args:
-        is_exempt: Returns whether the transaction has the cluster's write lock. Any thread may call it.
-        release: Releases the host's write lock. It is called with the connection's lock held.
+        is_exempt: Returns whether the transaction has the cluster's write lock. Any thread may call this.
+        release: Releases the host's write lock. This is called with the connection's lock held.
     """
 
     def __init__(
@@ -38,12 +38,12 @@ class HoldLimit:
         self._began_at = clock.monotonic()
         self._used_at = self._began_at  # when the last statement began
         self._ends_at = self._began_at + HOLD_LIMIT
-        # `_is_active` changes only under both the connection's lock and `_guard`, so either is enough to read it. The
-        # guard is held during an interrupt, so that none can arrive after end().
+        # `_is_active` changes only under both the connection's lock and `_guard`, so either is enough to read the
+        # field. The guard is held during an interrupt, so that none can arrive after end().
         self._guard = threading.Lock()
         self._is_active = True
         self.exceeded_at = 0.0  # when check() first found HOLD_LIMIT exceeded, or 0
-        # Whether check() has interrupted a statement. It stays true after the transaction ends.
+        # Whether check() has interrupted a statement. This stays true after the transaction ends.
         self.has_interrupted = False
 
     def end(self) -> None:
@@ -54,7 +54,8 @@ class HoldLimit:
     def before_statement(self) -> None:
         """Release the host's write lock if HOLD_LIMIT has passed. The caller holds the connection's lock.
 
-        The watchdog needs the connection's lock to do this itself, and a busy transaction may never leave it free.
+        The watchdog needs the connection's lock to do this itself, and a busy transaction may never leave that lock
+        free.
         """
         self._used_at = clock.monotonic()
         if self._is_active and self.exceeded_at:

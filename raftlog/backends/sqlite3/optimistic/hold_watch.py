@@ -1,8 +1,9 @@
 """Pauses or aborts a transaction that keeps its host from applying the log (rule: host's write lock).
 
-An optimistic transaction is paused once it passes a limit of hold_limit.py. An idle one later continues optimistically,
-and a slow one takes the cluster's write lock. A transaction is aborted instead if one of its statements had to be
-interrupted, or if it has lost the cluster's write lock. One that holds that lock has no limit.
+An optimistic transaction is paused once it passes a limit of hold_limit.py. An idle one later continues
+optimistically, and a slow one takes the cluster's write lock. A transaction is aborted instead if one of its statements
+had to be interrupted, or if the transaction has lost the cluster's write lock. A transaction that holds the cluster's
+write lock has no limit.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ class HoldWatch:
 
     Args:
         pause: Pauses the open transaction.
-        abort: Aborts it with this error, unless it has already ended.
+        abort: Aborts the transaction with this error, unless it has already ended.
     """
 
     def __init__(
@@ -49,7 +50,7 @@ class HoldWatch:
         connection = self._connection
         self._limit = HoldLimit(connection.lock, connection.interrupt, self._is_exempt, self._release_host)
         # The limit refers to the connection. A strong reference from the watchdog would keep the connection alive, with
-        # its write lock, after its thread has dropped it without closing it.
+        # its write lock, after the connection's thread has dropped the connection unclosed.
         reference = weakref.ref(self._limit)
 
         def check() -> float | None:
@@ -79,7 +80,7 @@ class HoldWatch:
 
     @property
     def is_slow(self) -> bool:
-        """Whether the transaction was paused although it was busy, so that it would only be paused again."""
+        """Whether the transaction was paused while busy, and so would only be paused again."""
         return self._limit is not None and bool(self._limit.exceeded_at)
 
     def raise_if_interrupted(self, error: BaseException) -> None:
@@ -104,7 +105,7 @@ class HoldWatch:
             return
         try:
             self._pause()
-        except Exception as error:  # noqa: BLE001  (it would end the watchdog's thread, which all connections share)
+        except Exception as error:  # noqa: BLE001  (or the watchdog's thread, which all connections share, would end)
             self._abort(retry_error(f"it could not be paused ({type(error).__name__}: {error})"))
 
     def _interruption(self) -> TransactionConflict:

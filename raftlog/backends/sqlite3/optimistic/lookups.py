@@ -1,13 +1,13 @@
 """Turns the conditions of a statement (sql/conditions.py) and its parameters into the keys that certify its result.
 
-A *source* is one occurrence of a table in the statement. A *cover* is a set of values of its primary key or of other
-lookups that selects every row that can affect the result. The statement depends only on the rows of the cover, or on
-the whole table if there is none.
+A *source* is one occurrence of a table in the statement. A *cover* is a set of values of the source's primary key or of
+other lookups that selects every row that can affect the result. The statement depends only on the rows of the cover, or
+on the whole table if there is none.
 
 Sources are covered one after the other, so that a join can be *followed*. For example, with `product.id =
 line.product_id`, only those products matter that the covered lines refer to, and a small query finds them. That query
 may run on a later state than the statement did, because if the covered lines have changed in between, the transaction
-conflicts anyway. It must run before the transaction itself changes them, though.
+conflicts anyway. The query must run before the transaction itself changes them, though.
 
 Everything here runs in the connection's thread. Rule: reads by condition.
 """
@@ -56,7 +56,7 @@ class _Option(NamedTuple):
     """A source that could be covered next."""
 
     source: int
-    values: dict[str, Collection[Any]]  # those that its conditions allow, by column
+    values: dict[str, Collection[Any]]  # the ones that the source's conditions allow, by column
     covers: list[Cover]
 
 
@@ -166,7 +166,7 @@ class _Execution:
         return [each for covers in covers_by_branch for each in self._narrowest(source, covers) or ()]
 
     def _allowed(self, kind: type | None, to: range | Column) -> Collection[Any] | None:
-        """Return the values for a column of this kind, or None if it may also match others."""
+        """Return the values for a column of this kind, or None if the column may also match others."""
         if kind is None:
             return None
         if isinstance(to, range):

@@ -1,8 +1,8 @@
 """Keeps the changes of a transaction that is paused, and redoes them when it resumes (rule: host's write lock).
 
 Other hosts keep committing while an optimistic transaction holds its host's write lock, and this host can neither apply
-their entries nor serve fresh reads. An idle or slow transaction (hold_watch.py) is therefore rolled back, and its
-changes are redone on the newer state before its next statement.
+their entries nor serve fresh reads. An idle or slow transaction (hold_watch.py) is therefore rolled back, and the
+transaction's changes are redone on the newer state before its next statement.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from raftlog.backends.sqlite3.schema.table_schema import UNKNOWN_VERSION, SQLite
 from raftlog.client.rejections import retry_error
 from raftlog.utils import clock
 
-# A transaction must be idle for this many times as long as its last redo took, so that redoing never dominates it.
+# A transaction must be idle for this many times as long as its last redo took, so that redoing never dominates the
+# transaction.
 IDLE_FACTOR: Final = 4
 
 

@@ -25,7 +25,7 @@ from raftlog.sql.statements import StatementKind
 MAX_PENDING: Final = 512
 MAX_ENCODED_BYTES: Final = 32 << 20  # of the keys that a transaction has read; enough for 3.7 million
 
-_Execution = tuple[StatementInfo, Parameters]  # a statement, and the parameters that it ran with
+_Execution = tuple[StatementInfo, Parameters]  # a statement, and the parameters of that run
 
 
 @dataclass
@@ -67,17 +67,17 @@ class ReadSet:
         self.is_recording = True  # a transaction whose entry is certified against all rows needs no read set
         self._has_joins = False  # whether a query with a join or a subquery has run since before_change()
         self._pending: list[_Execution] = []  # not yet analysed
-        self._reads = Reads()  # all analysed reads, including those before a rollback to a savepoint
+        self._reads = Reads()  # all analysed reads, including the ones before a rollback to a savepoint
         self._deferred: dict[str, list[_Execution]] = {}  # by table; see defer()
 
     def __bool__(self) -> bool:
         return bool(self._pending or self._reads.tables or self._reads.rows)
 
     def defer(self, table: str, info: StatementInfo, parameters: Parameters) -> None:
-        """Record an addition that changes an indexed column. It counts as a read once its table is read.
+        """Record an addition that changes an indexed column. The addition counts as a read once its table is read.
 
-        A later query could find the row by its new value. A concurrent change of the row would not update the version
-        of that value, so certifying the query alone would miss the conflict.
+        A later query could find the row by the row's new value. A concurrent change of the row would not update the
+        version of that value, so certifying the query alone would miss the conflict.
         """
         self._deferred.setdefault(table, []).append((info, parameters))
 
@@ -94,7 +94,7 @@ class ReadSet:
             self._has_joins = True
         if len(self._pending) >= MAX_PENDING:
             with self._internal:
-                self._schema.refresh()  # before the first write, it may be older than the snapshot
+                self._schema.refresh()  # before the first write, the schema may be older than the snapshot
             self._analyse(follows_joins=True)
 
     def before_change(self, read_ahead: Callable[[], None]) -> None:
@@ -112,9 +112,11 @@ class ReadSet:
     def read_by(
         self, info: StatementInfo, parameters: Parameters, *, follows_joins: bool = False
     ) -> StatementReads | None:
-        """Return what a statement reads by its own text, or None if it cannot be analysed. It need not have run.
+        """Return what a statement reads by its own text, or None if the text cannot be analysed.
 
-        This leaves out what its triggers and foreign key actions read.
+        The statement need not have run.
+
+        This leaves out what the statement's triggers and foreign key actions read.
         """
         joins = isinstance(info, QueryInfo) and info.joins
         with self._internal:
@@ -143,11 +145,12 @@ class ReadSet:
         return found
 
     def _depends_on_all_rows(self, info: StatementInfo, parameters: Parameters, name: str) -> bool:
-        """Return whether writing to this table counts as reading it, although SQLite reports no read."""
+        """Return whether writing to this table counts as reading the table, although SQLite reports no read."""
         table_schema = self._schema.find(name)
         if table_schema is None:
             return False
-        # Under ON CONFLICT IGNORE or REPLACE, apply would silently drop a row if another entry took its unique value.
+        # Under ON CONFLICT IGNORE or REPLACE, apply would silently drop a row if another entry took the row's unique
+        # value.
         if table_schema.resolves:
             return True
         # A row without a key gets the table's highest key plus one (rule: keys in order).

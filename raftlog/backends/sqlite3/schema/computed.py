@@ -1,7 +1,7 @@
 """Finds the values that each host computes for itself: generated columns, index expressions and index conditions.
 
 Entries carry only the other columns, and two releases of a database may compute different values from them. For
-example, SQLite 3.40 rounds 2.675 to 2.68, and later releases round it to 2.67. Rule: computed values.
+example, SQLite 3.40 rounds 2.675 to 2.68, and later releases round the same number to 2.67. Rule: computed values.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def computed_values(connection: sqlite3.Connection, table: str) -> dict[str, str
 
 
 def has_computed_keys(connection: sqlite3.Connection, table: str) -> bool:
-    """Whether the content or the order of an index of this SQLite table depends on the host that built it."""
+    """Whether the content or the order of an index of this SQLite table depends on the host that built the index."""
     return bool(connection.execute(_SQL["computed_index_parts"], {"table": table}).fetchall())
 
 

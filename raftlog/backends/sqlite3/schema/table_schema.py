@@ -41,14 +41,14 @@ FILL_OTHERWISE: Final = "Make the trigger use only NEW and OLD, or fill the tabl
 
 
 class Index(NamedTuple):
-    """One index of a table, including those that SQLite creates for constraints."""
+    """One index of a table, including the ones that SQLite creates for constraints."""
 
     name: str
     columns: tuple[str, ...]  # "" stands for an expression
     collations: tuple[str, ...]
     is_unique: bool
     is_partial: bool
-    is_key: bool  # it enforces the primary key. A key that is the rowid has no index
+    is_key: bool  # the index enforces the primary key. A key that is the rowid has no index
 
     @property
     def is_computed(self) -> bool:
@@ -56,7 +56,7 @@ class Index(NamedTuple):
 
     @property
     def is_plain(self) -> bool:
-        """Whether it has every row, and compares the stored values byte by byte."""
+        """Whether the index has every row, and compares the stored values byte by byte."""
         return not self.is_partial and all(collation.upper() == "BINARY" for collation in self.collations)
 
 
@@ -75,9 +75,10 @@ class _KeyPart(NamedTuple):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class SQLiteTable(TableSchema):
-    """A TableSchema with SQLite's statements for its rows. It is immutable, so their texts are cached."""
+    """A TableSchema with SQLite's statements for its rows. The object is immutable, so their texts are cached."""
 
-    # An INTEGER PRIMARY KEY without AUTOINCREMENT, in lower case, or "". SQLite continues from its highest value.
+    # An INTEGER PRIMARY KEY without AUTOINCREMENT, in lower case, or "". SQLite continues from the column's highest
+    # value.
     rowid_key: str = field(default="", kw_only=True)
 
     @property
@@ -91,7 +92,7 @@ class SQLiteTable(TableSchema):
     @lru_cache(maxsize=1024)  # noqa: B019
     def select(self) -> str:
         """Return a query for all rows, in the form in which they are hashed."""
-        # The plus makes each column an expression, so that detect_types converters leave it unchanged.
+        # The plus makes each column an expression, so that detect_types converters leave the value unchanged.
         selected = ", ".join(f"+{quoted(column)} AS c{number}" for number, column in enumerate(self.columns))
         return f"SELECT {selected} FROM main.{quoted(self.name)}"
 
@@ -138,7 +139,7 @@ class Schema:
         self._cursor.row_factory = None
         self.version = UNKNOWN_VERSION  # at which everything below was read
         self._table_schemas: dict[str, SQLiteTable] = {}
-        # Lowercase parent name -> the foreign keys that refer to it, or None if not read yet.
+        # Lowercase parent name -> the foreign keys that refer to that parent, or None if not read yet.
         self._referring: dict[str, list[ForeignKey]] | None = None
         self._has_plain_references: dict[str, bool] = {}
         self._orphan_queries: dict[ForeignKey, str] = {}
@@ -147,11 +148,11 @@ class Schema:
         self._has_triggers: bool | None = None
         self._triggered: set[str] | None = None
         self._virtual_tables: VirtualTables | None = None
-        # True from the start of fixed() until it ends or forget() is called. refresh() then does nothing.
+        # True from the start of fixed() until that block ends or forget() is called. refresh() then does nothing.
         self._is_fixed = False
 
     def refresh(self) -> bool:
-        """Clear the cache if the schema has changed, and return whether it has."""
+        """Clear the cache if the schema has changed, and return whether there was a change."""
         if self._is_fixed:
             return False
         (version,) = self._rows("PRAGMA main.schema_version")[0]
@@ -190,7 +191,7 @@ class Schema:
         return self._table_schemas[name]
 
     def find(self, name: str) -> SQLiteTable | None:
-        """Return None for a view or a missing or unsupported table. A write to it raises the actual error."""
+        """Return None for a view or a missing or unsupported table. A write to such a table raises the actual error."""
         try:
             return self.table(name)
         except (KeyError, UnsupportedTable):
@@ -263,7 +264,7 @@ class Schema:
         return self._has_plain_references[name]
 
     def orphan_query(self, key: ForeignKey) -> str:
-        """Return a query for a child row that has the values in its parameters, and no parent.
+        """Return a query for a child row that has the values in the query's parameters, and no parent.
 
         As in SQLite's own check, values are compared with the affinity and collation of the parent's columns. The
         parameters are named value0, value1 and so on, because early releases of Python 3.12 warn about the form `?1`

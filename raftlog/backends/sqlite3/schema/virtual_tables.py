@@ -5,7 +5,7 @@ They are filled in two ways (rule: virtual tables):
 
 - By the project's triggers. A trigger that writes only to virtual tables fires wherever a row is applied. Other
   triggers are disabled during apply, because the entry contains the ordinary rows that they wrote. A trigger that does
-  both is replaced by a TEMP copy that has only its statements for virtual tables.
+  both is replaced by a TEMP copy that has only the statements for virtual tables.
 - By the application's statements, which are replicated in order with the rows (write_set.VirtualWrite).
 
 VirtualTables and Trigger are immutable. TriggerCopies belongs to the thread of its connection.
@@ -53,7 +53,7 @@ class VirtualTables:
     # The ordinary tables in which the modules store their content.
     shadows: frozenset[str] = frozenset()
     copies: Sequence[TriggerCopy] = ()
-    # Virtual table -> the tables that its content comes from.
+    # Virtual table -> the tables that the virtual table's content comes from.
     sources: dict[str, set[str]] = field(default_factory=dict)
     # (trigger, its table), for triggers that read no row of that table other than OLD and NEW.
     reads_only_its_row: frozenset[tuple[str, str]] = frozenset()
@@ -194,12 +194,12 @@ class Trigger:
         self._is_after = words[3] == "AFTER"
         self._event = next(position for position in range(3, self._on) if words[position] in _EVENTS)
         self._virtual_tables = {name.lower(): name for name in virtual_tables}
-        # The virtual tables that it writes to, and the statements that a copy needs for that.
+        # The virtual tables that the trigger writes to, and the statements that a copy needs for that.
         self.filled_tables: set[str] = set()
         self._copied_statements: list[Sequence[Token]] = []
-        # The ordinary tables that it writes to before the statement being analysed.
+        # The ordinary tables that the trigger writes to before the statement being analysed.
         self._written: set[str] = set()
-        self._reason = ""  # the first reason that _analyse() finds why it cannot be copied
+        self._reason = ""  # the first reason that _analyse() finds why the trigger cannot be copied
         statements = list(self._statements())
         for statement in statements:
             self._analyse(statement)
@@ -225,7 +225,7 @@ class Trigger:
         if target and target not in self._virtual_tables:
             self._written.add(target)
             return
-        # A SELECT may call a function that writes to a table whose name is passed to it.
+        # A SELECT may call a function that writes to a table whose name is passed to the function.
         names = {target} if target else _texts(statement) & self._virtual_tables.keys()
         if not names:
             return

@@ -24,8 +24,8 @@ _FIXED: Final[dict[str, tuple[str, ...]]] = {
     "user_version": (),
 }
 # These change no query's result, but would write to the file without the host's write lock. Capture switches
-# recursive_triggers itself, and the project's triggers always behave as if it were off. upkeep.py handles
-# the statement PRAGMA optimize, so only its other forms get here.
+# recursive_triggers itself, and the project's triggers always behave as if that setting were off. upkeep.py handles
+# the statement PRAGMA optimize, so only that PRAGMA's other forms get here.
 _SKIPPED_SETTINGS: Final = ("auto_vacuum", "page_size", "recursive_triggers")
 _SKIPPED_ACTIONS: Final = ("incremental_vacuum", "optimize")
 # These read no rows and no schema, so they need not wait for the leader. Projects set them on each new connection.

@@ -1,6 +1,6 @@
 """The transaction of a test database, which has no node and no other hosts (InlineLog in client/transaction_log.py).
 
-The connection applies its own entries while it holds the host's write lock. That lock therefore orders all writers, so
+The connection applies its own entries while holding the host's write lock. That lock therefore orders all writers, so
 there is nothing to wait for and no transaction is optimistic.
 """
 
@@ -16,7 +16,7 @@ from raftlog.client.freshness import Freshness, ReadTables
 
 
 class InlineTransaction(Transaction):
-    """A Transaction whose log is an InlineLog. DatabaseWrapper chooses the class when it opens the connection."""
+    """A Transaction whose log is an InlineLog. DatabaseWrapper chooses the class when opening the connection."""
 
     cluster_lock_class = NoClusterLock
 
@@ -28,7 +28,7 @@ class InlineTransaction(Transaction):
         """Do nothing, because no node is waiting for the lock."""
 
     def _dry_run(self, write_set: WriteSet, tables: Classification) -> ApplyResult:
-        if tables.are_small:  # the entry has all their rows, and applying it reports any error at once
+        if tables.are_small:  # the entry has all their rows, and applying the entry reports any error at once
             return APPLIED
         return super()._dry_run(write_set, tables)
 

@@ -2,13 +2,15 @@
 
     IDLE --BEGIN--> BEGUN --first read--> OPEN --first write--> WRITING --COMMIT or ROLLBACK--> IDLE
 
-A deferred transaction begins as a reader. Its first write takes the cluster's write lock and then this host's, and
-proceeds only if what it has read is unchanged. BEGIN IMMEDIATE and EXCLUSIVE take both locks at once. An application's
-transaction is never committed locally: on commit it is rolled back, and its changes are proposed as an entry.
+A deferred transaction begins as a reader. The transaction's first write takes the cluster's write lock and then this
+host's, and proceeds only if what the transaction has read is unchanged. BEGIN IMMEDIATE and EXCLUSIVE take both locks
+at once. An application's transaction is never committed locally: on commit the transaction is rolled back, and its
+changes are proposed as an entry.
 
 A transaction that raftlog would retry skips the cluster's write lock. Only such an *optimistic* one is ever PAUSED.
 
-Every use of the connection holds its `lock`, including when the watchdog thread pauses or aborts a transaction.
+Every use of the connection holds its `lock`, including when the watchdog thread pauses or aborts a
+transaction.
 
 Rules: certification, reads before writes, host's write lock, cluster's write lock.
 """
@@ -61,7 +63,7 @@ from raftlog.operations.ask import fetch_status
 from raftlog.operations.status.report import NodeStatus
 from raftlog.sql.statements import StatementKind
 
-# Seconds that an optimistic transaction waits for the host's write lock, before it queues for the cluster's.
+# Seconds that an optimistic transaction waits for the host's write lock, before queueing for the cluster's.
 OPTIMISTIC_WAIT: Final = 0.5
 
 Result = TypeVar("Result")
@@ -105,19 +107,20 @@ class Transaction(BaseTransaction):
 
         # Whether the transaction began with BEGIN IMMEDIATE or EXCLUSIVE.
         self.is_immediate = False
-        # Whether the transaction has held the cluster's write lock since such a BEGIN. It then records no read set,
-        # because its entry is rejected if any row at all has changed, and it is never paused or moved to a later state.
+        # Whether the transaction has held the cluster's write lock since such a BEGIN. The transaction then records no
+        # read set, because its entry is rejected if any row at all has changed, and is never paused or moved to a later
+        # state.
         self._is_sole_writer = False
-        # Set whenever an entry is proposed. autocommit.py clears it before each attempt.
+        # Set whenever an entry is proposed. autocommit.py clears this before each attempt.
         self.has_proposed = False
         # The tables whose rows were written or dropped since a schema editor was opened, or None if none is open.
         self.tables_to_check: set[str] | None = None
-        # The calls that a command worker has run in the transaction, once it is about to commit.
+        # The calls that a command worker has run in the transaction, once the worker is about to commit.
         self.group: CallGroup | None = None
-        # Whether this is a command worker's connection. Its entries are rejected unless their leader still leads, and
-        # no result is reported without one. So even a deposed leader's grant needs no confirmation.
+        # Whether this is a command worker's connection. The worker's entries are rejected unless their leader still
+        # leads, and no result is reported without an entry. So even a deposed leader's grant needs no confirmation.
         self.runs_commands = False
-        # Whether this is the connection of the node or its worker. DatabaseWrapper and SQLiteGroup set it.
+        # Whether this is the connection of the node or its worker. DatabaseWrapper and SQLiteGroup set this.
         self.belongs_to_node = False
 
     # raftlog's own statements
@@ -146,7 +149,7 @@ class Transaction(BaseTransaction):
                 self.dependencies.read_set.is_recording = not self._is_sole_writer
                 self.start_writing()
             elif work is not None and work.retries_under_lock:
-                # A retry locks before it reads, so that it cannot conflict again. SQLite never reports "database is
+                # A retry locks before reading, so that it cannot conflict again. SQLite never reports "database is
                 # locked" at a deferred BEGIN, so after a timeout here, the first write waits for the lock again.
                 with suppress(DatabaseLocked):
                     self._wait_for_lock(self.cluster_lock.take)
@@ -187,7 +190,8 @@ class Transaction(BaseTransaction):
                 self._abort_if_open(loss)
                 raise
         if self.state is State.PAUSED:
-            if self.hold_watch.is_slow and not is_commit:  # without the lock, it would only be paused again
+            # Without the lock, the transaction would only be paused again.
+            if self.hold_watch.is_slow and not is_commit:
                 self._wait_for_lock(self.cluster_lock.take)
             self.resume()
         if self.pausing.has_resumed and info is not None and info.asks_about_last_statement:
@@ -208,8 +212,9 @@ class Transaction(BaseTransaction):
         self.read_ahead()
         self.file.check()
         self._wait_for_lock(self.cluster_lock.before_write, statement_attempt)
-        # An optimistic statement in autocommit mode need not wait until this host is up to date. If it has seen old
-        # rows, either its entry conflicts or it has none, and autocommit.py repeats it in both cases.
+        # An optimistic statement in autocommit mode need not wait until this host is up to date. If the statement has
+        # seen old rows, either its entry conflicts or there is no entry, and autocommit.py repeats the statement in
+        # both cases.
         is_single_statement = statement_attempt > 0
         if self.cluster_lock.held or not is_single_statement:
             self._wait_before_writing()
@@ -221,8 +226,8 @@ class Transaction(BaseTransaction):
         """Wait until this host is up to date.
 
         A holder of the cluster's write lock takes a read index instead of relying on a read lease. With a wrong clock,
-        a lease can allow a stale read. If the transaction then changed nothing, it would have no entry, so
-        certification could not detect that.
+        a lease can allow a stale read. If the transaction then changed nothing, there would be no entry, so
+        certification could not detect the stale read.
         """
         if self.cluster_lock.held is not None and not self._is_fresh_by_lock():
             self._take_read_index()
@@ -280,7 +285,10 @@ class Transaction(BaseTransaction):
             self.start_writing()
 
     def lock_schema(self) -> None:
-        """Take the schema lock for a schema editor. In an open transaction, its first statement takes it instead."""
+        """Take the schema lock for a schema editor.
+
+        In an open transaction, the first statement takes the lock instead.
+        """
         with self.lock:
             if self.state in (State.IDLE, State.BEGUN):
                 self.cluster_lock.lock_schema()
@@ -294,11 +302,11 @@ class Transaction(BaseTransaction):
 
     def _wait_for_lock(self, function: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
         """Call a function that waits for a lock."""
-        self.lock_timeout()  # cache the PRAGMA now, because `function` may need it but must not use SQLite
+        self.lock_timeout()  # cache the PRAGMA now, because `function` may need the value but must not use SQLite
         return self.lock.outside_sqlite(function, *arguments, **keywords)
 
     def savepoint(self, kind: StatementKind, name: str) -> None:
-        """Run SAVEPOINT, RELEASE or ROLLBACK TO. SQLite is only told once it has a transaction of its own."""
+        """Run SAVEPOINT, RELEASE or ROLLBACK TO. SQLite is only told once its own transaction is open."""
         self.raise_if_dead()
         self.savepoints.check(kind, name)
         if self.in_autocommit:
@@ -376,7 +384,7 @@ class Transaction(BaseTransaction):
             self._abandon()
 
     def _check_schema_entry(self, write_set: WriteSet) -> None:
-        """Describe the altered tables in the entry, and raise the error that applying it would cause."""
+        """Describe the altered tables in the entry, and raise the error that applying the entry would cause."""
         if self.authorizer.modules and isinstance(self.log, NodeLog):
             require_modules(load_settings(), self.authorizer.modules)
         with self.capture.sink.muting(), self.internal():
@@ -405,11 +413,11 @@ class Transaction(BaseTransaction):
 
     def _commit_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         self.has_proposed = True
-        self.write_lock.release()  # the node needs it to apply the entry
+        self.write_lock.release()  # the node needs the lock to apply the entry
         return self.lock.outside_sqlite(self.log.commit, write_set, body, self.applier, self.cluster_lock.held)
 
     def _refused(self, apply_result: ApplyResult) -> Exception:
-        """Report a conflict as WriteLockLost if the cluster's write lock should have prevented it."""
+        """Report a conflict as WriteLockLost if the cluster's write lock should have prevented the conflict."""
         error = super()._refused(apply_result)
         is_conflict = apply_result.kind not in (ApplyStatus.INTEGRITY, ApplyStatus.REFUSED)
         return lost(apply_result.reason) if is_conflict and self.cluster_lock.rules_out_conflicts else error
@@ -490,9 +498,9 @@ class Transaction(BaseTransaction):
     def _certify_locally(self) -> None:
         """Raise TransactionConflict if a transaction whose writes changed nothing saw outdated rows.
 
-        Such a transaction has no entry to certify. Its snapshot may lack a row's latest value, because the site allows
-        stale reads or because a wrong clock has prolonged a lease. An UPDATE back to the earlier value would then
-        change nothing here, and be acknowledged but lost (rule: read leases).
+        Such a transaction has no entry to certify. The transaction's snapshot may lack a row's latest value, because
+        the site allows stale reads or because a wrong clock has prolonged a lease. An UPDATE back to the earlier value
+        would then change nothing here, and be acknowledged but lost (rule: read leases).
         """
         self.pause()
         self._take_read_index()

@@ -1,7 +1,7 @@
 """SQLite's own transaction, on which the application's (lifecycle.py) runs.
 
-One transaction of the application can span several of SQLite's. Its first write replaces the read transaction with a
-write transaction on the latest state, and a pause rolls that back, to begin another when it resumes. The last write
+One transaction of the application can span several of SQLite's. The first write replaces the read transaction with a
+write transaction on the latest state, and a pause rolls that back, to begin another on resuming. The last write
 transaction is rolled back too, once its changes are in a write set.
 
 Nothing here waits for a lock or for the log. Callers hold the connection's lock.
@@ -48,7 +48,7 @@ class SQLiteTransaction:
         self._applier = applier
         self._savepoints = savepoints
         self._dependencies = dependencies
-        # The applied index at which the last write transaction began. The entry is based on it.
+        # The applied index at which the last write transaction began. The entry is based on this index.
         self.base = 0
         # Whether the application has set PRAGMA defer_foreign_keys, which SQLite resets at each ROLLBACK.
         self.defers_foreign_keys = False
@@ -103,8 +103,8 @@ class SQLiteTransaction:
                 if self.is_open and self._database.pragma("foreign_keys"):
                     self._capture.check_foreign_keys()
             except IntegrityError:
-                # The application may catch the error and continue. It has then learned that a row is missing, which
-                # counts as a read, but the table is not known here.
+                # The application may catch the error and continue. The application has then learned that a row is
+                # missing, which counts as a read, but the table is not known here.
                 self._dependencies.read_set.add_all_tables()
                 raise
 

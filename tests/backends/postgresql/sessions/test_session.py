@@ -150,7 +150,7 @@ def test_an_unlock_is_not_repeated_on_the_next_primary(cluster, follower, monkey
 
     cluster.primary_leads = False
     monkeypatch.setattr(follower, "read_index", read_index)
-    with pytest.raises(OperationalError, match="has lost a session"):
+    with pytest.raises(OperationalError, match="has lost a database session"):
         follower.run("SELECT pg_advisory_unlock(7)")
     assert_fails_until_closed(follower)
 
