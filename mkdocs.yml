@@ -9,21 +9,6 @@ theme:
   user_color_mode_toggle: true
 plugins:
   - search
-  - mkdocstrings:
-      handlers:
-        python:
-          paths: [.]
-          options:
-            heading_level: 3
-            show_root_heading: true
-            show_root_full_path: false
-            show_source: false
-            separate_signature: true
-            show_signature_annotations: true
-            members_order: source
-            docstring_section_style: list
-            docstring_options:
-              warn_missing_types: false
 nav:
   - Home: index.md
   - Getting started:
@@ -53,6 +38,7 @@ nav:
       - Testing: howto/testing.md
       - Monitoring: howto/watching.md
       - Slow requests: howto/slow-requests.md
+      - PostgreSQL setup: howto/postgresql.md
       - Deployment: howto/deploy.md
       - Load balancers: howto/load-balancer.md
       - Operations: operations.md

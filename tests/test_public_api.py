@@ -88,7 +88,7 @@ def test_every_name_can_be_imported_before_django_is_set_up():
 
 def test_every_exception_of_the_reference_can_be_imported_from_raftlog_exceptions():
     page = (ROOT / "docs/reference/exceptions.md").read_text()
-    names = re.findall(r"^::: raftlog\.(?:client\.)?exceptions\.(\w+)$", page, re.M)
+    names = re.findall(r"^<!-- api: raftlog\.exceptions\.(\w+) ", page, re.M)
     assert "UniqueConflict" in names
     names.remove("RaftlogWarning")
     assert all(issubclass(getattr(raftlog.exceptions, name), raftlog.RaftlogError) for name in names)
@@ -96,5 +96,5 @@ def test_every_exception_of_the_reference_can_be_imported_from_raftlog_exception
 
 def test_every_name_is_in_the_reference():
     pages = "".join((ROOT / "docs/reference" / page).read_text() for page in ("api.md", "exceptions.md"))
-    documented = set(re.findall(r"^::: [\w.]+\.(\w+)$", pages, re.M))
+    documented = set(re.findall(r"^<!-- api: [\w.]+\.(\w+) ", pages, re.M))
     assert set(raftlog.__all__) - documented == set()

@@ -1,17 +1,20 @@
 """The reference lists every error that an application can meet, as the code words it, and every `raft` subcommand.
 
-README stays short enough to read in a few minutes.
+The generated pages are current, the index links every page, and README stays short enough to read in a few minutes.
 """
 
+import re
 from pathlib import Path
 
+import pytest
 from django.db import OperationalError
 
 from raftlog import exceptions
 from raftlog.exceptions import base, database
+from tests import api_reference
 
 ROOT = Path(__file__).parents[2]
-REFERENCE = (ROOT / "docs/reference/exceptions.md").read_text()
+DOCS = ROOT / "docs"
 
 
 # These stop a node, or keep it from starting. A transaction can raise one only if it is an OperationalError, too.
@@ -35,7 +38,20 @@ def errors():
 
 
 def test_each_error_is_in_the_reference():
-    assert [path for path in errors() if f"::: {path}\n" not in REFERENCE] == []
+    documented = api_reference.documented_paths(DOCS / "reference/exceptions.md")
+    assert [path for path in errors() if path not in documented] == []
+
+
+@pytest.mark.parametrize("page", api_reference.PAGES, ids=lambda page: page.name)
+def test_the_reference_shows_the_current_docstrings(page, caplog):
+    assert page.read_text() == api_reference.render(page), "Run `python -m tests.api_reference`."
+    assert caplog.messages == []  # griffe warns of a line that it cannot parse, and leaves that line out
+
+
+def test_the_index_links_every_page():
+    linked = set(re.findall(r"\]\(([\w/-]+\.md)", (DOCS / "index.md").read_text()))
+    pages = {page.relative_to(DOCS).as_posix() for page in DOCS.rglob("*.md")}
+    assert pages - linked == {"index.md"}
 
 
 def test_each_subcommand_is_in_the_reference():

@@ -204,7 +204,7 @@ class PostgresqlHost(Host):
 
     def _create_server(self) -> PostgresqlServer:
         server = PostgresqlServer(self.directory / "postgresql.log", max_prepared_transactions=0)
-        with server.connect() as admin:  # as in docs/howto/transactions.md
+        with server.connect() as admin:  # as in docs/howto/postgresql.md
             admin.execute(f"CREATE ROLE shop LOGIN PASSWORD '{PASSWORD}'")
             admin.execute("CREATE DATABASE shop OWNER shop")
             admin.execute("GRANT SET ON PARAMETER session_replication_role TO shop")

@@ -68,7 +68,7 @@ def connect(port, database):
 
 
 def reset_server(port, role):
-    """Remove what the last file has left, and create the database as docs/howto/transactions.md describes."""
+    """Remove what the last file has left, and create the database as docs/howto/postgresql.md describes."""
     with connect(port, "postgres") as admin:
         for gid, database in admin.execute("SELECT gid, database FROM pg_prepared_xacts").fetchall():
             with connect(port, database) as connection:

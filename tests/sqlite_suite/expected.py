@@ -21,7 +21,7 @@ DIFFERENT = (
     Difference('"foreign key mismatch"', "^INSERT", r"'message': \['foreign key mismatch - [^]]*, None\]"),
     Difference("`INSERT … SELECT *`", r"^INSERT .* SELECT \*", r"columns but \d+ values were supplied', None\]"),
     Difference("`sqlite_stat1` has no rows for them", "^SELECT .* sqlite_stat1", "raftlog_"),
-    Difference("`sqlite_temp_master` its triggers", "^SELECT .* sqlite_temp_(master|schema)", "raftlog_"),
+    Difference("`sqlite_temp_master` raftlog's triggers", "^SELECT .* sqlite_temp_(master|schema)", "raftlog_"),
     Difference("the shadow tables", "", "may not be (modified|dropped|altered)', None|reserved for internal use"),
     Difference("A statement that inserts no row", "", r"^raftlog, stock: \{'sqlite_sequence': [^:]*', 0\)[^:]*$"),
     Difference("FTS5's `'delete'` command", r"VALUES\s*\('delete'", "database disk image is malformed"),
