@@ -70,6 +70,7 @@ def running(tmp_path_factory):
 @pytest.fixture
 def site(running):
     run(running.first["a"], TABLES)
+    running.cluster.wait_all_applied(timeout=60)
     yield running
     running.cluster.wait_all_applied(timeout=60)
     assert_equal(running.cluster, running.server)
