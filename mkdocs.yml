@@ -7,6 +7,19 @@ theme:
   name: mkdocs
   color_mode: auto
   user_color_mode_toggle: true
+# Mermaid draws each `mermaid` code block in the reader's browser. The theme highlights the other blocks.
+markdown_extensions:
+  - pymdownx.highlight:
+      use_pygments: false
+  - pymdownx.superfences:
+      custom_fences:
+        - name: mermaid
+          class: mermaid
+          format: !!python/name:pymdownx.superfences.fence_div_format
+extra_javascript:
+  - https://cdn.jsdelivr.net/npm/mermaid@11.12.0/dist/mermaid.min.js
+extra_css:
+  - diagrams.css
 plugins:
   - search
 nav:
@@ -62,9 +75,12 @@ nav:
       - Safety: safety.md
       - Performance: performance.md
       - Architecture: internals/architecture.md
-      - Rules: internals/rules.md
-      - Life of a transaction: internals/life-of-a-transaction.md
-      - Life of a command: internals/life-of-a-command.md
+      - Raft: internals/raft.md
+      - Commands: internals/commands.md
+      - Reads: internals/reads.md
+      - Storage: internals/storage.md
+      - SQLite: internals/sqlite.md
+      - PostgreSQL: internals/postgresql.md
       - Threads: internals/threads.md
       - Snapshots: internals/snapshots.md
       - Fingerprints: internals/fingerprints.md

@@ -1,16 +1,25 @@
-"""Rules that comments cite are on the page of rules: docs/internals/rules.md."""
+"""Rules that comments cite are on the design pages in docs/internals, and the tests that those pages cite exist."""
 
 import re
+from collections import Counter
 from functools import cache
+
+import pytest
 
 from tests.architecture.source import ROOT
 
-PAGE = ROOT / "docs" / "internals" / "rules.md"
+INTERNALS = ROOT / "docs" / "internals"
+PAGES = [INTERNALS / f"{name}.md" for name in ("raft", "commands", "reads", "storage", "sqlite", "postgresql")]
+CITED_TEST = re.compile(r"([\w/]+\.py)::(\w+)")
 CITED = re.compile(r"\b[Rr]ules?: ([a-z' -]+(?:, [a-z' -]+)*)(?=[).;])")
 
 
 def rules():
-    return {name.lower() for name in re.findall(r"^### (.+)$", PAGE.read_text(), re.MULTILINE)}
+    return [name.lower() for page in PAGES for name in re.findall(r"^### (.+)$", page.read_text(), re.MULTILINE)]
+
+
+def defines(path, function):
+    return path.is_file() and f"def {function}(" in path.read_text()
 
 
 @cache
@@ -25,12 +34,24 @@ def cited():
     return found
 
 
-def test_each_rule_that_is_cited_is_on_the_page():
-    assert {name: path for name, path in cited().items() if name not in rules()} == {}
+def test_each_rule_that_is_cited_is_on_a_page():
+    known = rules()
+    assert {name: path for name, path in cited().items() if name not in known} == {}
+
+
+def test_no_rule_is_stated_twice():
+    assert [name for name, count in Counter(rules()).items() if count > 1] == []
 
 
 def test_each_rule_is_cited_where_it_is_kept():
-    assert rules() - set(cited()) == set()
+    assert set(rules()) - set(cited()) == set()
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+def test_each_test_that_a_page_cites_exists(page):
+    citations = CITED_TEST.findall(page.read_text())
+    assert citations
+    assert [f"{path}::{name}" for path, name in citations if not defines(ROOT / path, name)] == []
 
 
 def test_no_rule_is_cited_by_a_number():
@@ -40,7 +61,7 @@ def test_no_rule_is_cited_by_a_number():
 
 
 def test_each_module_that_reads_locally_is_a_listed_exemption():
-    table = PAGE.read_text().partition("<!-- exemptions -->")[2].partition("\n\n")[0]
+    table = (INTERNALS / "reads.md").read_text().partition("<!-- exemptions -->")[2].partition("\n\n")[0]
     uses = re.compile(r"(?<!such as )local_reads\(\)|staleness\.enter\b")
     package = ROOT / "raftlog"
     found = {str(path.relative_to(package)) for path in package.rglob("*.py") if uses.search(path.read_text())}
