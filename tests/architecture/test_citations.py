@@ -17,7 +17,7 @@ USERS_DIRECTORIES = ("catalog/", "flags/", "mysite/", "project/", "shop/")
 # Other files that the reader writes, and those of Django and PostgreSQL.
 OTHER_FILES = {"test_NAME.py", "test_deterministic.py", "test_shop.py", "runtests.py", "test_setup.sql"}
 # Functions of Django, of SQL and of the pages' examples.
-OTHER_FUNCTIONS = {"atomic", "get_or_create", "pg_notify", "sell"}
+OTHER_FUNCTIONS = {"atomic", "get_or_create", "on_commit", "pg_notify", "random", "select_for_update", "sell", "setval"}
 
 
 @cache
