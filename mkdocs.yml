@@ -82,7 +82,6 @@ nav:
       - SQLite: internals/sqlite.md
       - PostgreSQL: internals/postgresql.md
       - Threads: internals/threads.md
-      - Snapshots: internals/snapshots.md
       - Fingerprints: internals/fingerprints.md
       - Design decisions: decisions.md
 validation:

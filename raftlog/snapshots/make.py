@@ -1,4 +1,4 @@
-"""Creating a snapshot of a live database, and installing one (paper §7; docs/internals/snapshots.md).
+"""Creating a snapshot of a live database, and installing one (paper §7; docs/internals/storage.md).
 
 A snapshot is an ordinary file, so it can be copied, sent in chunks, or kept as a backup.
 """
