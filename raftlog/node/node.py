@@ -45,7 +45,7 @@ from raftlog.operations.backup.make import describe_applied
 from raftlog.operations.backup.newest import NewestBackup
 from raftlog.operations.backup.schedule import BackupSchedule
 from raftlog.operations.divergence.compare import Comparison
-from raftlog.operations.divergence.definitions import DefinitionCheck
+from raftlog.operations.divergence.definition_check import DefinitionCheck
 from raftlog.operations.divergence.differences import Divergence
 from raftlog.operations.divergence.digest import Digests
 from raftlog.operations.divergence.lost_write_files import LostWrites

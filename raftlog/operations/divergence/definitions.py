@@ -1,7 +1,8 @@
 """Compares the definitions of all objects between PostgreSQL hosts (rule: same definitions).
 
 An entry verifies only the objects that the entry changes. Another program can change the schema on one server at any
-time, so the leader also compares all definitions once a minute, and so do `raft digest` and `raft check`.
+time, so the leader also compares all definitions once a minute (definition_check.py), and so do `raft digest` and
+`raft check`.
 
 A difference is only reported. The host continues to serve, because an index or a privilege that an administrator has
 added may do no harm. An entry that the host cannot apply for that reason makes the host fetch a snapshot.
@@ -9,7 +10,6 @@ added may do no harm. An entry that the host cannot apply for that reason makes 
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
@@ -20,16 +20,9 @@ import msgspec
 
 from raftlog.conf import Settings
 from raftlog.operations.ask import connect, in_parallel
-from raftlog.raft.server.component import AskPeer, Component, request
-from raftlog.raft.server.server import RaftServer
-from raftlog.raft.server.threads import SetStatus
 from raftlog.utils import clock
-from raftlog.utils.log_fields import log_fields
-
-logger = logging.getLogger("raftlog.divergence")
 
 REQUEST: Final = "definitions"
-INTERVAL: Final = 60.0  # seconds between the leader's comparisons
 TIMEOUT: Final = 30.0  # seconds for a node to read its definitions
 CONNECT_TIMEOUT: Final = 2.0
 CONFIRM_DELAY: Final = 1.0  # seconds until a difference is checked again, because a migration may have been under way
@@ -140,43 +133,3 @@ def _differences(found: Mapping[str, Definitions]) -> Iterator[DefinitionDiffere
 
 def _most_common(values: list[Any]) -> Any:
     return Counter(values).most_common(1)[0][0]
-
-
-class DefinitionCheck(Component):
-    """Answers REQUEST, and compares the members while this node leads. `ask` also reaches this node."""
-
-    def __init__(self, service: RaftServer, read: Callable[[], Definitions], ask: AskPeer) -> None:
-        super().__init__(service.state.raft.node_id, service.died)
-        self._raft = service.state.raft
-        self._read = read
-        self._ask = ask
-        self._sentences: dict[str, str] = {}  # by node. The thread replaces the dict, and others read it without a lock
-        self.add_thread("definitions", self._main)
-
-    def status(self) -> dict[str, Any]:
-        return {"warnings": list(self._sentences.values())}
-
-    @request(REQUEST)
-    def _answer(self, arguments: dict[str, Any]) -> Definitions | None:
-        """Return this host's definitions, or None if their summary is arguments["unless"]."""
-        definitions = self._read()
-        return None if definitions.summary == arguments.get("unless") else definitions
-
-    def _main(self, set_status: SetStatus) -> None:
-        while self.wait_for_work(INTERVAL):
-            peers = sorted(self._raft.configuration.servers.keys() - {self._node_id})
-            if self._raft.leadership is None or not peers:
-                self._sentences = {}
-                continue
-            set_status("comparing the members' definitions")
-            self._compare([self._node_id, *peers])
-            set_status("waiting to compare the definitions again")
-
-    def _compare(self, node_ids: list[str]) -> None:
-        report = compare_definitions(lambda node_id, asked: self._ask(node_id, REQUEST, asked, TIMEOUT), node_ids)
-        sentences = report.sentences()
-        for node_id, text in sentences.items():
-            if text != self._sentences.get(node_id):
-                fields = log_fields("definitions_differ", node=self._node_id, peer=node_id, reason=text)
-                logger.warning("%s: %s", self._node_id, text, extra=fields)
-        self._sentences = sentences

@@ -1,0 +1,57 @@
+"""The node's part of comparing definitions (definitions.py): answers other hosts, and compares them while leading."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any, Final
+
+from raftlog.operations.divergence.definitions import REQUEST, TIMEOUT, Definitions, compare_definitions
+from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.threads import SetStatus
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.divergence")
+
+INTERVAL: Final = 60.0  # seconds between the leader's comparisons
+
+
+class DefinitionCheck(Component):
+    """Answers REQUEST, and compares the members while this node leads. `ask` also reaches this node."""
+
+    def __init__(self, service: RaftServer, read: Callable[[], Definitions], ask: AskPeer) -> None:
+        super().__init__(service.state.raft.node_id, service.died)
+        self._raft = service.state.raft
+        self._read = read
+        self._ask = ask
+        self._sentences: dict[str, str] = {}  # by node. The thread replaces the dict, and others read it without a lock
+        self.add_thread("definitions", self._main)
+
+    def status(self) -> dict[str, Any]:
+        return {"warnings": list(self._sentences.values())}
+
+    @request(REQUEST)
+    def _answer(self, arguments: dict[str, Any]) -> Definitions | None:
+        """Return this host's definitions, or None if their summary is arguments["unless"]."""
+        definitions = self._read()
+        return None if definitions.summary == arguments.get("unless") else definitions
+
+    def _main(self, set_status: SetStatus) -> None:
+        while self.wait_for_work(INTERVAL):
+            peers = sorted(self._raft.configuration.servers.keys() - {self._node_id})
+            if self._raft.leadership is None or not peers:
+                self._sentences = {}
+                continue
+            set_status("comparing the members' definitions")
+            self._compare([self._node_id, *peers])
+            set_status("waiting to compare the definitions again")
+
+    def _compare(self, node_ids: list[str]) -> None:
+        report = compare_definitions(lambda node_id, asked: self._ask(node_id, REQUEST, asked, TIMEOUT), node_ids)
+        sentences = report.sentences()
+        for node_id, text in sentences.items():
+            if text != self._sentences.get(node_id):
+                fields = log_fields("definitions_differ", node=self._node_id, peer=node_id, reason=text)
+                logger.warning("%s: %s", self._node_id, text, extra=fields)
+        self._sentences = sentences
