@@ -61,7 +61,7 @@ def test_every_kind_of_transaction_carries_its_actor(leader):
         flags.append(last_transaction(leader).flags)
     assert bool(flags[0] & FAST_PATH) == (connection.vendor == "sqlite")
 
-    with low_thresholds(), raftlog.actor(7, "r1"):
+    with low_thresholds(), raftlog.actor(7, "r1"), transaction.atomic():
         Item.objects.bulk_create(Item(name=f"bolt {number}") for number in range(50))
     assert last_transaction(leader).fragments is not None
     assert last_transaction(leader).actor == ADA
