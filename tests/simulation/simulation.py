@@ -323,6 +323,7 @@ class Simulation:
             disk.tear_next_write = False
             node.clock.change(self.now, rate=1.0)
             node.paused_until = min(node.paused_until, self.now)
+            node.waits_no_more()
             if not (node.is_up or node.is_out):
                 self.after(0.05, partial(self.restart, node))
 

@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 from argparse import ArgumentTypeError
+from itertools import product
 from pathlib import Path
 
 import pytest
@@ -41,8 +42,8 @@ def test_hosts_read_by_their_leases_while_they_are_attacked():
     missing = {"reads by lease while other keys are marked", "reads by lease of a node that is not running"}
     missing |= {"commits that wait for a holder", "LeaseWithheld", "TransferAbandoned"}
     missing |= {"fault: clock-stops", "fault: stop-reading", "fault: stuck-holder"}
-    for seed in range(40):
-        report = simulate(Options(seed, leases=True))
+    for seed, fault in product(range(40), ("", "stuck-holder")):  # a random mix seldom stalls one holder twice
+        report = simulate(Options(seed, leases=True, fault=fault))
         assert not report.violation, report.options.command()
         missing -= set(+report.counters)
         if not missing:
