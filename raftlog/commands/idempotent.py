@@ -92,8 +92,10 @@ class Request:
                 f"the result under the idempotency key {self.key!r} takes {len(self._recorded)} bytes, the limit is "
                 f"{MAX_RESULT_BYTES}. Record a primary key instead"
             )
+        # Log time stands still between entries. After a quiet day, a key with that time would expire at its own commit.
+        now = max(self._log_time, clock.wall_microseconds())
         try:
-            idempotency.record(self._alias, self._keyed, self._before, log_time=self._log_time, result=self._recorded)
+            idempotency.record(self._alias, self._keyed, self._before, log_time=now, result=self._recorded)
         except TransactionConflict:
             raise
         except IntegrityError as error:

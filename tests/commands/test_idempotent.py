@@ -15,6 +15,7 @@ from raftlog.commands import idempotent as idempotent_module
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, WriteLockLost
 from raftlog.exceptions.database import TransactionConflict, TransactionOutcomeUnknown
 from raftlog.models import IdempotencyKey
+from raftlog.utils import clock
 from tests.backends import cluster as sqlite_cluster
 from tests.backends import postgresql
 from tests.backends.things import Thing, things
@@ -276,8 +277,16 @@ def test_a_command_may_have_an_idempotent_block(leader, declare):
     assert ([charge.propose(), charge.propose()], runs) == ([7, 7], [1])
 
 
+def test_the_first_key_after_a_quiet_day_does_not_expire_at_once(hosts, monkeypatch):
+    yesterday = clock.wall_microseconds() - idempotency.KEY_TTL - 1_000_000
+    monkeypatch.setattr(idempotent_module, "log_time", lambda alias: yesterday)
+    add(hosts)
+    monkeypatch.setattr(idempotent_module, "log_time", lambda alias: clock.wall_microseconds())  # of the key's entry
+    assert add(hosts).is_repeat
+
+
 def test_keys_expire_and_are_removed_by_a_transaction(hosts, monkeypatch):
-    now = [1_000_000]
+    now = [clock.wall_microseconds() + 3600 * 1_000_000]  # ahead of the clock, so that the keys get this time
     monkeypatch.setattr(idempotent_module, "log_time", lambda alias: now[0])
     monkeypatch.setattr(idempotency, "FORGET_EVERY", 1)
     add(hosts)
