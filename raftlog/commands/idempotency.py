@@ -1,4 +1,4 @@
-"""Stores idempotency keys, so that an operation runs once per key no matter which process retries it.
+"""Stores idempotency keys, so that an operation runs once per key in any process (rule: idempotency keys).
 
 A call carries its key. The worker looks up the key before the function runs, and records the result in the same
 savepoint as the changes. A transaction (commands/idempotent.py) does the same with ordinary rows, and
