@@ -152,10 +152,14 @@ class _WriteLocks(ClusterWriteLocks):
 @contextmanager
 def in_virtual_time() -> Iterator[None]:
     """Make raftlog's client use the clock and the state of the running process."""
-    real_time = clock.monotonic
+    real_time, real_wall_time = clock.monotonic, clock.wall_microseconds
 
     def monotonic() -> float:
         return Process.running.client.node.local_now() if Process.running else real_time()
+
+    def wall_microseconds() -> int:
+        running = Process.running
+        return running.client.node.wall_clock.microseconds(running.simulation.now) if running else real_wall_time()
 
     def wait(answer: PendingAnswer[Any], timeout: float) -> Any:
         current().wait_until(lambda: answer.result is not None, timeout)
@@ -163,6 +167,7 @@ def in_virtual_time() -> Iterator[None]:
 
     patches: list[tuple[object, str, object]] = [
         (clock, "monotonic", monotonic),
+        (clock, "wall_microseconds", wall_microseconds),
         (clock, "sleep", lambda seconds: current().sleep(seconds)),
         (PendingAnswer, "wait", wait),
         (read_rounds, "_rounds_of", lambda connection: current().rounds),

@@ -22,6 +22,7 @@ from raftlog.exceptions.database import (
     TransactionOutcomeUnknown,
     WriteLockLost,
 )
+from raftlog.utils import clock
 from tests.simulation.safety import Violation
 from tests.simulation.sql.attempt import Attempt, Call, Ending
 
@@ -134,7 +135,8 @@ class Program:
                     self.pause(0.2)
                 request.result = attempt.who
                 self._note_base()
-                row = [row_id("", used.key), "", used.key, request._keyed.digest, request._log_time]
+                recorded_at = max(request._log_time, clock.wall_microseconds())
+                row = [row_id("", used.key), "", used.key, request._keyed.digest, recorded_at]
                 insert = Call(INSERT_KEY, (*row, codec.encode(attempt.who)), ("count", 1))
                 attempt.calls.append(insert)
         attempt.told = codec.encode(request.result)
