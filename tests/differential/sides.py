@@ -182,6 +182,8 @@ class Raftlog(Side):
         for host in made.hosts if engine == "postgresql" else []:
             # One thread runs all hosts, so a longer wait would never end.
             host.replica.connection.execute("SET lock_timeout = '5s'")
+            # Like a node. A migration without a transaction reads on its own host, after other hosts have written.
+            host.confirm_reads = lambda max_age, host=host: host.catch_up()
             second = postgresql.Running(second_alias(host.name), host.connection.settings_dict, host)
             self._second_connections.append(second)
 
