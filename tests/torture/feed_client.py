@@ -1,7 +1,7 @@
 """An application process of the workload `feed`: a reader of its host's change feed, or a writer.
 
 A reader keeps a mirror of the tables, built only from the feed. It saves the mirror together with the index, and
-continues there after it was killed. In its directory, `journal` has a line for each value, and `state.json` has the
+continues there after it was killed. In its directory, `journal` has a line for each entry, and `state.json` has the
 last saved state.
 """
 
@@ -57,6 +57,7 @@ class Mirror:
         # Table -> key -> the values of the row.
         self.rows: dict[str, dict[str, Any]] = {table: {} for table in self.models}
         self._unsaved = 0  # values since the last save
+        self._calls: list[raftlog.Change] = []  # of an entry whose last call has not arrived yet
         with suppress(FileNotFoundError):
             saved = json.loads((directory / "state.json").read_text())
             self.index, self.resets, self.read_at = saved["index"], saved["resets"], saved["read_at"]
@@ -68,20 +69,33 @@ class Mirror:
         self._journal.write(" ".join(map(str, words)) + "\n")
 
     def take(self, value: raftlog.Change | raftlog.FeedReset | raftlog.FeedProgress) -> None:
+        entry_index = value.entry_index if isinstance(value, raftlog.Change) else None
+        if self._calls and self._calls[0].entry_index != entry_index:
+            self._note("wrong", self._calls[0].entry_index, "its last call is missing")
+            self._calls = []
         if isinstance(value, raftlog.FeedReset):
             self._note("reset", value.index)
             again(self._read_all, value.index)
             self.resets += 1
             self._unsaved = SAVE_EVERY
         elif isinstance(value, raftlog.Change):
-            self._note("change", value.index, blake2b(repr((value.rows, value.command)).encode()).hexdigest()[:16])
-            if value.index > self.read_at:
-                for row in value.rows:
-                    again(self._take_row, value.index, row)
+            self._calls.append(value)
+            if value.index == value.entry_index - 1:  # as the guide says, an entry's calls are handled together
+                return
+            self._take_entry(value.index)
         self.index = value.index
         self._unsaved += 1
         if self._unsaved >= SAVE_EVERY or isinstance(value, raftlog.FeedProgress):
             self._save()
+
+    def _take_entry(self, index: int) -> None:
+        calls, self._calls = self._calls, []
+        content = [(call.rows, call.command) for call in calls]
+        self._note("change", index, blake2b(repr(content).encode()).hexdigest()[:16])
+        if index > self.read_at:
+            for call in calls:
+                for row in call.rows:
+                    again(self._take_row, index, row)
 
     def _take_row(self, index: int, row: raftlog.ChangedRow) -> None:
         rows, model, key = self.rows[row.table], self.models[row.table], str(row.pk)
