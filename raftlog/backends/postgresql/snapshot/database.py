@@ -89,6 +89,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
                 meanwhile=lambda: on_progress(min(path.stat().st_size, size), size),
             )
             write_view_rows(connection, file)
+            extension_tables.write_triggers(connection, file)
         rows = {}
         for schema, name in connection.execute(_SQL["counted_tables"]).fetchall():
             count = fetch_value(connection, f"SELECT count(*) FROM ONLY {quoted(schema)}.{quoted(name)}")

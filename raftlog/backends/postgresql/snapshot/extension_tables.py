@@ -3,6 +3,7 @@
 pg_dump writes only the rows that an extension declares to be the user's, and expects CREATE EXTENSION to bring back
 the rest. But a project can change those too, and another host's release of the extension may bring other rows. A
 snapshot therefore begins with all rows of these tables, which the project's tables may need in order to be loaded.
+pg_dump omits their triggers too, by which raftlog recognizes a replicated table, so a snapshot ends with those.
 
 The functions are stateless, and run in the caller's transaction.
 """
@@ -17,11 +18,11 @@ from typing import IO, Any, Final, NamedTuple
 import psycopg
 
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.backends.postgresql.catalog.table_schema import IS_READ_ONLY_EXTENSION
+from raftlog.backends.postgresql.catalog.table_schema import IS_READ_ONLY_EXTENSION, OWN_TRIGGERS_SQL
 from raftlog.backends.postgresql.snapshot.sql_dump import EXTENSION_ROWS, PREAMBLE, heading
 from raftlog.sql.files import load_sql
 
-_SQL: Final = load_sql(__name__, is_read_only_extension=IS_READ_ONLY_EXTENSION)
+_SQL: Final = load_sql(__name__, is_read_only_extension=IS_READ_ONLY_EXTENSION, own_trigger_names=OWN_TRIGGERS_SQL)
 # The tables may have triggers already, and may refer to each other.
 _WITHOUT_TRIGGERS: Final = "SET session_replication_role = replica; SET raftlog.capture = off;\n"
 _WITH_TRIGGERS: Final = "RESET session_replication_role; RESET raftlog.capture;\n"
@@ -61,6 +62,17 @@ def write_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> list[str
             dump.write(_WITH_TRIGGERS.encode() + heading("pg_dump", PREAMBLE))
         file.flush()
     return [f"--exclude-table-data={name}" for name in tables]
+
+
+def write_triggers(connection: psycopg.Connection[Any], file: IO[bytes]) -> None:
+    """Append raftlog's triggers on these tables to a dump (rule: replicated tables)."""
+    with connection.transaction(force_rollback=True):  # the caller's later queries need their search path
+        connection.execute("SET LOCAL search_path = pg_catalog")  # so that all names are qualified
+        statements = connection.execute(_SQL["create_triggers"].encode()).fetchall()
+    with gzip.GzipFile(filename="", mode="wb", compresslevel=1, fileobj=file, mtime=0) as dump:
+        for (sql,) in statements:
+            dump.write(heading("trigger of an extension's table", "TRIGGER") + f"{sql}\n".encode())
+    file.flush()
 
 
 def drop_extensions_missing_from(connection: psycopg.Connection[Any], snapshot_tables: Collection[str]) -> bool:

@@ -19,3 +19,14 @@ SELECT concat(
 FROM pg_extension e
 JOIN pg_namespace n ON n.oid = extnamespace
 ORDER BY e.oid;
+
+-- name: create_triggers
+-- Returns the statements that give the tables of extensions those of raftlog's triggers that they have here.
+SELECT format(
+    '%s; ALTER TABLE %s ENABLE ALWAYS TRIGGER %I;',
+    regexp_replace(pg_get_triggerdef(t.oid), '^CREATE', 'CREATE OR REPLACE'), tgrelid::regclass, tgname
+)
+FROM pg_trigger t
+JOIN pg_depend d ON (classid, objid, deptype) = ('pg_class'::regclass, tgrelid, 'e')
+WHERE tgname IN ({{ own_trigger_names }})
+ORDER BY 1;
