@@ -354,7 +354,7 @@ class Comparison(Component):
             self._overruled = history, overruled, peer
             reason = f"this host's result for entry {overruled} differs from the majority's"
             self._watch.want_snapshot(history, overruled, f"{reason}: it will fetch a snapshot from a peer")
-        else:
+        elif history is self._watch.history:  # otherwise a snapshot has replaced the database that this round compared
             self._declare(lambda diagnoser: diagnoser.since(index, peer), stop_serving=True)
 
     def _declare(self, name: Callable[[Diagnoser], Divergence], *, stop_serving: bool) -> None:

@@ -61,6 +61,19 @@ def test_the_majority_decides_about_a_held_entry(monkeypatch, voters, peers, exp
     assert bool(watch.diverged) == (expected == "diverged")
 
 
+def test_a_database_that_a_snapshot_replaces_during_a_round_has_not_diverged(monkeypatch):
+    comparison, reported = made("abc", {"b": (B, {}), "c": (B, {})}, monkeypatch=monkeypatch)
+    watch, ask = comparison._watch, comparison._ask_peer
+
+    def ask_while_a_snapshot_is_installed(*arguments):
+        watch.start_over(History(11, B), "")
+        return ask(*arguments)
+
+    comparison._ask_peer = ask_while_a_snapshot_is_installed
+    comparison.compare()
+    assert (watch.diverged, reported, comparison._service.not_serving) == ("", [], [])
+
+
 def test_comparisons_slow_down_only_while_all_peers_are_in_sync_at_the_last_entry(monkeypatch):
     peers = {"b": (A, {})}
     comparison, _ = made("abc", peers, monkeypatch=monkeypatch)
