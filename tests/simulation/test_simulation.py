@@ -51,6 +51,12 @@ def test_hosts_read_by_their_leases_while_they_are_attacked():
     assert not missing
 
 
+@pytest.mark.seeds
+@pytest.mark.xfail(raises=AssertionError, reason="the leader times a lease by its own clock, which runs at 5 % here")
+def test_commits_resume_while_the_leaders_clock_almost_stands_still():
+    assert not simulate(Options(700001467)).violation
+
+
 def test_the_same_seed_gives_the_same_run_event_by_event():
     one, two, other = simulate(Options(5)), simulate(Options(5)), simulate(Options(6))
     assert one.trace_hash == two.trace_hash
