@@ -130,7 +130,10 @@ class Healing(MaintenanceHooks):
         return bool(index)
 
     def _replace_database(self, snapshot: OfferedSnapshot) -> int:
-        """Return the database's new index, or 0 after a failure, which is then logged and recorded in `snapshot`."""
+        """Return the database's new index, or 0 after a failure, which is then logged and recorded in `snapshot`.
+
+        Raises DatabaseReplaced if the database was deleted or reverted during the installation.
+        """
 
         def on_progress(done: int, total: int) -> None:
             snapshot.progress = (done, total)
@@ -139,7 +142,6 @@ class Healing(MaintenanceHooks):
         try:
             size = snapshot.path.stat().st_size
             header = self._install(snapshot.path, on_progress)
-            snapshot.failure = ""
         except (SnapshotError, OSError) as error:
             logger.error(
                 "%s: the snapshot could not be installed: %s. The node will retry",
@@ -150,6 +152,11 @@ class Healing(MaintenanceHooks):
             snapshot.failure = str(error)
             self._tally.ended("install", FAILED, clock.monotonic() - began)
             return 0
+        if self._machine.last_applied < header.index:  # the snapshot went into a file that is no longer the database
+            snapshot.failure = "the database was deleted or replaced during the installation"
+            self._tally.ended("install", FAILED, clock.monotonic() - began)
+            raise DatabaseReplaced(snapshot.failure)
+        snapshot.failure = ""
         self._generation += 1
         self._tally.ended("install", DONE, clock.monotonic() - began, size)
         logger.warning(

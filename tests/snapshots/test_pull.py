@@ -266,6 +266,26 @@ def test_a_snapshot_that_cannot_be_installed_is_counted_as_failed(cluster):
     assert (counts["done"], counts["failed"]) == (1, 2)
 
 
+def test_a_database_that_is_deleted_while_a_snapshot_is_installed_gets_the_snapshot_again(cluster):
+    follower = cluster.followers()[0]
+    machine = cluster.machines[follower]
+    install = machine.install
+
+    def install_into_deleted_database(path, on_progress):
+        machine.install = install
+        header = install(path, on_progress=on_progress)
+        machine.reopen()  # the state machine opens the database by its path, and finds an empty one
+        return header
+
+    machine.install = install_into_deleted_database
+    lose_database(cluster, follower)
+    cluster.wait(lambda: len(machine.installed) == 2, "the snapshot is installed again")
+    cluster.write(3)
+    cluster.wait_equal()
+    counts = cluster.tallies[follower].as_data()["install"]
+    assert (counts["done"], counts["failed"]) == (1, 1)
+
+
 def test_a_peer_makes_another_snapshot_if_the_first_was_removed(cluster):
     follower = cluster.followers()[0]
     gone = []

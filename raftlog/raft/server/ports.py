@@ -161,6 +161,7 @@ class MaintenanceHooks:
 
         Calls `on_installed` with the database's new index and the known outcomes of the proposals in `keys`. Returns
         False instead if the installation failed, in which case the thread that pulled the snapshot has been informed.
+        Raises DatabaseReplaced.
         """
         return False
 
