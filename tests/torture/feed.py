@@ -12,6 +12,10 @@ Each reader must keep these promises:
 - It never inserts a row that exists, and never updates or deletes a row that does not. At the end its mirror is the
   database.
 
+The count of resets can raise a false alarm on an overloaded machine. A reader that has already read up to a snapshot's
+entry has missed nothing and gets no reset, and one reset covers two snapshots if the reader reads nothing in between.
+Compare the readers' journals with the snapshots' entries in the node's log.
+
 The mutation `feed-apart` writes the feed in a second transaction, after that of the entries.
 """
 
