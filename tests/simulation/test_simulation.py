@@ -52,9 +52,14 @@ def test_hosts_read_by_their_leases_while_they_are_attacked():
 
 
 @pytest.mark.seeds
-@pytest.mark.xfail(raises=AssertionError, reason="the leader times a lease by its own clock, which runs at 5 % here")
+@pytest.mark.xfail(
+    raises=AssertionError, strict=True, reason="the leader times a lease by its own clock, which runs at 5 % here"
+)
 def test_commits_resume_while_the_leaders_clock_almost_stands_still():
-    assert not simulate(Options(700001467)).violation
+    report = simulate(Options(700001467))
+    if report.violation and report.invariant != "commits resume":
+        pytest.fail(report.violation)  # only the wait is expected, and never a violation of safety
+    assert not report.violation
 
 
 def test_the_same_seed_gives_the_same_run_event_by_event():
