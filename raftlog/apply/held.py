@@ -174,11 +174,17 @@ class Watch:
                 self._snapshot_wanted = (index, reason)
             self._condition.notify_all()
 
-    def diverge(self, text: str) -> None:
-        """This database differs from the majority's. Nothing more is applied to it."""
+    def diverge(self, history: History, text: str) -> bool:
+        """Record that the database with this `history` differs from the majority's, so that apply stops.
+
+        Returns False, and records nothing, if that database has been replaced.
+        """
         with self._condition:
+            if history is not self.history:
+                return False
             self.diverged = text
             self._condition.notify_all()
+            return True
 
     def take_changed_at(self) -> int:
         """The applied index at the first commit of another connection that was noticed; 0: none was."""

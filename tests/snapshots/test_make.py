@@ -141,7 +141,7 @@ def test_damage_to_each_byte_after_the_content_is_found(machine, tmp_path):
 
 
 def test_no_snapshot_is_made_of_a_database_that_has_diverged(machine, tmp_path):
-    machine.watch.diverge("row 1 of table warehouse_item")
+    machine.watch.diverge(machine.watch.history, "row 1 of table warehouse_item")
     machine.notice_other_writers()
     with pytest.raises(SnapshotError, match=r"majority's .row 1 of table warehouse_item"):
         snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", never)

@@ -45,6 +45,10 @@ REPAIR_ADVICE: Final = (
     "Stop the node, run `manage.py raft repair --database` on its host, and start it again to rebuild its database"
     " from the log"
 )
+REPLACED_AFTER_DIVERGENCE: Final = (
+    "this node stopped serving because its database had diverged, and that database has since been replaced."
+    " Restart the node"
+)
 
 # (peer, name of the request, arguments) -> answer. Raises RaftlogError, OSError.
 AskPeer = Callable[[str, str, dict[str, Any]], Any]
@@ -341,7 +345,11 @@ class Comparison(Component):
 
     def handle_edit(self, table: str, index: int) -> None:
         """Handle a table that differs from what the log produced. This node has diverged, whatever its peers hold."""
-        self._declare(lambda diagnoser: diagnoser.changed_by_hand(table, index), stop_serving=not self.is_alone())
+        self._declare(
+            self._watch.history,
+            lambda diagnoser: diagnoser.changed_by_hand(table, index),
+            stop_serving=not self.is_alone(),
+        )
 
     # After a divergence
 
@@ -349,17 +357,26 @@ class Comparison(Component):
         """Handle a majority, which includes `peer`, having a different running hash at `index`."""
         held = self._watch.held
         if held is not None and held.index == index:
-            self._declare(lambda diagnoser: diagnoser.refused(held, peer), stop_serving=True)
-        elif overruled := self._diagnoser(None).overruled_entry(index, peer):
+            self._declare(history, lambda diagnoser: diagnoser.refused(held, peer), stop_serving=True)
+        elif overruled := self._overruled_entry(history, index, peer):
             self._overruled = history, overruled, peer
             reason = f"this host's result for entry {overruled} differs from the majority's"
             self._watch.want_snapshot(history, overruled, f"{reason}: it will fetch a snapshot from a peer")
-        elif history is self._watch.history:  # otherwise a snapshot has replaced the database that this round compared
-            self._declare(lambda diagnoser: diagnoser.since(index, peer), stop_serving=True)
+        else:
+            self._declare(history, lambda diagnoser: diagnoser.since(index, peer), stop_serving=True)
 
-    def _declare(self, name: Callable[[Diagnoser], Divergence], *, stop_serving: bool) -> None:
+    def _overruled_entry(self, history: History, index: int, peer: str) -> int:
+        """Return the first entry that differs from `peer`'s if a snapshot may repair the difference, or else 0."""
+        # Rounds continue while the snapshot is pulled. A second search would find nothing if the peer had restarted
+        # meanwhile, and the node would then stop serving although its repair is under way.
+        if self._overruled is not None and self._overruled[0] is history:
+            return self._overruled[1]
+        return self._diagnoser(None).overruled_entry(index, peer)
+
+    def _declare(self, history: History, name: Callable[[Diagnoser], Divergence], *, stop_serving: bool) -> None:
+        """Report that the database with this `history` has diverged, unless that database has been replaced."""
         with self._declaring:
-            if self.divergence is not None:
+            if self.divergence is not None or history is not self._watch.history:
                 return
             if stop_serving:
                 self._service.stop_serving(
@@ -369,12 +386,20 @@ class Comparison(Component):
             text = f"this node's database has diverged {divergence}"
             if stop_serving:
                 text = f"{text}. It refuses linearizable reads and proposals. {REPAIR_ADVICE}"
+                if not self._watch.diverge(history, text):
+                    self._ask_for_restart()
+                    return
                 self._service.state.stop_serving(text)
-                self._watch.diverge(text)
             self.divergence = divergence
             fields = log_fields("divergence_found", node=self._node_id, index=divergence.index, reason=text)
             logger.critical("%s: %s", self._node_id, text, extra=fields)
         self._on_divergence(divergence)
+
+    def _ask_for_restart(self) -> None:
+        """The new database needs no repair, but a node that has stopped serving resumes only when it is restarted."""
+        self._service.state.stop_serving(REPLACED_AFTER_DIVERGENCE)
+        fields = log_fields("divergence_found", node=self._node_id, reason=REPLACED_AFTER_DIVERGENCE)
+        logger.critical("%s: %s", self._node_id, REPLACED_AFTER_DIVERGENCE, extra=fields)
 
     def _diagnoser(self, reader: TableReader | None) -> Diagnoser:
         deadline = clock.monotonic() + DIAGNOSIS_TIME

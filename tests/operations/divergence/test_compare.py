@@ -7,6 +7,7 @@ import pytest
 from raftlog.apply.held import Held, Watch
 from raftlog.apply.metadata.running_hash import History, Link
 from raftlog.apply.transactions.results import Unexplained
+from raftlog.exceptions import NeedsSnapshot
 from raftlog.operations.divergence.compare import Comparison
 from tests.operations.divergence.nodes import START, A, B, C, Service, made
 
@@ -72,6 +73,33 @@ def test_a_database_that_a_snapshot_replaces_during_a_round_has_not_diverged(mon
     comparison._ask_peer = ask_while_a_snapshot_is_installed
     comparison.compare()
     assert (watch.diverged, reported, comparison._service.not_serving) == ("", [], [])
+
+
+def test_a_database_that_arrives_during_the_diagnosis_is_not_marked_as_diverged(monkeypatch):
+    comparison, reported = made("abc", {"b": (B, {}), "c": (B, {})}, monkeypatch=monkeypatch)
+    watch, diagnose = comparison._watch, comparison._diagnose
+
+    def diagnose_while_a_snapshot_is_installed(name):
+        divergence = diagnose(name)
+        watch.start_over(History(11, B), "")
+        return divergence
+
+    comparison._diagnose = diagnose_while_a_snapshot_is_installed
+    comparison.compare()
+    assert (watch.diverged, comparison.divergence, reported) == ("", None, [])
+    assert comparison._service.not_serving[-1].endswith("Restart the node")
+
+
+def test_a_node_keeps_waiting_for_its_snapshot_when_the_peers_forget_why_it_differs(monkeypatch):
+    peers = {"b": (B, {"failed": True}), "c": (B, {"failed": True})}
+    comparison, reported = made("abc", peers, monkeypatch=monkeypatch)
+    comparison.compare()
+    with pytest.raises(NeedsSnapshot):
+        comparison._watch.raise_if_snapshot_wanted()
+
+    peers.update(b=(B, {}), c=(B, {}))  # after a restart, a node knows only its last running hash
+    comparison.compare()
+    assert (comparison._watch.diverged, reported, comparison._service.not_serving) == ("", [], [])
 
 
 def test_comparisons_slow_down_only_while_all_peers_are_in_sync_at_the_last_entry(monkeypatch):

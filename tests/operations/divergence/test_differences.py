@@ -162,7 +162,7 @@ def test_a_refused_entry_is_a_conflict_if_the_majority_refused_it_too(held):
 
 
 def test_a_node_that_has_diverged_applies_nothing_more(held):
-    held.machine.watch.diverge("as the test says")
+    held.machine.watch.diverge(held.machine.watch.history, "as the test says")
     assert wait_until(lambda: read_diverged(connection)) == "as the test says"
     assert held.machine.last_applied == 4
     held.machine.stop()
