@@ -8,13 +8,10 @@ Each reader must keep these promises:
 
 - Between two resets it gets every entry that other readers got, with the same content.
 - Each index is higher than the one before. After a restart, it is higher than the saved one.
-- A snapshot causes one reset, and nothing else does.
+- Each reset skips the entry of a snapshot that its node has installed, so a snapshot causes at most one. A reader that
+  has already read up to that entry has missed nothing, and gets no reset.
 - It never inserts a row that exists, and never updates or deletes a row that does not. At the end its mirror is the
   database.
-
-The count of resets can raise a false alarm on an overloaded machine. A reader that has already read up to a snapshot's
-entry has missed nothing and gets no reset, and one reset covers two snapshots if the reader reads nothing in between.
-Compare the readers' journals with the snapshots' entries in the node's log.
 
 The mutation `feed-apart` writes the feed in a second transaction, after that of the entries.
 """
@@ -24,6 +21,7 @@ from __future__ import annotations
 import itertools
 import json
 import math
+import re
 import sqlite3
 from bisect import bisect_right
 from collections.abc import Callable, Iterator
@@ -42,7 +40,7 @@ from tests.torture.report import Report
 from tests.torture.workload import Workload
 
 TABLES: Final = ("torture_marker", "torture_hit", "torture_pair", "torture_entry")
-INSTALLED: Final = "replaced the database with a snapshot"
+INSTALLED: Final = re.compile(r"replaced the database with a snapshot at entry (\d+)")
 WRITERS: Final = 2
 SNAPSHOTS_PER_MINUTE: Final = 1.5
 TIMEOUT: Final = 90.0  # seconds
@@ -118,10 +116,11 @@ class Feed(Workload):
         before = installed(node)
         for file in node.directory.glob("db.sqlite3*"):
             file.unlink()
-        yield from self._until(lambda: installed(node) > before, f"{node.node_id} has a snapshot")
+        yield from self._until(lambda: installed(node) != before, f"{node.node_id} has a snapshot")
+        index = max(installed(node), default=0)
         yield from self._until(
-            lambda: all(saved(reader)["resets"] >= installed(node) for reader in self._readers_of(node)),
-            f"the readers of {node.node_id} are reset",
+            lambda: all(saved(reader)["index"] >= index for reader in self._readers_of(node)),
+            f"the readers of {node.node_id} have reached its snapshot",
         )
 
     def _until(self, reached: Callable[[], bool], what: str) -> Iterator[None]:
@@ -145,12 +144,12 @@ class Feed(Workload):
         problems = self._problems + judge(journals)
         for node in self.cluster:
             for reader in self._readers_of(node):
-                state = saved(reader)
-                if state["resets"] != installed(node):
-                    problems.append(f"{reader.name}: {state['resets']} resets for {installed(node)} snapshots")
-                problems += [f"{reader.name}: {text}" for text in differences(state["rows"], content(node.database))]
+                found = unexplained_resets(journals[reader.name], installed(node))
+                found += differences(saved(reader)["rows"], content(node.database))
+                problems += [f"{reader.name}: {text}" for text in found]
         report.figures = {
-            "snapshots installed": sum(map(installed, self.cluster)),
+            "snapshots installed": sum(len(installed(node)) for node in self.cluster),
+            "resets": sum(saved(reader)["resets"] for reader in self.directory.glob("reader-*")),
             "changes read": sum(word == "change" for lines in journals.values() for word, *_ in lines),
         }
         return problems
@@ -160,9 +159,9 @@ class Feed(Workload):
             clients.close()
 
 
-def installed(node: NodeProcess) -> int:
-    """The number of snapshots that the node has installed."""
-    return node.log_file.read_text(errors="replace").count(INSTALLED)
+def installed(node: NodeProcess) -> list[int]:
+    """The index of each snapshot that the node has installed."""
+    return [int(index) for index in INSTALLED.findall(node.log_file.read_text(errors="replace"))]
 
 
 def saved(reader: Path) -> dict[str, Any]:
@@ -219,6 +218,15 @@ def _gaps_and_repeats(lines: Journal, indices: list[int]) -> list[str]:
     if indices and at < indices[-1]:
         problems.append(f"nothing of entry {indices[-1]} after {at}")
     return problems
+
+
+def unexplained_resets(lines: Journal, snapshots: list[int]) -> list[str]:
+    """A text for each reset that skips none of these snapshots' indexes. A missing reset shows as a gap in judge()."""
+    return [
+        f"a reset from {before} to {index}, but its node's snapshots are at {snapshots}"
+        for (_, before, _), (word, index, _) in itertools.pairwise(lines)
+        if word == "reset" and not any(before < snapshot <= index for snapshot in snapshots)
+    ]
 
 
 def content(database: Path) -> dict[str, dict[str, Any]]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.torture.feed import differences, judge
+from tests.torture.feed import differences, judge, unexplained_resets
 
 START = ("start", 0, "")
 
@@ -36,6 +36,23 @@ def test_a_gap_a_repeat_and_a_difference_are_found(lines, text):
     whole = [START, *changes(1, 3, 4, 9)]
     [problem] = judge({"a": whole, "b": lines})
     assert text in problem
+
+
+@pytest.mark.parametrize(
+    ("lines", "snapshots", "count"),
+    [
+        pytest.param([*changes(1), ("reset", 6, "")], [4], 0, id="behind the snapshot"),
+        pytest.param([*changes(1), ("reset", 6, "")], [], 1, id="no snapshot"),
+        pytest.param([("reset", 4, ""), ("reset", 6, "")], [4], 1, id="twice for one snapshot"),
+        pytest.param([*changes(4), ("reset", 6, "")], [4], 1, id="although nothing was missed"),
+        pytest.param([("reset", 3, "")], [4], 1, id="before the snapshot"),
+        pytest.param([("reset", 6, "")], [4, 6], 0, id="once for two snapshots"),
+        pytest.param([("reset", 4, ""), START, ("reset", 6, "")], [4], 0, id="killed before saving"),
+        pytest.param(changes(4, 9), [4], 0, id="already at the snapshot"),
+    ],
+)
+def test_a_reset_must_skip_the_entry_of_a_snapshot(lines, snapshots, count):
+    assert len(unexplained_resets([START, *lines], snapshots)) == count
 
 
 def test_a_mirror_that_is_not_the_database_is_found():
