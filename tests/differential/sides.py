@@ -43,6 +43,9 @@ class Side:
     def run(self, step: Step) -> list[Any]:
         """Run the step, and return its notes. An exception becomes a note, too."""
         notes = self._notes = []
+        # The generator tries operations on clones of the stock side's state. In Django 5.2, a clone shares the model
+        # classes, whose cached reverse relations may then name a model that exists only in the clone.
+        self.state.apps.clear_cache()
         alias = self.aliases[step.host]
         is_process = step.kind in ("migrate", "unmigrate")  # of its own: findings/sqlite-stale-schema.sh
         if is_process:

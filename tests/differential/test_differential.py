@@ -36,6 +36,14 @@ def test_migrations_beside_a_writer_on_each_host_do_the_same_with_raftlog(django
             assert found is None, f"python -m tests.differential --beside-writers --seeds {seed}\n{found}"
 
 
+@pytest.mark.postgresql
+@pytest.mark.filterwarnings("ignore:CONCURRENTLY is ignored")
+def test_generating_a_migration_leaves_the_models_of_the_stock_side_unchanged(django_db_blocker):
+    """In this seed, a writer's delete() follows a relation from a model that the migration is about to rename."""
+    with django_db_blocker.unblock():
+        assert beside_writers.run_seed(244017811).difference is None
+
+
 def test_a_failing_program_is_made_smaller():
     """The smallest program has only the steps that the difference needs, at every depth."""
     steps = tuple(Step("atomic", children=tuple(Step("code", f"{n}{m}") for m in range(4))) for n in range(8))
