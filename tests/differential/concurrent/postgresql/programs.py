@@ -13,7 +13,7 @@ from typing import Final
 from tests.differential.steps import Step
 
 CLIENTS: Final = "ABCD"  # D is on the same host as B
-SCHEMA: Final = """
+_DEFINITIONS: Final = """
 CREATE TABLE account (id integer PRIMARY KEY, n integer NOT NULL);
 CREATE VIEW accounts AS SELECT * FROM account;
 CREATE TABLE tag (id integer PRIMARY KEY, name text UNIQUE, n integer NOT NULL DEFAULT 0);
@@ -45,6 +45,9 @@ CREATE FUNCTION one_step() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
 END $$;
 CREATE TRIGGER one_step BEFORE UPDATE ON ticket FOR EACH ROW EXECUTE FUNCTION one_step()"""
 TABLES: Final = ("account", "tag", "mail", "price", "child", "part", "parent", "job", "ledger", "ticket", "altered")
+# Autovacuum would analyze each side at another time. The statistics decide whether a query scans the whole table, and
+# therefore whether two serializable transactions conflict.
+SCHEMA: Final = _DEFINITIONS + "".join(f"; ALTER TABLE {table} SET (autovacuum_enabled = off)" for table in TABLES)
 ROWS: Final = "".join(f"DELETE FROM {table}; " for table in TABLES) + (
     "INSERT INTO account VALUES (1, 0), (2, 0), (3, 0); INSERT INTO parent VALUES (1, 0), (2, 0); "
     "INSERT INTO tag VALUES (1, 'a'); INSERT INTO job SELECT generate_series(1, 9); "
