@@ -50,6 +50,7 @@ from raftlog.operations.divergence.differences import Divergence
 from raftlog.operations.divergence.digest import Digests
 from raftlog.operations.divergence.lost_write_files import LostWrites
 from raftlog.operations.divergence.scan import Scanner
+from raftlog.operations.membership.address_lookup import AddressLookup
 from raftlog.operations.membership.peer_addresses import PeerAddresses, name_of_run
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.entries import OPEN_SESSION
@@ -367,6 +368,7 @@ class Node:
 
     def _make_components(self, service: RaftServer, storage: Storage, machine: StateMachine) -> Iterator[Component]:
         settings, node_id = self.settings, self.settings.node_id
+        yield AddressLookup(node_id, self.peer_addresses, self._peers.ask, service.died)
         backups = None
         if settings.scrub_bytes_per_second:
             yield Scrubber(storage, node_id, settings.scrub_bytes_per_second, self._has_damage, service.died)

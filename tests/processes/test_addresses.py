@@ -62,3 +62,18 @@ def test_the_cluster_follows_nodes_to_new_addresses(tmp_path):
         addresses = {node_id: f"ws://127.0.0.1:{port}" for node_id, port in zip("abc", free_ports(3), strict=True)}
         restart_at(cluster, addresses, knows="abc")
         wait_for_addresses(cluster, addresses)
+
+
+def test_a_leader_that_has_moved_finds_another_member_that_has_moved(tmp_path):
+    with HostCluster(3, tmp_path, settings_module="benchmarks.log_only.settings") as cluster:
+        cluster.start()
+        cluster.wait_all_applied(TIMEOUT)
+        moved = {node_id: f"ws://127.0.0.1:{port}" for node_id, port in zip("bc", free_ports(2), strict=True)}
+
+        # b is down while c moves, so each of them knows only the other's old address.
+        assert cluster["b"].stop() == 0
+        restart_at(cluster, {"c": moved["c"]})
+        if cluster.wait_for_leader(TIMEOUT) != "c":
+            cluster["a"].manage("raft", "transfer", "c")
+        restart_at(cluster, {"b": moved["b"]})
+        wait_for_addresses(cluster, moved)

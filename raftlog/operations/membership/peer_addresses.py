@@ -2,7 +2,8 @@
 
 An address is only a hint. The handshake proves which node is listening there, and the log says which data directory
 (incarnation) counts. A node first tries the peer's address from the log, then the one that the peer announced, then the
-one in this host's settings. If the peer has moved, the next leader records the peer's new address in the log.
+one in this host's settings, and last the one that another member reports (address_lookup.py). If the peer has moved,
+the next leader records the peer's new address in the log.
 
 Each node process has a unique name (`run`). If a host is cloned, two processes act as one node and could vote twice. So
 before a node accepts a connection from a peer, the node probes that member's address. The node accepts the process that
@@ -68,6 +69,8 @@ class PeerAddresses:
         # Member -> the member's announced address, and the address where the member was last found.
         self._named: dict[str, str] = {}
         self._found: dict[str, str] = {}
+        # Member -> the address at which another member has found it.
+        self._reported: dict[str, str] = {}
         # Member -> connection attempts since it last authenticated.
         self._attempts: dict[str, int] = {}
         # Member -> process -> the times of that process's first and last connection, in the order the processes were
@@ -97,7 +100,12 @@ class PeerAddresses:
 
     def _hints(self, peer: str) -> list[str]:
         server = self._configuration().servers.get(peer)
-        hints = [server.address if server is not None else "", self._named.get(peer, ""), self._members.get(peer, "")]
+        hints = [
+            server.address if server is not None else "",
+            self._named.get(peer, ""),
+            self._members.get(peer, ""),
+            self._reported.get(peer, ""),
+        ]
         if not any(hints):
             raise TransportError(f"no address is known for {peer}: add it to RAFTLOG['MEMBERS']")
         return list(dict.fromkeys(filter(None, hints)))
@@ -112,6 +120,25 @@ class PeerAddresses:
         """This node's connection to a peer has ended."""
         with self._lock:
             self._answering.pop(peer, None)
+
+    # For the lookup through other members (address_lookup.py)
+
+    def connected(self) -> dict[str, str]:
+        """Return the address of each peer to which this node is connected."""
+        with self._lock:
+            answering = {peer for peer, (run, _) in self._answering.items() if run}
+            return {peer: address for peer, address in self._found.items() if peer in answering}
+
+    def unreachable(self) -> set[str]:
+        """Return the members that have responded at none of their known addresses."""
+        members = self._configuration().servers
+        with self._lock:
+            return {peer for peer, (run, _) in self._answering.items() if not run and peer in members}
+
+    def add_reported(self, peer: str, address: str) -> None:
+        """Record the address at which another member is connected to this peer."""
+        with self._lock:
+            self._reported[peer] = address
 
     # Hellos
 
