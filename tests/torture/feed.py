@@ -8,10 +8,13 @@ Each reader must keep these promises:
 
 - Between two resets it gets every entry that other readers got, with the same content.
 - Each index is higher than the one before. After a restart, it is higher than the saved one.
-- Each reset skips the entry of a snapshot that its node has installed, so a snapshot causes at most one. A reader that
-  has already read up to that entry has missed nothing, and gets no reset.
+- A snapshot causes one reset, which skips the snapshot's entry, and nothing else causes a reset.
 - It never inserts a row that exists, and never updates or deletes a row that does not. At the end its mirror is the
   database.
+
+The count of resets can raise a false alarm on an overloaded machine. A reader that has already read up to a snapshot's
+entry has missed nothing and gets no reset, and one reset covers two snapshots if the reader reads nothing in between.
+Compare the readers' journals with the snapshots' entries in the node's log.
 
 The mutation `feed-apart` writes the feed in a second transaction, after that of the entries.
 """
@@ -117,10 +120,9 @@ class Feed(Workload):
         for file in node.directory.glob("db.sqlite3*"):
             file.unlink()
         yield from self._until(lambda: installed(node) != before, f"{node.node_id} has a snapshot")
-        index = max(installed(node), default=0)
         yield from self._until(
-            lambda: all(saved(reader)["index"] >= index for reader in self._readers_of(node)),
-            f"the readers of {node.node_id} have reached its snapshot",
+            lambda: all(saved(reader)["resets"] >= len(installed(node)) for reader in self._readers_of(node)),
+            f"the readers of {node.node_id} are reset",
         )
 
     def _until(self, reached: Callable[[], bool], what: str) -> Iterator[None]:
@@ -144,12 +146,14 @@ class Feed(Workload):
         problems = self._problems + judge(journals)
         for node in self.cluster:
             for reader in self._readers_of(node):
-                found = unexplained_resets(journals[reader.name], installed(node))
-                found += differences(saved(reader)["rows"], content(node.database))
+                state, snapshots = saved(reader), installed(node)
+                found = unexplained_resets(journals[reader.name], snapshots)
+                if state["resets"] != len(snapshots):
+                    found.append(f"{state['resets']} resets for {len(snapshots)} snapshots")
+                found += differences(state["rows"], content(node.database))
                 problems += [f"{reader.name}: {text}" for text in found]
         report.figures = {
             "snapshots installed": sum(len(installed(node)) for node in self.cluster),
-            "resets": sum(saved(reader)["resets"] for reader in self.directory.glob("reader-*")),
             "changes read": sum(word == "change" for lines in journals.values() for word, *_ in lines),
         }
         return problems
@@ -221,7 +225,7 @@ def _gaps_and_repeats(lines: Journal, indices: list[int]) -> list[str]:
 
 
 def unexplained_resets(lines: Journal, snapshots: list[int]) -> list[str]:
-    """A text for each reset that skips none of these snapshots' indexes. A missing reset shows as a gap in judge()."""
+    """A text for each reset that skips none of these snapshots' indexes."""
     return [
         f"a reset from {before} to {index}, but its node's snapshots are at {snapshots}"
         for (_, before, _), (word, index, _) in itertools.pairwise(lines)
