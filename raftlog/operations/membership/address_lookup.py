@@ -9,13 +9,13 @@ from __future__ import annotations
 from typing import Any, Final
 
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.ask import PEER_TIMEOUT
 from raftlog.operations.membership.peer_addresses import PeerAddresses
 from raftlog.raft.server.component import AskPeer, Component, request
 from raftlog.raft.server.threads import OnDeath, SetStatus
 
 REQUEST: Final = "peer_addresses"
 INTERVAL: Final = 3.0  # seconds between lookups, while a member is unreachable
-PEER_TIMEOUT: Final = 1.0  # seconds
 
 
 class AddressLookup(Component):
