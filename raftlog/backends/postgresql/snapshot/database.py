@@ -32,6 +32,7 @@ from django.db import connections
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import UpkeepStatement
+from raftlog.backends.postgresql.catalog.rewrites import is_rewritten_since_snapshot
 from raftlog.backends.postgresql.connecting.side import fetch_value, snapshot_session
 from raftlog.backends.postgresql.snapshot import extension_tables
 from raftlog.backends.postgresql.snapshot.pg_dump import run_pg_dump
@@ -90,11 +91,22 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
             )
             write_view_rows(connection, file)
             extension_tables.write_triggers(connection, file)
-        rows = {}
-        for schema, name in connection.execute(_SQL["counted_tables"]).fetchall():
-            count = fetch_value(connection, f"SELECT count(*) FROM ONLY {quoted(schema)}.{quoted(name)}")
-            rows[extension_tables.name_in_header(schema, name)] = count
-        return rows, f"PostgreSQL {connection.info.parameter_status('server_version')}"
+        return _count_dumped_rows(connection), f"PostgreSQL {connection.info.parameter_status('server_version')}"
+
+
+def _count_dumped_rows(connection: psycopg.Connection[Any]) -> dict[str, int]:
+    """Return each table's number of rows. Raises SnapshotError if pg_dump may have missed a table's rows."""
+    rows = {}
+    for schema, name in connection.execute(_SQL["counted_tables"]).fetchall():
+        sql_name = f"{quoted(schema)}.{quoted(name)}"
+        count = fetch_value(connection, f"SELECT count(*) FROM ONLY {sql_name}")
+        if not count and is_rewritten_since_snapshot(connection, sql_name):
+            raise SnapshotError(
+                f"table {schema}.{name} was truncated or rewritten while the database was being copied, so the copy "
+                "may lack that table's rows. Try again"
+            )
+        rows[extension_tables.name_in_header(schema, name)] = count
+    return rows
 
 
 def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:

@@ -345,6 +345,17 @@ def test_a_reader_never_finds_the_tables_of_an_installed_snapshot_empty(database
             raw.execute("SELECT applied_index FROM raftlog_appliedindex")
 
 
+@pytest.mark.parametrize(
+    "sql", ["TRUNCATE item", "ALTER TABLE item ALTER n TYPE bigint", "DROP TABLE item; CREATE TABLE item (n int)"]
+)
+def test_a_snapshot_fails_instead_of_omitting_the_rows_of_a_table_that_is_rewritten_meanwhile(database, tmp_path, sql):
+    set_applied_index(database, 7)
+    database.run("CREATE TABLE item (n int); INSERT INTO item VALUES (1)")
+    with pytest.raises(SnapshotError, match=r"table public\.item was truncated or rewritten"):
+        module.make(ALIAS, tmp_path / "first", lambda position: database.run(sql), lambda done, total: None)
+    assert [(snapshot_of(tmp_path / "second").rows["item"],)] == database.run("SELECT count(*) FROM item")
+
+
 def test_the_nodes_connections_write_although_the_projects_are_read_only(database, tmp_path):
     set_applied_index(database, 7)
     database.connection.close()
