@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 from django.db import connections
@@ -54,6 +54,14 @@ REPLACED_AFTER_DIVERGENCE: Final = (
 AskPeer = Callable[[str, str, dict[str, Any]], Any]
 
 
+class OverruledEntry(NamedTuple):
+    """The first entry whose result on this host differs from the majority's."""
+
+    history: History  # identifies the database that applied the entry
+    entry_index: int
+    peer: str  # a member of that majority
+
+
 class Comparison(Component):
     """The node component that runs the compare thread. Other threads read the public fields without a lock."""
 
@@ -77,8 +85,7 @@ class Comparison(Component):
         self.undecided = ""
         # Saves acknowledged writes that the majority has rejected. The node sets this before the threads start.
         self.save_lost_writes: SaveLostWrites = lambda indexes, reason: None
-        # (history, index, peer): this database differs from the majority's from that entry on. Set by _diverged().
-        self._overruled: tuple[History, int, str] | None = None
+        self._overruled: OverruledEntry | None = None  # set by _diverged()
         self._saved: History | None = None  # of the database whose lost writes have been saved
         self._failed_index = 0  # the last entry that _note_failure() has reported
         self._service = service
@@ -327,7 +334,7 @@ class Comparison(Component):
         """Save the writes that only this host applied, before a snapshot replaces them. Raises SnapshotError."""
         if (
             self._overruled is None
-            or self._overruled[0] is not self._watch.history
+            or self._overruled.history is not self._watch.history
             or self._saved is self._watch.history
         ):
             return
@@ -359,7 +366,7 @@ class Comparison(Component):
         if held is not None and held.index == index:
             self._declare(history, lambda diagnoser: diagnoser.refused(held, peer), stop_serving=True)
         elif overruled := self._overruled_entry(history, index, peer):
-            self._overruled = history, overruled, peer
+            self._overruled = OverruledEntry(history, overruled, peer)
             reason = f"this host's result for entry {overruled} differs from the majority's"
             self._watch.want_snapshot(history, overruled, f"{reason}: it will fetch a snapshot from a peer")
         else:
@@ -369,8 +376,8 @@ class Comparison(Component):
         """Return the first entry that differs from `peer`'s if a snapshot may repair the difference, or else 0."""
         # Rounds continue while the snapshot is pulled. A second search would find nothing if the peer had restarted
         # meanwhile, and the node would then stop serving although its repair is under way.
-        if self._overruled is not None and self._overruled[0] is history:
-            return self._overruled[1]
+        if self._overruled is not None and self._overruled.history is history:
+            return self._overruled.entry_index
         return self._diagnoser(None).overruled_entry(index, peer)
 
     def _declare(self, history: History, name: Callable[[Diagnoser], Divergence], *, stop_serving: bool) -> None:
