@@ -54,7 +54,7 @@ ROWS: Final = "".join(f"DELETE FROM {table}; " for table in TABLES) + (
     "INSERT INTO ticket VALUES (1, 0, 1), (2, 0, 2), (3, 0, 3)"
 )
 RECREATE_ALTERED: Final = (
-    "DROP TABLE altered; CREATE TABLE altered (id integer PRIMARY KEY, n integer);"
+    "DROP TABLE altered; CREATE TABLE altered (id integer PRIMARY KEY, n integer) WITH (autovacuum_enabled = off);"
     " INSERT INTO altered VALUES (1, 0), (2, 0)"
 )
 
