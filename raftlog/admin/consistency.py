@@ -15,11 +15,10 @@ from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.divergence.cluster_digest import (
-    ClusterDigest,
     MemberDigest,
+    compare_rows,
     difference_lines,
     find_members,
-    report,
     sentence,
 )
 from raftlog.utils import clock
@@ -58,10 +57,7 @@ class Comparison:
     def _main(self) -> None:
         try:
             settings = load_settings()
-            with ClusterDigest(settings, find_members(settings), [], TIMEOUT) as digest:
-                digest.begin()
-                digest.follow(self._note)
-                self.found = report(digest)
+            self.found = compare_rows(settings, find_members(settings), [], TIMEOUT, self._note)
         except Exception as error:  # noqa: BLE001  (the page displays any error)
             self.error = f"{type(error).__name__}: {error}"
 

@@ -32,6 +32,10 @@ class BaseSnapshot(ABC):
         self._schema = schema
         self._versions = versions
 
+    @property
+    def schema_index(self) -> int:
+        return self._versions.positions().last_schema
+
     def versions(self, table: str) -> TableVersions:
         return self._versions.table(table)
 

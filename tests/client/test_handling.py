@@ -21,7 +21,7 @@ HANDLING = {name: handling for handling, names in TABLE.items() for name in name
 NOT_IN_VIEWS = {
     *("ApplyStopped", "InvalidEntry", "ProtocolViolation", "SnapshotError", "StorageError", "TransportError"),
     *("BackupError", "ChangeUnconfirmed", "NoSuchSnapshot", "ProcessTimeout", "RequestFailed", "SurvivorError"),
-    "WrongSignature",
+    *("TableRewritten", "WrongSignature"),
 }
 
 

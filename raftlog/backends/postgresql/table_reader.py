@@ -18,12 +18,14 @@ from raftlog.backends.postgresql.apply.versions import Versions
 from raftlog.backends.postgresql.catalog import definitions
 from raftlog.backends.postgresql.catalog.column_types import identifier
 from raftlog.backends.postgresql.catalog.computed import SEARCH_EVERY_SCHEMA, computed_values
+from raftlog.backends.postgresql.catalog.rewrites import is_rewritten_since_snapshot
 from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.postgresql.gate.gate import begin_consistent, has_interrupted_commit
 from raftlog.backends.postgresql.own_objects.setup import own_schema
 from raftlog.backends.postgresql.sql.row_text import CANONICAL, Image, fields, record
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.operations.divergence.definitions import Definitions
+from raftlog.operations.divergence.differences import TableRewritten
 
 _FILLED_VIEWS: Final = (
     "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
@@ -90,11 +92,6 @@ class Snapshot(BaseSnapshot):
         index: int = self._value(f"SELECT applied_index FROM {self._versions.schema_prefix}raftlog_appliedindex")
         return index
 
-    @property
-    def schema_index(self) -> int:
-        """The last entry that has changed the schema."""
-        return self._versions.positions().last_schema
-
     def _value(self, sql: str, *parameters: object) -> Any:
         row = self._cursor.execute(sql.encode(), parameters).fetchone()
         assert row is not None
@@ -112,6 +109,24 @@ class Snapshot(BaseSnapshot):
     def unreplicated_tables(self) -> list[str]:
         names: list[str] = self._schema.unreplicated_table_names()
         return names
+
+    def images(self, table: str, after: list[Any] | None, upto: list[Any] | None, limit: int) -> list[Any]:
+        images = super().images(table, after, upto, limit)
+        if not images:
+            self._raise_if_rewritten(table)
+        return images
+
+    def image(self, table: str, key: list[Any]) -> list[Any] | None:
+        image = super().image(table, key)
+        if image is None:
+            self._raise_if_rewritten(table)
+        return image
+
+    def _raise_if_rewritten(self, table: str) -> None:
+        if (table_schema := self.table_schema(table)) is None:
+            return
+        if is_rewritten_since_snapshot(self._cursor.connection, self._schema.sql_name(table_schema.name)):
+            raise TableRewritten(f"table {table_schema.name} was truncated or rewritten during the read. Try again")
 
     def computing_tables(self) -> list[str]:
         """Materialized views are among them, because they have no fingerprints."""

@@ -30,11 +30,10 @@ from raftlog.management.output import ITEMS, Output, table
 from raftlog.operations.ask import ask
 from raftlog.operations.divergence.cluster_digest import (
     DIFFERENT,
-    ClusterDigest,
     MemberDigest,
+    compare_rows,
     difference_lines,
     find_members,
-    report,
     sentence,
 )
 from raftlog.operations.divergence.definitions import DefinitionReport, compare_members
@@ -54,11 +53,10 @@ def add_arguments(parser: CommandParser) -> None:
 def run(options: dict[str, Any], output: Output) -> int:
     settings = load_settings()
     status = find_members(settings)
-    with ClusterDigest(settings, status, options["tables"], options["timeout"]) as digest:
-        digest.begin()
-        with output.progress("", counts=ITEMS) as on_progress:
-            digest.follow(lambda members: on_progress(*progress_of(members)))
-        found = report(digest)
+    with output.progress("", counts=ITEMS) as on_progress:
+        found = compare_rows(
+            settings, status, options["tables"], options["timeout"], lambda members: on_progress(*progress_of(members))
+        )
     compared = [node_id for node_id, node in found["nodes"].items() if not node["error"]]
     checks_files = is_configured() and not options["tables"]
     files = {each: changed_files(settings, status.members[each]) for each in compared if checks_files}

@@ -9,6 +9,10 @@ The reference is the node that matches the most voters. The others are compared 
 only counts as different if no entry after the lower of the two indexes has written that row.
 
 Nodes with the same rows then compare the values they compute from them in the same way (rule: computed values).
+
+A schema change can make identical nodes look different: one node may not have applied the change yet, and on
+PostgreSQL, a dropped, truncated or rewritten table is missing or empty even in an older snapshot. Such a comparison is
+repeated.
 """
 
 from __future__ import annotations
@@ -25,7 +29,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import connect, fetch_status, in_parallel
 from raftlog.operations.divergence.differences import row_differences
-from raftlog.operations.divergence.digest import DONE, ENDED, FAILED
+from raftlog.operations.divergence.digest import DONE, ENDED, FAILED, OUTDATED
 from raftlog.operations.inspection.entries import shorten
 from raftlog.operations.status.report import NodeStatus
 from raftlog.utils import clock
@@ -33,6 +37,7 @@ from raftlog.utils.redaction import error_without_values
 
 POLL: Final = 0.1  # seconds
 END_TIMEOUT: Final = 2.0  # seconds for the answer to digest_end
+MAX_ATTEMPTS: Final = 3  # comparisons, if each overlaps a schema change
 
 
 def find_members(settings: Settings) -> NodeStatus:
@@ -76,7 +81,7 @@ class MemberDigest:
     def poll(self) -> None:
         """Also call this once the member is done, because it releases its snapshot when it is no longer asked."""
         self.status = self.ask("digest_status")
-        if self.status["state"] in (FAILED, ENDED):
+        if self.status["state"] in (FAILED, OUTDATED, ENDED):
             self.error = self.status["error"] or "hashing stopped before it was done. Compare again"
 
     def note_hashes(self, indices: set[int]) -> None:
@@ -139,12 +144,49 @@ class ClusterDigest:
                 indices = {member.status["index"] for member in self.members if not member.error}
                 self._each(partial(MemberDigest.note_hashes, indices=indices))
 
+    def overlaps_schema_change(self) -> bool:
+        """Return whether a node has applied a schema change that the snapshot of a serving node does not include."""
+        if any(member.status.get("state") == OUTDATED for member in self.members):
+            return True  # TRUNCATE usually enters the log as rows, so the schema index does not show it
+        snapshot_indices = {
+            member.node_id: member.status["index"]
+            for member in self.members
+            if member.status.get("index") and not member.status["standing"]
+        }
+        schema_indices = in_parallel(lambda node_id: self._by_id[node_id].ask("digest_schema_index"), snapshot_indices)
+        return any(index > min(snapshot_indices.values()) for index in schema_indices.values())
+
 
 IDENTICAL, DIFFERENT, INCOMPLETE = 0, 1, 2
 
 BY_HOST: Final = "computed by each host"  # a cause of differences
 
 Data = dict[str, Any]
+
+
+def compare_rows(
+    settings: Settings,
+    status: NodeStatus,
+    tables: list[str],
+    timeout: float,
+    on_progress: Callable[[list[MemberDigest]], None],
+) -> Data:
+    """Compare `tables`, or all tables if the list is empty, on the members in `status`, and return the report().
+
+    `timeout` is in seconds, for each answer. Raises RaftlogError if no node can hash its rows, or if every attempt
+    overlaps a schema change.
+    """
+    for _ in range(MAX_ATTEMPTS):
+        with ClusterDigest(settings, status, tables, timeout) as digest:
+            digest.begin()
+            digest.follow(on_progress)
+            found = report(digest)
+            if found["exit_code"] == IDENTICAL or not digest.overlaps_schema_change():
+                return found
+    raise RaftlogError(
+        f"the nodes could not be compared, because each of {MAX_ATTEMPTS} attempts overlapped a schema change or a "
+        "TRUNCATE. Wait until all nodes have applied the migrations (see `manage.py raft status`), and compare again"
+    )
 
 
 def report(digest: ClusterDigest) -> Data:

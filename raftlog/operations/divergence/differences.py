@@ -41,12 +41,20 @@ SHOWN: Final = 200  # maximum number of characters or bytes to show of a value
 COMPUTED: Final = " (computed)"
 
 
+class TableRewritten(RaftlogError):
+    """PostgreSQL: a snapshot can no longer read the rows of a table. A new snapshot can."""
+
+
 class Snapshot(Protocol):
-    """A consistent view of the database."""
+    """A consistent view of the database. images() and image() raise TableRewritten."""
 
     @property
     def applied_index(self) -> int:
         """The last entry applied in this view. Raises a driver error if the database was never replicated."""
+
+    @property
+    def schema_index(self) -> int:
+        """The last entry in this view that has changed the schema."""
 
     def stored_fingerprints(self) -> dict[str, bytes]:
         """Table -> the sum of its row hashes, as maintained by the apply thread. The sum is partial if unhashed."""
@@ -210,7 +218,7 @@ def remainders(
             try:
                 with reader.snapshot() as snapshot:
                     index, found = snapshot.applied_index, remainder_of(snapshot, name, pause)
-            except GivesWay:
+            except (GivesWay, TableRewritten):
                 continue
             if found.sum == EMPTY:
                 break

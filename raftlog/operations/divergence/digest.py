@@ -25,6 +25,7 @@ from raftlog.operations.divergence.differences import (
     ScanEnded,
     Snapshot,
     TableReader,
+    TableRewritten,
     pausing,
     sum_rows,
 )
@@ -39,6 +40,7 @@ logger = logging.getLogger("raftlog.digest")
 HASHING: Final = "hashing"
 DONE: Final = "done"
 FAILED: Final = "failed"
+OUTDATED: Final = "outdated"  # a table was truncated or rewritten after the snapshot
 ENDED: Final = "ended"
 
 DAMAGED: Final = b"damaged"  # replaces the expected checksum of a corrupt virtual table
@@ -128,6 +130,8 @@ class Digest(threading.Thread):
             self.state = ENDED
         except ScanEnded:
             self.state = ENDED
+        except TableRewritten as error:
+            self.error, self.state = str(error), OUTDATED
         except Exception as error:  # noqa: BLE001  (of any driver; status() reports the error)
             self.state, self.error = FAILED, error_without_values(f"{type(error).__name__}: {error}")
             logger.warning(
@@ -218,6 +222,12 @@ class Digests(Component):
             self._digest = Digest(PinnedReader(reader), list(arguments["tables"]), self._standing())
             self._digest.start()
         return {}
+
+    @request("digest_schema_index")
+    def _schema_index(self, arguments: dict[str, Any]) -> int:
+        """Return the last entry that has changed the schema by now, which the digest's own snapshot cannot tell."""
+        with contextlib.closing(self._open_reader()) as reader, reader.snapshot() as snapshot:
+            return snapshot.schema_index
 
     def _find(self, arguments: dict[str, Any]) -> Digest:
         with self._lock:

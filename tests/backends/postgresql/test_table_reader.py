@@ -85,3 +85,21 @@ def test_a_digest_reads_every_row_and_agrees_with_the_sums_that_apply_keeps(two)
         assert divergence.answer_sum(pinned, whole) == kept[table]
     first = divergence.ANSWERS["fingerprint_chunk"](pinned, {"table": "parent", "after": None})
     assert divergence.answer_sum(pinned, {"table": "parent", "after": None, "upto": first["last"]}) == first["sum"]
+
+
+def test_a_truncate_after_the_snapshot_restarts_the_scan_instead_of_passing_for_an_edit(two, monkeypatch):
+    here, _ = two
+    # The table ends with the same rows, so its checksum stays valid.
+    pending = ["CREATE TEMP TABLE saved AS TABLE plain; TRUNCATE plain; INSERT INTO plain TABLE saved"]
+    remainder_of = divergence.remainder_of
+
+    def after_truncate(snapshot, table, pause):
+        if table == "plain" and pending:
+            here.raw.execute(pending.pop())
+        return remainder_of(snapshot, table, pause)
+
+    monkeypatch.setattr(divergence, "remainder_of", after_truncate)
+    assert here.tables_at_fault() == []
+    assert pending == []
+    here.raw.execute("TRUNCATE plain")
+    assert here.tables_at_fault() == ["plain"]

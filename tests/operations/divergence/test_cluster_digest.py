@@ -6,12 +6,13 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions import NodeUnavailable, RaftlogError
 from raftlog.operations.divergence.cluster_digest import (
     DIFFERENT,
     IDENTICAL,
     INCOMPLETE,
     ClusterDigest,
+    compare_rows,
     difference_lines,
     report,
     sentence,
@@ -288,3 +289,28 @@ def test_a_table_that_is_not_there_does_not_pass_for_an_empty_one():
     digest.run()
     assert digest.state == FAILED
     assert "no replicated table typo" in digest.error
+
+
+def compare_edited_node(monkeypatch, schema_indices):
+    """Compare one node, whose table does not match its checksum at entry 9. Each attempt takes one schema index."""
+    table = {"rows": 1, "sum": b"1", "kept": b"2"}
+    status = {"state": "done", "index": 9, "standing": "", "tables": {"t": table}}
+    answers = {"digest_prepare": {}, "digest_status": status, "fingerprint": {"at": None}, "digest_end": {}}
+
+    def request(name, arguments, timeout):
+        return schema_indices.pop(0) if name == "digest_schema_index" else answers[name]
+
+    monkeypatch.setattr("raftlog.operations.divergence.cluster_digest.connect", lambda *_: Mock(request=request))
+    monkeypatch.setattr("raftlog.operations.divergence.cluster_digest.POLL", 0)
+    return compare_rows(None, NodeStatus(leader_id="a", members={"a": MemberStatus(voter=True)}), [], 1, Mock())
+
+
+def test_a_difference_that_remains_after_a_schema_change_is_reported(monkeypatch):
+    schema_indices = [10, 9]
+    assert compare_edited_node(monkeypatch, schema_indices)["exit_code"] == DIFFERENT
+    assert schema_indices == []
+
+
+def test_a_comparison_fails_if_every_attempt_overlaps_a_schema_change(monkeypatch):
+    with pytest.raises(RaftlogError, match="each of 3 attempts overlapped a schema change"):
+        compare_edited_node(monkeypatch, [10, 11, 12])
