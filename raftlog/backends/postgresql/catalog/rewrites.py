@@ -1,4 +1,4 @@
-"""Detects a table whose rows an MVCC snapshot can no longer read.
+"""Detects a table whose rows an MVCC snapshot can no longer read (rule: rewritten tables).
 
 After TRUNCATE, or an ALTER TABLE that rewrites the table, an older snapshot finds the table empty and gets no error
 (https://www.postgresql.org/docs/15/mvcc-caveats.html). Whoever copies or hashes a snapshot must check an empty result.
