@@ -66,6 +66,8 @@ class BatchingCluster(ServerCluster):
 
 def test_followers_batch_and_the_callers_node_answers_at_once(monkeypatch):
     monkeypatch.setattr(apply_pace, "WITHOUT_CALLERS", 0.2)
+    # A pause on a busy machine must not cause an election, because the new term's no-op would be another batch.
+    monkeypatch.setattr("tests.raft.server.cluster.ELECTION_TIMEOUT", 3.0)
     with BatchingCluster(3) as cluster:
         leader, follower = cluster.leader(), cluster.followers()[0]
         cluster.propose(leader, cluster.payloads(1))  # the election's entries are applied before this one
