@@ -21,7 +21,7 @@ import time
 from django.core.management import call_command
 from benchmarks.site.models import Item
 call_command("migrate", run_syncdb=True, verbosity=0)
-for _ in range(30):
+for _ in range(100):
     print(time.monotonic())
     Item.objects.create(name="ale")
     time.sleep(0.05)
@@ -30,7 +30,7 @@ for _ in range(30):
 
 @pytest.fixture(scope="module")
 def calls_of_one_create(tmp_path_factory):
-    """Heartbeats and other chores fall into some of the thirty writes. So the least counts."""
+    """Return the fewest calls of any write. On a busy machine, background work adds to about nine writes in ten."""
     tmp_path = tmp_path_factory.mktemp("trace")
     settings, environment = "tests.processes.traced_settings", {"TRACES": str(tmp_path)}
     with ProcessCluster(3, tmp_path, settings_module=settings, environment=environment, options=QUIET) as cluster:
