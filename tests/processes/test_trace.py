@@ -53,4 +53,4 @@ def test_one_create_stays_within_the_target(calls_of_one_create):
 
 
 def test_one_create_has_not_grown_further(calls_of_one_create):
-    assert calls_of_one_create <= CURRENT_CALLS * 1.05
+    assert calls_of_one_create <= CURRENT_CALLS * 1.03
