@@ -5,6 +5,7 @@
 
 import itertools
 import json
+import statistics
 from collections import Counter
 
 import pytest
@@ -13,8 +14,8 @@ from raftlog.testing.processes import ProcessCluster
 
 pytestmark = pytest.mark.long("scenarios")
 
-TARGET_CALLS = 2_400  # set when a write made 2,100
-CURRENT_CALLS = 2_500
+TARGET_CALLS = 2_400  # set when the cheapest write made 2,100
+CURRENT_CALLS = 2_700
 QUIET = {"ELECTION_TIMEOUT": 2, "HEARTBEAT_INTERVAL": 0.6}
 SCRIPT = """
 import time
@@ -30,7 +31,10 @@ for _ in range(100):
 
 @pytest.fixture(scope="module")
 def calls_of_one_create(tmp_path_factory):
-    """Return the fewest calls of any write. On a busy machine, background work adds to about nine writes in ten."""
+    """Return the calls of a typical write: the sum of each function's median number of calls.
+
+    The total of any one write depends on timing, because it can include background work or lack a late part of itself.
+    """
     tmp_path = tmp_path_factory.mktemp("trace")
     settings, environment = "tests.processes.traced_settings", {"TRACES": str(tmp_path)}
     with ProcessCluster(3, tmp_path, settings_module=settings, environment=environment, options=QUIET) as cluster:
@@ -42,12 +46,16 @@ def calls_of_one_create(tmp_path_factory):
     calls = [call for path in tmp_path.glob("*.trace") for call in json.loads(path.read_text())]
     writes = [[call[1:] for call in calls if begin <= call[0] < end] for begin, end in itertools.pairwise(begins)]
     whole = [write for write in writes if write.count(["apply/metadata/applied.py", "write_applied"]) == 3]
-    files = Counter(file for file, _ in min(whole, key=len))
+    assert whole, "no write was applied by all three nodes before the next one began"
+    counts = [Counter(map(tuple, write)) for write in whole]
+    files = Counter()
+    for file, function in set().union(*counts):
+        files += {file: statistics.median_low(count[file, function] for count in counts)}
     print(len(files), "files,", files.total(), "calls:", dict(sorted(files.items())))
     return files.total()
 
 
-@pytest.mark.xfail(raises=AssertionError, reason="usually about 2,500 calls since read leases and the apply limit")
+@pytest.mark.xfail(raises=AssertionError, reason="about 2,700 calls since read leases and the apply limit")
 def test_one_create_stays_within_the_target(calls_of_one_create):
     assert calls_of_one_create <= TARGET_CALLS
 
