@@ -50,7 +50,9 @@ def calls_of_one_create(tmp_path_factory):
     counts = [Counter(map(tuple, write)) for write in whole]
     files = Counter()
     for file, function in set().union(*counts):
-        files += {file: statistics.median_low(count[file, function] for count in counts)}
+        median = statistics.median_low(count[file, function] for count in counts)
+        if median:
+            files[file] += median
     print(len(files), "files,", files.total(), "calls:", dict(sorted(files.items())))
     return files.total()
 
