@@ -23,7 +23,7 @@ class RaftlogConfig(AppConfig):
         from raftlog.backends.offline import let_checks_read_locally
         from raftlog.checks import packages  # noqa: F401  (this registers the checks)
         from raftlog.client import in_flight, propose
-        from raftlog.commands import registry
+        from raftlog.commands import discovery
         from raftlog.utils import forks, loggers, program
 
         loggers.keep_enabled()
@@ -31,7 +31,7 @@ class RaftlogConfig(AppConfig):
         program.reword_exceptions_and_logs()
         propose.set_proposer_factory(_local_proposer)
         forks.pauses[forks.LOADING] = forks.Pause(_load_node, lambda: None)
-        registry.autodiscover()
+        discovery.autodiscover()
         let_checks_read_locally()
         in_flight.track_requests()
         pre_migrate.connect(record_with_migrations, sender=self)

@@ -12,7 +12,6 @@ from typing import Any, Final
 
 import msgspec
 from django.apps import apps
-from django.utils.module_loading import autodiscover_modules
 
 from raftlog.client.actor import current_actor, load_user
 from raftlog.commands import codec, failures
@@ -72,6 +71,10 @@ class CommandFunction:
 
     def __repr__(self) -> str:
         return f"<Command {self.__module__}.{self.function.__qualname__}>"
+
+    def __reduce__(self) -> str:
+        """Be pickled by name, like a function, so that a process pool can be given `buy.propose`."""
+        return self.function.__qualname__
 
     def encode(self, arguments: dict[str, Any], max_bytes: int, key: IdempotencyName | None = None) -> bytes:
         """Return the body of a call, with this thread's language, time zone and actor.
@@ -168,8 +171,3 @@ def decode_result(encoded: bytes) -> Any:
         return command.result_type.restore(result.value)
     except msgspec.ValidationError as error:
         raise TypeError(f"{committed} its result does not fit {command!r}: {error}. Do not repeat the call") from error
-
-
-def autodiscover() -> None:
-    """Import the `commands` module of every installed app, as the admin does with `admin`."""
-    autodiscover_modules("commands")
