@@ -19,6 +19,7 @@ class RaftlogConfig(AppConfig):
 
     def ready(self) -> None:
         from raftlog import conf
+        from raftlog.backends.data_migrations import track_data_migrations
         from raftlog.backends.migration_records import record_with_migrations
         from raftlog.backends.offline import let_checks_read_locally
         from raftlog.checks import packages  # noqa: F401  (this registers the checks)
@@ -35,6 +36,7 @@ class RaftlogConfig(AppConfig):
         let_checks_read_locally()
         in_flight.track_requests()
         pre_migrate.connect(record_with_migrations, sender=self)
+        pre_migrate.connect(track_data_migrations, sender=self)
 
 
 def _local_proposer() -> Proposer:

@@ -12,9 +12,12 @@ from collections.abc import Collection
 from typing import Any
 
 from django.apps import apps
-from django.db import models
+from django.db import DEFAULT_DB_ALIAS, NotSupportedError, models, router
+from django.db.migrations.state import StateApps
 
+from raftlog.backends import data_migrations
 from raftlog.conf import load_settings
+from raftlog.conf.locations import is_installed
 from raftlog.models import ReplicatedModel
 
 
@@ -33,15 +36,22 @@ class ReplicatedRouter:
         owner = getattr(model._meta, "auto_created", False)  # DatabaseCache's imitation of a model lacks the attribute
         if isinstance(owner, type):
             return self.is_replicated(owner)
+        if _is_historical(model):
+            return self._was_replicated(model)
         return issubclass(model, ReplicatedModel) or model._meta.app_label in ("raftlog", *self.app_labels)
 
     def db_for_read(self, model: type[models.Model], **hints: Any) -> str | None:
         return load_settings().database if self.is_replicated(model) else None
 
-    db_for_write = db_for_read
+    def db_for_write(self, model: type[models.Model], **hints: Any) -> str | None:
+        """Raises NotSupportedError in a RunPython operation that would write the same rows once for each database."""
+        if _is_historical(model):
+            self._refuse_second_write(model)
+        return load_settings().database if self.is_replicated(model) else None
 
     def allow_relation(self, first: models.Model, second: models.Model, **hints: Any) -> bool | None:
-        sides = {self.is_replicated(type(first)), self.is_replicated(type(second))}
+        # type() would give the class of a lazy object, such as request.user.
+        sides = {self.is_replicated(first._meta.model), self.is_replicated(second._meta.model)}
         return sides == {True} if True in sides else None
 
     def allow_migrate(self, db: str, app_label: str, model_name: str | None = None, **hints: Any) -> bool | None:
@@ -56,6 +66,28 @@ class ReplicatedRouter:
         in_alias = db == load_settings().database
         return in_alias if wanted else (False if in_alias else None)
 
+    def _was_replicated(self, model: type[models.Model]) -> bool:
+        """A migration's historical model has lost its abstract base classes, so it goes where its table was created."""
+        belongs = self._belongs(model._meta.app_label, model._meta.model_name, None)
+        if belongs is not None:
+            return belongs
+        running = data_migrations.running.get()  # both databases have the table
+        return running is not None and running.alias == load_settings().database
+
+    def _refuse_second_write(self, model: type[models.Model]) -> None:
+        running, replicated = data_migrations.running.get(), load_settings().database
+        if running is None or replicated == DEFAULT_DB_ALIAS:
+            return
+        is_replicated = self.is_replicated(model)
+        if is_replicated == (running.alias == replicated):
+            return
+        other = replicated if is_replicated else DEFAULT_DB_ALIAS
+        if router.allow_migrate(other, running.migration.app_label, **running.hints):
+            raise NotSupportedError(
+                f"A RunPython operation of {running.migration} runs for both {running.alias!r} and {other!r}, so it "
+                f"would write to {model._meta.label} twice. Give it hints={{'replicated': {is_replicated}}}."
+            )
+
     def _belongs(self, app_label: str, model_name: str | None, stated: bool | None) -> bool | None:
         """Return whether the operation belongs in the replicated database, or None if it can run anywhere."""
         if stated is not None:
@@ -64,8 +96,15 @@ class ReplicatedRouter:
             return True
         if app_label not in apps.app_configs:
             return False
-        known = {model._meta.model_name: model for model in apps.get_app_config(app_label).get_models()}
+        app = apps.get_app_config(app_label)
+        known = {model._meta.model_name: model for model in app.get_models()}
+        if not known and is_installed(app.path):  # you cannot add hints to a package's migrations
+            return False
         if model_name and model_name.lower() in known:
             return self.is_replicated(known[model_name.lower()])
         sides = {self.is_replicated(model) for model in known.values()}
         return sides.pop() if len(sides) == 1 else None
+
+
+def _is_historical(model: type[models.Model]) -> bool:
+    return isinstance(getattr(model._meta, "apps", None), StateApps)

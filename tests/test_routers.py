@@ -10,10 +10,12 @@ from django.core.cache.backends.db import DatabaseCache
 from django.db import models
 from django.test import override_settings
 from django.test.utils import isolate_apps
+from django.utils.functional import SimpleLazyObject
 
 from raftlog import checks
 from raftlog.models import ReplicatedModel
 from raftlog.routers import ReplicatedRouter
+from tests.lone_process import run_alone
 from tests.startup import STARTUP
 
 ROOT = Path(__file__).parents[1]
@@ -73,6 +75,7 @@ def test_marked_models_and_their_join_tables_are_routed():
     assert router.allow_relation(Marked(), Marked()) is True
     assert router.allow_relation(Marked(), User()) is False
     assert router.allow_relation(User(), Group()) is None
+    assert router.allow_relation(SimpleLazyObject(User), Group()) is None  # as request.user is
 
 
 @override_settings(RAFTLOG={"DATABASE": "other"})
@@ -163,3 +166,66 @@ def test_a_project_with_both_kinds_migrates_both_aliases(tmp_path):
     assert "found True 1" in output
     assert "default ['auth_user', 'auth_user_groups', 'auth_user_user_permissions', 'shop_visit']" in output
     assert "replicated ['shop_item', 'shop_item_tags', 'shop_tag']" in output
+
+
+DATA_MIGRATIONS = """
+import importlib, pathlib, django
+django.setup()
+from django.core.management import call_command
+from django.db import NotSupportedError
+from shop import models
+
+def migrate(*target):
+    importlib.invalidate_caches()
+    for alias in ("default", "replicated"):
+        call_command("migrate", "shop", *target, database=alias, verbosity=0)
+    print(models.Item.tags.through.objects.count(), models.Tag.objects.count(), models.Visit.objects.count())
+
+def write(name, after, operations):
+    pathlib.Path(models.__file__).with_name("migrations").joinpath(f"{name}.py").write_text(f'''
+from django.db import migrations, models
+from shop.steps import *
+class Migration(migrations.Migration):
+    dependencies = [("shop", "{after}")]
+    operations = [{operations}]''')
+
+call_command("makemigrations", "shop", verbosity=0)
+write("0002_hinted", "0001_initial", '''
+    migrations.CreateModel("Draft", [("id", models.AutoField(primary_key=True))]),
+    migrations.RunPython(add_item, remove_tags, hints={"replicated": True}),
+    migrations.RunPython(add_visit, migrations.RunPython.noop, hints={"model_name": "visit"}),
+    migrations.RunPython(add_draft, migrations.RunPython.noop),
+    migrations.DeleteModel("Draft")''')
+migrate()
+migrate("0001")
+write("0003_unhinted", "0002_hinted", "migrations.RunPython(add_item)")
+try:
+    migrate()
+except NotSupportedError as error:
+    print(models.Tag.objects.count(), error)
+"""
+STEPS = """
+def add_item(apps, editor):
+    apps.get_model("shop", "Item").objects.create().tags.add(apps.get_model("shop", "Tag").objects.create())
+
+def remove_tags(apps, editor):
+    apps.get_model("shop", "Tag").objects.all().delete()
+
+def add_visit(apps, editor):
+    apps.get_model("shop", "Visit").objects.create(item_key=1)
+
+def add_draft(apps, editor):
+    assert apps.get_model("shop", "Draft").objects.create()._state.db == editor.connection.alias
+"""
+
+
+def test_a_data_migration_writes_once_to_the_database_of_each_model(tmp_path):
+    (tmp_path / "shop").mkdir()
+    for name, text in {"__init__": "", "models": MODELS, "steps": STEPS}.items():
+        (tmp_path / f"shop/{name}.py").write_text(text)
+    done = run_alone(tmp_path, DATA_MIGRATIONS, apps=[], settings=SETTINGS)
+    assert done.returncode == 0, done.stderr
+    forwards, backwards, refusal = done.stdout.splitlines()
+    assert (forwards, backwards) == ("1 1 1", "0 0 1")
+    assert refusal.startswith("0 A RunPython operation of shop.0003_unhinted runs for both")
+    assert refusal.endswith("shop.Item twice. Give it hints={'replicated': True}.")
