@@ -301,9 +301,12 @@ def check_adopted(settings: Settings) -> Iterator[CheckMessage]:
         yield error("E021", f"{refused.found}.", hint)
 
 
-@check(raftlog_engine=True, multi_node=True, shown_by="migrate")
+@check(raftlog_engine=True, shown_by="migrate")
 def check_migrations(settings: Settings) -> Iterator[CheckMessage]:
-    """W010, W011: migrations that break the code that other hosts still run."""
+    """W010, W011: migrations that break the code that other hosts still run.
+
+    They also apply to a single node, because a migration is written, and easily changed, under development settings.
+    """
     if _shows_warnings("migrate"):
         from raftlog.checks.migrations import find_breaking  # loads the migrations, which few processes need
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from django.apps import apps
-from django.db import DatabaseError, connections
+from django.db import DatabaseError, connections, router
 from django.db.migrations import Migration, operations
 from django.db.migrations.exceptions import BadMigrationError, CircularDependencyError, NodeNotFoundError
 from django.db.migrations.loader import MigrationLoader
@@ -42,9 +42,9 @@ def find_breaking(alias: str) -> list[Found]:
         found: list[Found] = []
         for label in sorted(loader.migrated_apps - {"raftlog"}):
             if not is_installed(apps.get_app_config(label).path):
-                found += _messages(loader, label, applied)
+                found += _messages(loader, alias, label, applied)
             elif applied is not None:  # otherwise a package's latest migration may be years old
-                found += [(code, text, _STOP_FIRST) for code, text, _ in _messages(loader, label, applied)]
+                found += [(code, text, _STOP_FIRST) for code, text, _ in _messages(loader, alias, label, applied)]
         return found
     except (BadMigrationError, CircularDependencyError, NodeNotFoundError):
         return []  # `migrate` and `makemigrations` report these errors
@@ -60,11 +60,16 @@ def _applied(alias: str) -> Applied | None:
         return None
 
 
-def _messages(loader: MigrationLoader, label: str, applied: Applied | None) -> Iterator[Found]:
+def _messages(loader: MigrationLoader, alias: str, label: str, applied: Applied | None) -> Iterator[Found]:
     unapplied = list(_unapplied(loader, label, applied))
     if not unapplied:
         return
-    old: OldModels = loader.project_state((label, unapplied[0].name), at_end=False).models
+    state = loader.project_state((label, unapplied[0].name), at_end=False)
+    old = {
+        (app, name): model
+        for (app, name), model in state.models.items()
+        if app == label and router.allow_migrate(alias, app, model_name=name)
+    }
     for migration in unapplied:
         for operation in _database_operations(migration.operations):
             if column := _required_column(operation, label, old):

@@ -122,8 +122,23 @@ def test_only_migrations_that_older_code_may_meet_are_checked(write, monkeypatch
     monkeypatch.setitem(connections[load_settings().database].settings_dict, "NAME", "/no/such/file")
     assert len(check_migrations(None)) == 1  # without a database, only the newest migration counts
     assert check_migrations(None, databases=[]) == []  # before the node starts
-    with override_settings(RAFTLOG={}):
-        assert check_migrations(None) == []  # one host
+
+
+def test_development_settings_get_the_warning(write):
+    write("migrations.AddField('order', 'paid', models.BooleanField(default=False))")
+    with override_settings(RAFTLOG={"DATABASE": load_settings().database}):
+        assert [message.id for message in check_migrations(None)] == ["raftlog.W010"]
+
+
+def test_models_of_another_database_are_not_checked(write):
+    class Elsewhere:
+        def allow_migrate(self, db, app_label, model_name=None, **hints):
+            return model_name != "order"
+
+    write("migrations.RemoveField('order', 'note'), migrations.DeleteModel('Payment')")
+    with override_settings(DATABASE_ROUTERS=[Elsewhere()]):
+        [message] = check_migrations(None)
+    assert "the table of Payment" in message.msg
 
 
 def test_what_is_applied_is_not_warned_of(write):
