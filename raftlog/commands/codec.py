@@ -59,7 +59,10 @@ class CannotEncode(InvalidArguments):
     def __init__(self, path: str, reason: str) -> None:
         self.path = path
         self.reason = reason
-        super().__init__(f"{path or 'the value'} {reason}")
+        super().__init__(path, reason)
+
+    def _message(self) -> str:
+        return f"{self.path or 'the value'} {self.reason}"
 
 
 @dataclasses.dataclass(frozen=True)

@@ -1,4 +1,8 @@
-"""The exceptions that don't depend on Django, so that the Raft packages can raise them."""
+"""The exceptions that don't depend on Django, so that the Raft packages can raise them.
+
+pickle and Celery rebuild an exception as `type(error)(*error.args)`. So `args` must fit the constructor, and a class
+that composes its message from the arguments does that in `_message()`.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +17,10 @@ class RaftlogError(Exception):
     reword: ClassVar[Callable[[str], str]] = str
 
     def __str__(self) -> str:
-        return RaftlogError.reword(super().__str__())
+        return RaftlogError.reword(self._message())
+
+    def _message(self) -> str:
+        return super().__str__()
 
 
 # propose()
@@ -36,7 +43,10 @@ class NotLeader(NotProposed):
 
     def __init__(self, leader_id: str = "") -> None:
         self.leader_id = leader_id
-        super().__init__(f"not the leader; it is {leader_id}" if leader_id else "not the leader, and none is known")
+        super().__init__(leader_id)
+
+    def _message(self) -> str:
+        return f"not the leader; it is {self.leader_id}" if self.leader_id else "not the leader, and none is known"
 
 
 class Overloaded(NotProposed):
@@ -93,8 +103,11 @@ class OutcomeUnknown(ProposalError):
 
     def __init__(self, message: str, proposal_id: str) -> None:
         self.proposal_id = proposal_id
-        advice = f" (proposal {proposal_id}). Call raftlog.outcome() to find out whether it committed"
-        super().__init__(message + advice if proposal_id else message)
+        super().__init__(message, proposal_id)
+
+    def _message(self) -> str:
+        advice = f" (proposal {self.proposal_id}). Call raftlog.outcome() to find out whether it committed"
+        return f"{self.args[0]}{advice if self.proposal_id else ''}"
 
 
 class SessionExpired(ProposalError):
@@ -107,13 +120,15 @@ class CommandFailed(RaftlogError):
     `type_name` and `text` are the class name and message of the original exception. `traceback` is that exception's
     formatted traceback from the command's function onwards, which is also shown as the cause of this exception."""
 
-    __str__ = Exception.__str__  # the text is stored with the command's result, and may quote the project's data
-
     def __init__(self, type_name: str, text: str, traceback: str = "") -> None:
         self.type_name = type_name
         self.text = text
         self.traceback = traceback
-        super().__init__(f"{type_name}: {text}")
+        super().__init__(type_name, text)
+
+    def __str__(self) -> str:
+        # Not reworded, because the text is stored with the command's result, and may quote the project's data.
+        return f"{self.type_name}: {self.text}"
 
 
 class CommandTimedOut(CommandFailed):
@@ -248,7 +263,10 @@ class HandshakeRefused(TransportError):
     def __init__(self, code: int, reason: str) -> None:
         self.code = code
         self.reason = reason
-        super().__init__(f"{reason} (close code {code})")
+        super().__init__(code, reason)
+
+    def _message(self) -> str:
+        return f"{self.reason} (close code {self.code})"
 
 
 class AddressInUse(TransportError):
@@ -283,7 +301,10 @@ class DatabaseNotAdopted(ApplyStopped):
 
     def __init__(self, found: str) -> None:
         self.found = found
-        super().__init__(f"{found}. To create a cluster from this data, run: manage.py raft init --adopt")
+        super().__init__(found)
+
+    def _message(self) -> str:
+        return f"{self.found}. To create a cluster from this data, run: manage.py raft init --adopt"
 
 
 class NeedsSnapshot(ApplyStopped):
@@ -291,7 +312,10 @@ class NeedsSnapshot(ApplyStopped):
 
     def __init__(self, index: int, reason: str) -> None:
         self.index = index
-        super().__init__(reason)
+        super().__init__(index, reason)
+
+    def _message(self) -> str:
+        return str(self.args[1])
 
 
 class DatabaseReplaced(ApplyStopped):

@@ -21,7 +21,11 @@ class WrongSignature(RaftlogError):
     """A backup or archived entries are not signed with a secret of this cluster."""
 
     def __init__(self, name: object) -> None:
-        super().__init__(
+        super().__init__(str(name))
+
+    def _message(self) -> str:
+        (name,) = self.args
+        return (
             f"{name} is not signed with a secret of this cluster. Either someone else created or modified it, or the "
             "secret has changed. In that case, add the old secret to RAFTLOG['RETIRED_SECRET_KEYS'] and try "
             "again. `raft restore --unsigned` skips this check; use it only if no one else could have written the file"

@@ -26,8 +26,10 @@ class FileOutcomeUnknown(OutcomeUnknown):
     """A file may have been saved or deleted, or may still be. raftlog.outcome() does not know about files."""
 
     def __init__(self, message: str, proposal_id: str = "") -> None:
-        self.proposal_id = proposal_id
-        ProposalError.__init__(self, message)
+        super().__init__(message, proposal_id)
+
+    def _message(self) -> str:
+        return str(self.args[0])
 
 
 @forks.using_node

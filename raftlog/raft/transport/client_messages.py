@@ -52,7 +52,10 @@ class RequestFailed(RaftlogError):
 
     def __init__(self, name: str, error: str, text: str) -> None:
         self.error, self.text = error, text
-        super().__init__(f"the node could not answer {name!r}: {error}: {text}")
+        super().__init__(name, error, text)
+
+    def _message(self) -> str:
+        return f"the node could not answer {self.args[0]!r}: {self.error}: {self.text}"
 
 
 # One union for both directions. The receiver checks that the sender may send such a message.

@@ -1,0 +1,50 @@
+"""Process pools, task queues and parallel test runners can pass raftlog's exceptions to another process."""
+
+import importlib
+import inspect
+import json
+import pickle
+import re
+
+from raftlog import command
+from raftlog.exceptions import RaftlogError
+from tests.recipes import ROOT
+
+VALUES = {"int": 7, "float": 1.5}
+
+
+def examples():
+    """Yield an instance of each subclass of RaftlogError in the package."""
+    for path in (ROOT / "raftlog").rglob("*.py"):
+        if re.search(r"^from raftlog\.exceptions.*^class ", path.read_text(), re.MULTILINE | re.DOTALL):
+            importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"))
+    kinds = [RaftlogError]
+    for kind in kinds:
+        kinds += [each for each in kind.__subclasses__() if each.__module__.startswith("raftlog.")]
+        if inspect.isfunction(kind.__init__):
+            parameters = inspect.signature(kind).parameters.values()
+            yield kind(*(VALUES.get(each.annotation, each.name) for each in parameters))
+        else:
+            yield kind("text")
+
+
+def test_every_exception_survives_pickling():
+    for error in examples():
+        error.add_note("a note")
+        copy = pickle.loads(pickle.dumps(error))
+        assert (type(copy), str(copy), vars(copy)) == (type(error), str(error), vars(error))
+
+
+def test_every_exception_can_be_rebuilt_from_its_arguments():
+    """This is how Celery stores a task's failure by default."""
+    for error in examples():
+        assert str(type(error)(*json.loads(json.dumps(error.args)))) == str(error)
+
+
+@command
+def do_nothing() -> None:
+    pass
+
+
+def test_a_command_is_pickled_by_name():
+    assert pickle.loads(pickle.dumps(do_nothing.propose)).__self__ is do_nothing
