@@ -12,7 +12,9 @@ from typing import Final
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from django.http import HttpRequest, HttpResponse
+from django.core.exceptions import BadRequest, PermissionDenied, SuspiciousOperation
+from django.db import Error
+from django.http import Http404, HttpRequest, HttpResponse
 from django.template import TemplateDoesNotExist, loader
 from django.utils.html import format_html
 from django.utils.translation import get_language
@@ -32,6 +34,8 @@ logger = logging.getLogger("raftlog.middleware")
 # Used if the project has that template, with `title`, `detail` and `status` in the context.
 TEMPLATE: Final = "503.html"
 REPEATABLE: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
+# Django answers these with a status below 500, so they do not explain a server error.
+_CLIENT_ERRORS: Final = (BadRequest, Http404, PermissionDenied, SuspiciousOperation)
 
 PAGE: Final = """<!doctype html>
 <html lang="{language}">
@@ -55,7 +59,12 @@ class ServiceUnavailableMiddleware(Middleware):
     def handle(self, request: HttpRequest) -> HttpResponse:
         with Effects(can_restart=False) as effects, writes_watched(effects), waits.timed() as seconds:
             request.raftlog_effects = effects  # type: ignore[attr-defined]
-            response = self.respond(request)
+            try:
+                response = self.respond(request)
+            except Error as error:  # the project's error page has run a query too
+                if not (failure := as_outage(error, effects)):
+                    raise
+                response = unavailable(request, failure, effects)
         if failure := explaining_failure(request, response, effects):
             response = unavailable(request, failure, effects)
         add_server_timing(response, seconds)
@@ -66,7 +75,12 @@ class ServiceUnavailableMiddleware(Middleware):
         with Effects(can_restart=False) as effects, waits.timed() as seconds:
             request.raftlog_effects = effects  # type: ignore[attr-defined]
             async with awrites_watched(effects):
-                response = await self.arespond(request)
+                try:
+                    response = await self.arespond(request)
+                except Error as error:
+                    if not (failure := as_outage(error, effects)):
+                        raise
+                    response = await sync_to_async(unavailable)(request, failure, effects)
         if failure := explaining_failure(request, response, effects):
             response = await sync_to_async(unavailable)(request, failure, effects)  # unavailable() renders a template
         add_server_timing(response, seconds)
@@ -82,12 +96,20 @@ class ServiceUnavailableMiddleware(Middleware):
         return response
 
     def process_exception(self, request: HttpRequest, exception: Exception) -> HttpResponse | None:
-        request.raftlog_has_raised = True  # type: ignore[attr-defined]
         effects: Effects = request.raftlog_effects  # type: ignore[attr-defined]
-        error: BaseException = exception
-        if effects.failure is not None and exception.__cause__ and exception.__cause__ is effects.failure.__cause__:
-            error = effects.failure  # raftlog's account of an error of the driver
-        return unavailable(request, error, effects) if is_unavailable(error) else None
+        if failure := as_outage(exception, effects):
+            return unavailable(request, failure, effects)
+        if not isinstance(exception, _CLIENT_ERRORS):
+            request.raftlog_view_failed = True  # type: ignore[attr-defined]
+        return None
+
+
+def as_outage(exception: Exception, effects: Effects) -> BaseException | None:
+    """Return the error to report if `exception` means that the database is unavailable, and otherwise None."""
+    error: BaseException = exception
+    if effects.failure is not None and exception.__cause__ and exception.__cause__ is effects.failure.__cause__:
+        error = effects.failure  # raftlog's account of an error of the driver
+    return error if is_unavailable(error) else None
 
 
 def add_server_timing(response: HttpResponse, seconds: dict[waits.WaitEvent, float]) -> None:
@@ -104,7 +126,7 @@ def explaining_failure(request: HttpRequest, response: HttpResponse, effects: Ef
 
 def is_due_to_failure(request: HttpRequest, response: HttpResponse) -> bool:
     """Return whether a failed query outside the view, such as saving the Django session, can explain the response."""
-    if hasattr(request, "raftlog_has_raised"):
+    if hasattr(request, "raftlog_view_failed") or hasattr(response, "raftlog_reports_outage"):
         return False
     if response.status_code == 400:  # Django mistakes a session that cannot be saved for a deleted one
         session = getattr(request, "session", None)
@@ -129,8 +151,11 @@ def unavailable(request: HttpRequest, error: BaseException, effects: Effects) ->
     if settings.DEBUG:
         detail = f"{detail} ({type(error).__name__}: {error})"
     if request.get_preferred_type(["application/problem+json", "application/json", "text/html"]) != "text/html":
-        return problem(status, title, detail, retry=status == 503)
-    return page(status, title, detail)
+        response = problem(status, title, detail, retry=status == 503)
+    else:
+        response = page(status, title, detail)
+    response.raftlog_reports_outage = True  # type: ignore[attr-defined]
+    return response
 
 
 def page(status: int, title: str, detail: str) -> HttpResponse:
@@ -138,7 +163,7 @@ def page(status: int, title: str, detail: str) -> HttpResponse:
     context = {"title": title, "detail": detail, "status": status}
     try:
         content = loader.render_to_string(TEMPLATE, context)
-    except TemplateDoesNotExist:
+    except (TemplateDoesNotExist, Error):  # the project's base template may run queries
         content = format_html(PAGE, language=get_language() or settings.LANGUAGE_CODE, **context)
     headers = {"Retry-After": "1"} if status == 503 else {}
     return HttpResponse(content, status=status, headers={"Cache-Control": "no-store", **headers})

@@ -5,10 +5,11 @@ import json
 
 import pytest
 from asgiref.sync import sync_to_async
+from django import template
 from django.contrib.sessions.backends.db import SessionStore as DatabaseSessions
 from django.contrib.sessions.base_session import AbstractBaseSession
 from django.db import connections, models
-from django.http import HttpResponse, JsonResponse
+from django.http import Http404, HttpResponse, JsonResponse
 from django.test import AsyncClient, Client, override_settings
 from django.urls import path
 from django.utils import translation
@@ -102,8 +103,33 @@ def too_new(request):
     raise CommandNotSupported("b has older code")
 
 
+def missing(request):
+    raise Http404
+
+
+def toolbar(get_response):
+    """A middleware that runs a query on the way out, by which time the node is down."""
+
+    def middleware(request):
+        response = get_response(request)
+        NODE[0].unavailable = True
+        connections["default"].close()
+        Leaflet.objects.count()
+        return response
+
+    return middleware
+
+
+register = template.Library()
+
+
+@register.simple_tag
+def menu():
+    return Leaflet.objects.count()
+
+
 VIEWS = [write, write_async, propose_async, propose_command, write_then_fail, read, remember]
-VIEWS += [continue_without, fail, too_new]
+VIEWS += [continue_without, fail, too_new, missing]
 urlpatterns = [path(f"{view.__name__}/", view) for view in VIEWS]
 NODE = []  # the running node, for views
 HTML = {"Accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"}
@@ -230,3 +256,30 @@ def test_errors_of_the_project_get_500(node, client):
     node.unavailable = True
     assert client.post("/fail/").status_code == 500
     assert client.post("/too_new/").status_code == 500
+
+
+@pytest.mark.parametrize("is_async", [False, True], ids=["wsgi", "asgi"])
+@pytest.mark.parametrize("error_pages", [[], ["500.html", "503.html"]], ids=["plain", "error pages that query"])
+def test_an_outage_gets_503_if_a_middleware_queries_after_the_view(node, settings, tmp_path, error_pages, is_async):
+    settings.MIDDLEWARE = [*settings.MIDDLEWARE, f"{__name__}.toolbar"]
+    for name in error_pages:
+        (tmp_path / name).write_text("{% menu %}")
+    backend = "django.template.backends.django.DjangoTemplates"
+    settings.TEMPLATES = [{"BACKEND": backend, "DIRS": [tmp_path], "OPTIONS": {"builtins": [__name__]}}]
+
+    def status_of(path):
+        if is_async:
+            return asyncio.run(AsyncClient(raise_request_exception=False).post(path, headers=HTML)).status_code
+        return Client(raise_request_exception=False).post(path, headers=HTML).status_code
+
+    assert status_of("/write/") == 500  # the view has committed before the outage
+    assert [status_of(path) for path in ("/write/", "/read/", "/missing/")] == [503, 503, 503]
+
+
+@pytest.mark.parametrize("path", ["/write/", "/propose_command/", "/fail/"])
+def test_a_later_outage_does_not_hide_an_unknown_outcome_or_an_error_of_the_view(node, client, settings, path):
+    Client().post("/write/")  # makes a session, and reserves a block of keys
+    settings.MIDDLEWARE = [*settings.MIDDLEWARE, f"{__name__}.toolbar"]
+    node.unavailable = path == "/fail/"
+    node.answer_unknown = lambda payloads: True
+    assert client.post(path).status_code == 500
