@@ -3,10 +3,6 @@
 import os
 
 from demo_site.settings import *  # noqa: F403
+from tests.recipes import recipe
 
-CHANNEL_LAYERS = {
-    "default": {
-        "BACKEND": "channels_redis.core.RedisChannelLayer",
-        "CONFIG": {"hosts": [("127.0.0.1", int(os.environ.get("RAFTLOG_TEST_REDIS", "6379")))]},
-    }
-}
+exec(recipe("docs/howto/watching.md", "channel-layer").replace("6379", os.environ.get("RAFTLOG_TEST_REDIS", "6379")))

@@ -1,16 +1,20 @@
 """Two app processes beside a node, joined by Redis: live; Redis stopped: pages say so and poll; back: live."""
 
+import asyncio
 import socket
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlsplit
 
 import pytest
+from channels_redis.core import RedisChannelLayer
 
 from raftlog.testing.processes import free_ports
 from raftlog.utils import clock
 from tests.browser.pages import Tab, browser, running_site
 from tests.browser.redis_server import Redis
+from tests.recipes import recipe
 
 __all__ = ["browser"]  # the fixture
 
@@ -82,3 +86,22 @@ def test_pages_of_two_app_processes_are_live_while_redis_is_there(browser, site,
     for tab in tabs:
         tab.wait_until_live()
         tab.page.context.close()
+
+
+def test_a_quiet_consumer_outlasts_the_blocking_read_of_the_documented_layer(site, redis):
+    """redis-py 8 times out after five seconds by default, just as channels-redis 4.3's read would return."""
+    settings = {}
+    exec(recipe("docs/howto/watching.md", "channel-layer").replace("6379", str(redis.port)), settings)
+    layer = RedisChannelLayer(**settings["CHANNEL_LAYERS"]["default"]["CONFIG"])
+
+    async def receive_late():
+        receiving = asyncio.create_task(layer.receive("quiet"))
+        await asyncio.wait([receiving], timeout=layer.brpop_timeout + 1)
+        await layer.send("quiet", {"type": "late"})
+        try:
+            return await receiving
+        finally:
+            await layer.close_pools()
+
+    with ThreadPoolExecutor(1) as pool:  # Playwright runs an event loop in this thread
+        assert pool.submit(asyncio.run, receive_late()).result() == {"type": "late"}
