@@ -87,6 +87,8 @@ def postgresql_statements(sql: str, tokens: Sequence[Token]) -> tuple[str, ...]:
     is_empty = True
     for token in tokens:
         word = token.text if token.kind in (TokenKind.WORD, TokenKind.OTHER) else ""
+        if before in ("AS", ".") and word in ("BEGIN", "CASE", "END"):  # the name of a column
+            word = ""
         if (before == "BEGIN" and word == "ATOMIC") or (blocks and word == "CASE"):
             blocks += 1
         elif blocks and word == "END":

@@ -28,6 +28,11 @@ STATEMENTS = [
     "ALTER TABLE {0} ADD COLUMN {0} int",
     "DROP TABLE {0}",
     "ANALYZE {0}",
+    "CREATE VIEW v AS SELECT 2 AS {0}",
+    "CREATE VIEW v AS SELECT t.{0} FROM t",
+    "CREATE TABLE u AS SELECT 2 AS {0}",
+    "CREATE INDEX i ON t ({0})",
+    "ALTER TABLE t RENAME COLUMN a TO {0}",
 ]
 ON_POSTGRESQL = [
     "TRUNCATE {0}",
@@ -38,6 +43,17 @@ ON_POSTGRESQL = [
     "DECLARE {0} CURSOR FOR SELECT 1",
     "COPY {0} TO STDOUT",
     "GRANT SELECT ON {0} TO PUBLIC",
+    "CREATE MATERIALIZED VIEW v AS SELECT 2 AS {0}",
+    "REFRESH MATERIALIZED VIEW public.{0}",
+    "REFRESH MATERIALIZED VIEW CONCURRENTLY public.{0}",
+    "CREATE FUNCTION {0}({0} int) RETURNS int RETURN 1",
+    "CREATE FUNCTION f() RETURNS int BEGIN ATOMIC SELECT 1 AS {0}; SELECT t.{0} FROM t; END; SELECT 1",
+    "CREATE DOMAIN d AS {0}",
+    "CREATE INDEX i ON public.{0} ({0}(a))",
+    "DROP INDEX public.{0}",
+    "ALTER TABLE t DETACH PARTITION public.{0}",
+    "ALTER TABLE public.{0} DETACH PARTITION p CONCURRENTLY",
+    "COMMENT ON COLUMN t.{0} IS ''",
 ]
 
 
@@ -83,16 +99,18 @@ def test_on_sqlite():
 @pytest.mark.postgresql
 def test_on_postgresql():
     """Some other facts differ, but only so that the statement takes a slower and more general path."""
-    from raftlog.backends.postgresql.sql.statements import describe
+    from raftlog.backends.postgresql.sql.statements import describe, without_concurrently
 
     def facts_of(sql):
         info = describe(sql)
         misses_write = info.word in ("INSERT", "UPDATE", "DELETE") and not info.has_write
-        of_kind = [getattr(info, name, None) for name in ("savepoint", "inserts_into")]
-        return info.kind, info.word, info.refusal, of_kind, misses_write
+        of_kind = [getattr(info, name, None) for name in ("savepoint", "inserts_into", "is_concurrent", "parts")]
+        replicated = without_concurrently(sql), info.runs_prepared, info.prevents_prepare
+        return info.kind, info.word, info.refusal, of_kind, misses_write, replicated
 
     def is_valid(sql):
-        return stock.pgconn.prepare(b"", sql.encode()).error_field(ord("C")) != b"42601"  # syntax_error
+        first = sql.removesuffix("; SELECT 1")  # only one statement can be prepared
+        return stock.pgconn.prepare(b"", first.encode()).error_field(ord("C")) != b"42601"  # syntax_error
 
     with postgresql.connect(postgresql.settings(0)) as stock:
         keywords = [word for (word,) in stock.execute("SELECT word FROM pg_get_keywords()")]

@@ -36,6 +36,12 @@ SCRIPTS = {
         *("BEGIN ISOLATION LEVEL REPEATABLE READ, DEFERRABLE", ADD, "SET TRANSACTION READ ONLY", "COMMIT AND CHAIN"),
         *(MODES, ADD, "COMMIT AND CHAIN", MODES, "ROLLBACK", MODES),
     ],
+    "keywords as names": [
+        *("CREATE VIEW v AS SELECT 2 AS concurrently, 3 AS execute", "SELECT v.concurrently, v.execute FROM v"),
+        *("BEGIN", "CREATE TABLE copy AS SELECT v.concurrently, 1 AS execute FROM v", "COMMIT"),
+        "CREATE FUNCTION concurrently(a int) RETURNS int IMMUTABLE BEGIN ATOMIC SELECT a AS end; END",
+        *("CREATE INDEX ON note (concurrently(id))", ADD),
+    ],
     "unknown words": [
         *("BEGIN 'now'", "START", "BEGIN", ADD, "COMMIT LATER", "COMMIT", "BEGIN", 'ROLLBACK "it"', "ROLLBACK"),
         *("BEGIN", "BEGIN READ ONLY", ADD, "BEGIN", "ROLLBACK", "; BEGIN", ADD, "; COMMIT;", "", ";"),

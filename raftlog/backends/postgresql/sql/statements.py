@@ -79,6 +79,12 @@ _LOCKS: Final = ("UPDATE", "SHARE", "KEY", "NO")
 _WRITES: Final = ("INSERT", "UPDATE", "DELETE", "MERGE")
 _CLOCKS: Final = ("CURRENT_TIMESTAMP", "CURRENT_DATE", "CURRENT_TIME", "LOCALTIMESTAMP", "LOCALTIME")
 _PINNING: Final = ("PREPARE", "DEALLOCATE", "DECLARE", "CLOSE", "DISCARD")
+_BEFORE_CONCURRENTLY: Final = (
+    ("CREATE", "INDEX"),
+    ("CREATE", "UNIQUE", "INDEX"),
+    ("DROP", "INDEX"),
+    ("REFRESH", "MATERIALIZED", "VIEW"),
+)
 _TWO_PHASE: Final = (("PREPARE", "TRANSACTION"), ("COMMIT", "PREPARED"), ("ROLLBACK", "PREPARED"))
 TWO_PHASE_REFUSAL: Final = (
     "a two-phase commit would be decided only on this host; use atomic(), whose transaction all hosts commit"
@@ -251,7 +257,7 @@ def _common_fields(kind: StatementKind, word: str, words: Words, names: dict[int
         "runs_prepared": _runs_prepared(word, words),
         "needs_primary": needs_primary,
         "may_pin": word in _PINNING or any("advisory" in name and "xact" not in name for name in names.values()),
-        "prevents_prepare": words.has(("WITH",), ("HOLD",)) or words.has(("PG_EXPORT_SNAPSHOT", "CONCURRENTLY")),
+        "prevents_prepare": _prevents_prepare(words),
         "names_in_values": _may_name_setting_in_parameter(words),
         "may_change_settings": kind is StatementKind.SESSION or calls_set_config or Effect.SETTING in effects.flags,
         "effects": effects,
@@ -264,6 +270,11 @@ def _common_fields(kind: StatementKind, word: str, words: Words, names: dict[int
             names[position] for position in names if words[position + 1] == "(" and words[position] not in _NO_CODE
         ),
     }
+
+
+def _prevents_prepare(words: Words) -> bool:
+    holds_cursor = words.has(("WITH",), ("HOLD",), ("FOR",))
+    return holds_cursor or words.has(("PG_EXPORT_SNAPSHOT",)) or _concurrently(words) >= 0
 
 
 def _has_write(words: Words) -> bool:
@@ -349,7 +360,11 @@ def _runs_prepared(word: str, words: Words) -> bool:
     if word == "EXPLAIN":
         explained = _explained(words)
         return _runs_prepared(explained[0], explained)
-    return word == "EXECUTE" or (word == "CREATE" and words.has(("AS",), ("EXECUTE",)))
+    if word != "CREATE" or "TABLE" not in (words[1], words[2], words[3]):
+        return word == "EXECUTE"
+    # Only the first AS introduces the table's query. After a later one, the word names a column.
+    queries = (words[at + 1] for at in words.at_top() if words[at] == "AS" and words[at - 1] != ".")
+    return next(queries, "") == "EXECUTE"
 
 
 def _refusal(word: str, words: Words) -> str:
@@ -413,12 +428,22 @@ def _last_name(sql: str, words: Words) -> str:
 
 
 def _concurrently(words: Words) -> int:
-    return words.find(("CONCURRENTLY",)) if words[0] in ("CREATE", "DROP", "ALTER", "REFRESH") else -1
+    """Return the position of the option CONCURRENTLY, or -1. Elsewhere the word is a name."""
+    for beginning in _BEFORE_CONCURRENTLY:
+        if all(words[position] == word for position, word in enumerate((*beginning, "CONCURRENTLY"))):
+            return len(beginning)
+    detach = words.find(("DETACH",), ("PARTITION",)) if (words[0], words[1]) == ("ALTER", "TABLE") else -1
+    if detach < 0:
+        return -1
+    after_name = detach + 3
+    while words[after_name] == ".":
+        after_name += 2
+    return after_name if words[after_name] == "CONCURRENTLY" else -1
 
 
 def without_concurrently(sql: str) -> str:
     """Return a schema statement as it runs in an entry, which is one transaction and so cannot be concurrent."""
-    words = Words(postgresql_tokens(sql))
+    words = Words([token for token in postgresql_tokens(sql) if token.text != ";" or token.kind != TokenKind.OTHER])
     if (position := _concurrently(words)) < 0:
         return sql
     token = words.tokens[position]
