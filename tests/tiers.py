@@ -29,6 +29,7 @@ STAGES = (
     "scenarios",
     "suites",
     "torture",
+    "usual-project",
     "versions",
 )
 

@@ -52,7 +52,7 @@ def open_catalog(media: Media) -> sqlite3.Connection:
             own_as_directory(file.fileno(), str(path))
         for directory in (media.directory, media.directory.parent):
             file_system.sync_directory(str(directory))
-    catalog = sqlite3.connect(path, timeout=60, check_same_thread=False, isolation_level="IMMEDIATE")
+    catalog = sqlite3.Connection(path, timeout=60, check_same_thread=False, isolation_level="IMMEDIATE")
     try:
         catalog.execute("PRAGMA synchronous = FULL")
         if catalog.execute("PRAGMA user_version").fetchall() == [(0,)]:

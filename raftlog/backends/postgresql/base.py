@@ -29,6 +29,7 @@ from raftlog.backends.postgresql.connecting.connection_parameters import (
     node_parameters,
     project_role,
 )
+from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.gate import gate
 from raftlog.backends.postgresql.interceptor import StatementInterceptor
 from raftlog.backends.postgresql.own_objects.ownership import assign_own_objects
@@ -275,5 +276,5 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def _describe_session(self, overrides: dict[str, Any]) -> SessionInfo:
         parameters: dict[str, Any] = self.get_connection_params() | overrides | {"cursor_factory": psycopg.Cursor}
-        with self.wrap_database_errors, psycopg.Connection.connect(**parameters, autocommit=True) as connection:
+        with self.wrap_database_errors, connect_untraced(psycopg.Connection, **parameters) as connection:
             return describe_session(connection.cursor())

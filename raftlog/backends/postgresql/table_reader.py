@@ -20,6 +20,7 @@ from raftlog.backends.postgresql.catalog.column_types import identifier
 from raftlog.backends.postgresql.catalog.computed import SEARCH_EVERY_SCHEMA, computed_values
 from raftlog.backends.postgresql.catalog.rewrites import is_rewritten_since_snapshot
 from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.gate.gate import begin_consistent, has_interrupted_commit
 from raftlog.backends.postgresql.own_objects.setup import own_schema
 from raftlog.backends.postgresql.sql.row_text import CANONICAL, Image, fields, record
@@ -40,7 +41,7 @@ class TableReader:
     """Implements TableReader of operations/divergence/differences.py. Its methods raise psycopg.Error."""
 
     def __init__(self, parameters: dict[str, Any]) -> None:
-        self._connection = psycopg.Connection.connect(**parameters, autocommit=True, row_factory=tuple_row)
+        self._connection = connect_untraced(psycopg.Connection, **parameters, row_factory=tuple_row)
         self._cursor = self._connection.cursor()
         for name, value in CANONICAL.items():
             self._cursor.execute(f"SET {name} = '{value}'".encode())

@@ -78,7 +78,7 @@ class DatabaseAdministration(Administration):
 
     def drop_own_objects(self, statements: Sequence[str]) -> None:
         """raftlog's functions and triggers are not stored in the file."""
-        with closing(sqlite3.connect(self._path)) as raw:
+        with closing(sqlite3.Connection(self._path)) as raw:
             raw.executescript("; ".join(["BEGIN IMMEDIATE", *statements, "COMMIT"]))
 
     def move_aside(self, data_dir: Path, stamp: str) -> list[str]:

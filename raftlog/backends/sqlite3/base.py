@@ -75,11 +75,12 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         if conn_params["factory"] is SideConnection:
             return super().get_new_connection(conn_params)  # type: ignore[no-any-return]
         self._opened_with = (log_for(self.alias), self.settings_dict["NAME"], dict(self.settings_dict["OPTIONS"]))
-        while not self._makes_file and (transaction := idle_pool.take(self._opened_with)) is not None:
+        while not self._makes_file and (idle := idle_pool.take(self._opened_with)) is not None:
+            transaction = idle.transaction
             # The application may have kept the raw connection, and changed the connection's settings after Django's
             # close().
             if not transaction.has_lost_its_file() and transaction.is_reusable():
-                return transaction.connection
+                return idle
             transaction.close()
         new: Connection = super().get_new_connection(conn_params)
         new.function_names.clear()  # Django's own functions read no tables
@@ -93,7 +94,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             return
         with self.wrap_database_errors:
             self.local_transaction.prepare_for_reuse()
-        idle_pool.put(self._opened_with, self.local_transaction)
+        idle_pool.put(self._opened_with, self.connection)
 
     def _make_connection(self, *args: Any, **kwargs: Any) -> Connection:
         in_memory = self.is_in_memory_db()

@@ -60,7 +60,7 @@ class DatabaseFeatures(features.DatabaseFeatures):
     @cached_property
     def supports_json_field(self) -> bool:  # type: ignore[override]
         """Probe an in-memory database instead of the project's. The answer depends only on the SQLite library."""
-        with closing(sqlite3.connect(":memory:")) as library:
+        with closing(sqlite3.Connection(":memory:")) as library:
             try:
                 library.execute("SELECT JSON('{}')")
             except sqlite3.OperationalError:

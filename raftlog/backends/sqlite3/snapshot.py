@@ -355,7 +355,7 @@ def _is_in_memory(name: str) -> bool:
 
 def _connect_bare(name: str | Path, mode: str) -> contextlib.closing[sqlite3.Connection]:
     """A bare connection, for copying pages and reading raftlog's own tables. Anything else needs connect()."""
-    return contextlib.closing(sqlite3.connect(file_uri(name, mode), uri=True, isolation_level=None))
+    return contextlib.closing(sqlite3.Connection(file_uri(name, mode), uri=True, isolation_level=None))
 
 
 @contextlib.contextmanager

@@ -64,6 +64,7 @@ from raftlog.backends.postgresql.capture.proof import run_with_checksum
 from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
 from raftlog.backends.postgresql.catalog.definitions import Tracker
 from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.gate.gate import SCHEMA_CHANGES, Gate
 from raftlog.backends.postgresql.own_objects.setup import make_tables, transaction_block
 
@@ -128,7 +129,7 @@ class TransactionApplier(BaseApplier):
         """
         try:
             if self._gate is None:
-                self._gate = Gate(psycopg.Connection.connect(**parameters_of(self.connection), autocommit=True))
+                self._gate = Gate(connect_untraced(psycopg.Connection, **parameters_of(self.connection)))
                 self._gate.listen()
             yield self._gate
         except psycopg.Error as error:

@@ -13,6 +13,7 @@ from typing import Any, Final
 import psycopg
 
 from raftlog.backends.postgresql.connecting.connection_parameters import direct_parameters, has_pooler
+from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.sql.files import load_sql
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
@@ -86,7 +87,7 @@ class Unblocker(threading.Thread):
     def run(self) -> None:
         while not self._stopping.is_set():
             try:
-                with psycopg.Connection.connect(**self._parameters, autocommit=True) as connection:
+                with connect_untraced(psycopg.Connection, **self._parameters) as connection:
                     self._watch(connection)
             except psycopg.Error as error:  # including when this role may not terminate another role's transaction
                 fields = log_fields("database_unusable", reason=str(error).strip())

@@ -11,6 +11,7 @@ from django.db import connections
 from psycopg.rows import tuple_row
 
 from raftlog.apply.port import port_of
+from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.exceptions import SnapshotError
 
 # The project may have other defaults for its role, its database or its connections.
@@ -31,7 +32,7 @@ def connection_parameters(alias: str) -> dict[str, Any]:
 def connected(alias: str, **overrides: Any) -> Iterator[psycopg.Connection[Any]]:
     """Open a separate connection in autocommit mode, bypassing Django and raftlog."""
     parameters = connection_parameters(alias) | overrides
-    with psycopg.Connection.connect(**parameters, autocommit=True, row_factory=tuple_row) as connection:
+    with connect_untraced(psycopg.Connection, **parameters, row_factory=tuple_row) as connection:
         connection.execute(_OWN_SETTINGS)
         yield connection
 

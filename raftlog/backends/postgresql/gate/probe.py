@@ -16,6 +16,7 @@ from psycopg import errors
 
 from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import quoted
+from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.gate import gate
 from raftlog.sql.files import load_sql
@@ -58,9 +59,9 @@ def try_commit(parameters: dict[str, Any], min_index: int) -> Failure | None:
 
     The server must have applied the log up to `min_index`.
     """
-    parameters = parameters | {"connect_timeout": TIMEOUT, "application_name": APPLICATION_NAME, "autocommit": True}
+    parameters = parameters | {"connect_timeout": TIMEOUT, "application_name": APPLICATION_NAME}
     try:
-        connection = WatchedConnection.connect(**parameters)
+        connection = connect_untraced(WatchedConnection, **parameters)
     except psycopg.Error as error:
         text = _first_line(error).removeprefix("connection failed: ")
         return Failure("no_connections" if _NO_CONNECTIONS.search(text) else "unreachable", text)

@@ -12,6 +12,7 @@ from typing import Any, Final
 import psycopg
 
 from raftlog.backends.postgresql.connecting.connection_parameters import parameters_for
+from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.client.transaction_log import TransactionLog
@@ -38,6 +39,6 @@ class NodeWatch:
         self.has_terminated = True
         parameters = parameters_for(self._parameters, session.address)
         parameters |= {"connect_timeout": TIMEOUT, "cursor_factory": psycopg.Cursor}
-        with suppress(psycopg.Error), WatchedConnection.connect(**parameters, autocommit=True) as connection:
+        with suppress(psycopg.Error), connect_untraced(WatchedConnection, **parameters) as connection:
             connection.expire_in(TIMEOUT)
             connection.execute("SELECT pg_terminate_backend(%s)", [session.pid])

@@ -20,6 +20,7 @@ from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.versions import Recent, decode_recent
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, Abort, Primary, WriteSet, encode_write_set
 from raftlog.backends.postgresql.connecting.connection_parameters import node_parameters, published_address
+from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.gate.gate import Gate
 from raftlog.backends.postgresql.own_objects.setup import own_schema
@@ -141,7 +142,7 @@ class PrimarySupervisor(Component):
             return True
 
     def _connect(self) -> WatchedConnection:
-        return WatchedConnection.connect(**self._parameters, autocommit=True)
+        return connect_untraced(WatchedConnection, **self._parameters)
 
     def _has_other_leader(self) -> bool:
         return self._state.raft.leader_id not in ("", self._node_id)

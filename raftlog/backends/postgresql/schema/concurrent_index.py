@@ -20,6 +20,7 @@ from psycopg.sql import SQL, Literal
 
 from raftlog.backends.postgresql.apply.unblocker import Unblocker, parameters_of
 from raftlog.backends.postgresql.catalog.computed import UNFINISHED_INDEX
+from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.sql.statements import without_concurrently
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError, RaftlogWarning
@@ -198,7 +199,7 @@ def retry_without_unfinished_indexes(applying: psycopg.Connection[Any], error: p
         return
     if isinstance(error, (psycopg.errors.UniqueViolation, psycopg.errors.ForeignKeyViolation)):
         return  # an unfinished index enforces no constraint
-    with psycopg.Connection.connect(**parameters_of(applying), autocommit=True) as connection:
+    with connect_untraced(psycopg.Connection, **parameters_of(applying)) as connection:
         if not _unfinished_indexes(connection):
             return
         applying.close()

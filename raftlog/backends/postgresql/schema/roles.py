@@ -21,6 +21,7 @@ from django.db import connections
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.backends.postgresql.catalog.settings import query
 from raftlog.backends.postgresql.connecting.connection_parameters import node_parameters, project_role
+from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.conf import load_settings
@@ -120,7 +121,7 @@ def _depends_on_login(cursor: psycopg.Cursor[Any], sql: str, info: StatementInfo
 def _connect_as_node(alias: str) -> psycopg.Connection[Any]:
     parameters = connections[alias].get_connection_params() | node_parameters()
     parameters |= {"cursor_factory": psycopg.Cursor, "connect_timeout": 2}
-    return psycopg.Connection.connect(**parameters, autocommit=True)
+    return connect_untraced(psycopg.Connection, **parameters)
 
 
 def describe_server(alias: str) -> ServerRoles:

@@ -116,9 +116,11 @@ def inspect_server(parameters: dict[str, Any], timeout: float) -> Attempt:
     """Open a connection with these parameters of psycopg.connect(), and query the server's settings."""
     import psycopg
 
+    from raftlog.backends.postgresql.connecting.untraced import connect_untraced
+
     parameters = parameters | {"cursor_factory": psycopg.Cursor, "connect_timeout": math.ceil(timeout)}
     try:
-        with psycopg.connect(**parameters, autocommit=True) as connection:
+        with connect_untraced(psycopg.Connection, **parameters) as connection:
             cursor = connection.cursor(row_factory=psycopg.rows.dict_row)
             (row,) = cursor.execute(_SQL["describe_server"].encode()).fetchall()
             is_private = connection.pgconn.ssl_in_use or connection.info.host.startswith("/")

@@ -14,6 +14,7 @@ from psycopg import errors, pq
 from psycopg.conninfo import make_conninfo
 
 from raftlog.backends.postgresql.connecting.connection_parameters import direct_parameters, parameters_for
+from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
 
 TIMEOUT: Final = 2  # seconds in which a running server accepts a connection, and then answers
@@ -46,7 +47,7 @@ def is_failover(
     parameters = parameters_for(local_parameters, address) if address else local_parameters | direct_parameters()
     parameters |= {"connect_timeout": TIMEOUT, "cursor_factory": psycopg.Cursor, "row_factory": psycopg.rows.tuple_row}
     try:
-        connection = WatchedConnection.connect(**parameters, autocommit=True)
+        connection = connect_untraced(WatchedConnection, **parameters)
     except errors.ConnectionTimeout:
         return True
     except psycopg.OperationalError:  # an administrator may also have locked the role out, or the server may be full

@@ -24,6 +24,7 @@ from raftlog.backends.postgresql.capture.changes import Capture
 from raftlog.backends.postgresql.catalog import settings
 from raftlog.backends.postgresql.catalog.table_schema import Schema
 from raftlog.backends.postgresql.connecting.connection_parameters import KEEP_ALIVE, parameters_for
+from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.own_objects.setup import IDLE_TIMEOUT, describe_session
 from raftlog.backends.postgresql.sessions import catalog_cache
@@ -206,7 +207,7 @@ class Session:
 
 def open_remote(connection_class: type[WatchedConnection], parameters: dict[str, Any], address: str) -> Session:
     """Open a session on another host's server. Raises psycopg.OperationalError."""
-    connection = connection_class.connect(**parameters_for(parameters, address), autocommit=True)
+    connection = connect_untraced(connection_class, **parameters_for(parameters, address))
     session = Session(connection, address)
     session.run(KEEP_ALIVE)
     return session

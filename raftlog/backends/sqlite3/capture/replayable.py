@@ -190,7 +190,7 @@ def _functions(cursor: sqlite3.Cursor) -> frozenset[_Function]:
 @cache
 def _portable_functions() -> frozenset[_Function]:
     """Return the deterministic functions that every connection of Django has."""
-    with closing(sqlite3.connect(":memory:")) as connection:
+    with closing(sqlite3.Connection(":memory:")) as connection:
         register(connection)
         found = _functions(connection.cursor())
     return frozenset(each for each in found if each.flags & _DETERMINISTIC and each.name not in _DATES)

@@ -57,6 +57,10 @@ class SideConnection(sqlite3.Connection):
 
         self.set_authorizer(authorize)
 
+    def unwrapped(self) -> SideConnection:
+        """Return the connection itself if called through a tracing library's proxy, which backup() does not accept."""
+        return self
+
 
 def file_uri(name: str | Path, mode: str) -> str:
     """`mode` is "ro", "rw" or "rwc". A name that is already a URI, such as an in-memory database's, is unchanged."""
@@ -74,7 +78,7 @@ def connect(alias: str, name: str | Path, mode: str) -> sqlite3.Connection:
         "isolation_level": None,
         "detect_types": 0,
     }
-    raw: sqlite3.Connection = backend.get_new_connection(backend.get_connection_params() | overrides)
+    raw: sqlite3.Connection = backend.get_new_connection(backend.get_connection_params() | overrides).unwrapped()
     # Receivers get Django's own wrapper, whose cursors do not go through the log.
     stock_class: Any = next(base for base in backend_class.__mro__ if base.__module__.startswith("django."))
     wrapper = stock_class(backend.settings_dict, alias)

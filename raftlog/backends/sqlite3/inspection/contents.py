@@ -43,7 +43,7 @@ class Difference(NamedTuple):
 
 def read_contents(path: Path | str) -> dict[str, TableContents]:
     """All tables except those of SQLite and raftlog. Raises sqlite3.Error."""
-    with closing(sqlite3.connect(f"{Path(path).absolute().as_uri()}?mode=ro", uri=True)) as connection:
+    with closing(sqlite3.Connection(f"{Path(path).absolute().as_uri()}?mode=ro", uri=True)) as connection:
         connection.execute("BEGIN")
         schema = Schema(connection)
         found = {name: _read(connection, name) for name in schema.table_names()}
