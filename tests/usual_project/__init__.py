@@ -1,0 +1,1 @@
+"""The tutorial's project with the packages that most projects have, from development to a restore."""
