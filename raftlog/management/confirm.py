@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from django.core.management.base import CommandError, CommandParser
 
@@ -14,6 +14,8 @@ from raftlog.utils.program import reword
 if TYPE_CHECKING:
     from raftlog.operations.backup.losses import Loss
 
+ALL: Final = "all"  # the value of --move-aside that confirms any number
+
 
 def add_noinput_argument(parser: CommandParser) -> None:
     parser.add_argument("--noinput", "--yes", action="store_true", dest="noinput", help="do not ask for confirmation")
@@ -24,11 +26,15 @@ def add_confirm_arguments(parser: CommandParser) -> None:
     add_noinput_argument(parser)
     parser.add_argument(
         "--move-aside",
-        type=int,
+        type=number_or_all,
         metavar="N",
-        help="confirm that N rows or writes that exist nowhere else may be moved aside; with --noinput alone, the "
-        "command reports the number and changes nothing",
+        help="confirm that N rows or writes that exist nowhere else may be moved aside, or pass 'all' for any "
+        "number; with --noinput alone, the command reports the number and changes nothing",
     )
+
+
+def number_or_all(text: str) -> int | str:
+    return ALL if text == ALL else int(text)
 
 
 def refuse_running_node(settings: Settings, advice: str = "Stop it first.") -> None:
@@ -53,6 +59,9 @@ def confirm_loss(output: Output, question: str, loss: Loss, options: dict[str, A
     if not loss.count:
         # --move-aside also counts as confirmation, because an interrupted run may already have moved the rows.
         confirm(output, question, options | {"noinput": options["noinput"] or options["move_aside"] is not None})
+        return
+    if options["move_aside"] == ALL:
+        output.line(f"Moving aside {loss.description}.", style="yellow")
         return
     question = f"{question} This moves aside {loss.description}."
     if options["move_aside"] is not None or options["noinput"] or output.as_json:

@@ -52,8 +52,15 @@ def follow(name: str, cluster: HostCluster, instead: Mapping[str, str] = {}, on:
         elif arguments[0] == "systemctl":
             printed.append("")
         else:
-            printed.append(confirmed(node, [instead.get(word, word) for word in arguments]))
+            printed.append(_run(node, [instead.get(word, word) for word in arguments]))
     return printed
+
+
+def _run(node: Host, arguments: list[str]) -> str:
+    """A line that confirms in advance must succeed as printed. Any other may ask the operator."""
+    if {"--noinput", "--move-aside"} & set(arguments):
+        return node.manage(*arguments, timeout=TIMEOUT)
+    return confirmed(node, arguments)
 
 
 def confirmed(node: Host, arguments: list[str]) -> str:

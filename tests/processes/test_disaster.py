@@ -81,12 +81,11 @@ def two_of_three_hosts_are_gone_for_good(cluster, a, c):
     former = status(a)["cluster_id"]
     cluster.kill("bc")
     a.kill()
-    shown, done = follow("recover", cluster)
+    shown, done, _ = follow("recover", cluster)
     assert "Permanently lost: b, c" in shown
     assert "May be lost: any write acknowledged after entry" in shown
     assert "Nothing was changed" in shown
     assert "Done: the new cluster's id is" in done
-    a.start()
     leads_alone(cluster, a)
     assert status(a)["cluster_id"] != former
     Writer(a).write("three")
@@ -132,13 +131,10 @@ def restored_to_the_second_before_a_delete(cluster, a, c):
     cluster.wait_for(is_archived, TIMEOUT, "all is archived")
     former = status(a)["cluster_id"]
     cluster.kill("abc")
-    (told,) = follow("restore", cluster, {"2026-03-01 14:59:59": f"{before:%Y-%m-%dT%H:%M:%S.%fZ}"})
+    told, *_ = follow("restore", cluster, {"2026-03-01 14:59:59": f"{before:%Y-%m-%dT%H:%M:%S.%fZ}"})
     assert "entries after it, up to entry" in told
-    a.start()
-    leads_alone(cluster, a)
     assert status(a)["cluster_id"] != former
     wait_until(lambda: rows(a) == ["five", "four", "one", "six", "three", "two"], "a has what was there before")
-    follow("rejoin", cluster, {"ws://10.0.0.3:8000": c.address})  # it gets a snapshot: the log begins after the backup
     Writer(c).write("seven")
     cluster.wait_all_applied(TIMEOUT)
     assert rows(a) == rows(c) == ["five", "four", "one", "seven", "six", "three", "two"]
@@ -152,7 +148,7 @@ def out_of_the_cluster_and_into_another(cluster, a, c):
     """The node's database becomes a stock one, and then the first state of a new cluster."""
     known, former = rows(a), status(a)["cluster_id"]
     *_, told = follow("leave", cluster)
-    c.kill()
+    cluster.kill("bc")
     assert "django.db.backends.sqlite3" in told
     assert rows(a) == known
     a.environment["RAFTLOG_BENCH_DATABASE"] = '{"ENGINE": "django.db.backends.sqlite3"}'
