@@ -92,7 +92,7 @@ class NodeUnavailable(NotProposed):
 class NodeDiverged(NotProposed):
     """This host's database differs from the majority's, so its node rejects proposals and confirms no reads.
 
-    Run `manage.py raft status` for repair instructions."""
+    A node whose cluster was replaced by a restore does the same. Run `manage.py raft status` for instructions."""
 
 
 class OutcomeUnknown(ProposalError):

@@ -43,6 +43,7 @@ from raftlog.node.worker.scheduler import Scheduler, warn_that_nothing_is_schedu
 from raftlog.operations.ask import Connections, client_tls
 from raftlog.operations.backup.make import describe_applied
 from raftlog.operations.backup.newest import NewestBackup
+from raftlog.operations.backup.replaced import RestoreCheck
 from raftlog.operations.backup.schedule import BackupSchedule
 from raftlog.operations.divergence.compare import Comparison
 from raftlog.operations.divergence.definition_check import DefinitionCheck
@@ -178,6 +179,9 @@ class Node:
             self.service = self._assemble(self._storage)
             markers.note_members(self._storage, self.service.state.raft)
             refuse(self.service.state.raft)
+            restore_check = RestoreCheck(settings, self.service, self._storage)
+            restore_check.check_before_start()
+            self.components.append(restore_check)
         except BaseException:
             self.components.clear()
             self._storage.close()

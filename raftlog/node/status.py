@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from raftlog.apply.state_machine import DatabaseStateMachine
+from raftlog.operations.backup.cluster_ids import DRILL_NOTICE, is_drill
 from raftlog.operations.status.report import MemberStatus, NodeStatus, WithheldLease
 from raftlog.raft.consensus.configuration import Configuration, configuration_as_data
 from raftlog.raft.consensus.raft import Raft
@@ -72,6 +73,8 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeS
         problems += [f"apply: {text}" for text in (machine.last_error, machine.waits_for()) if text]
         status.database = machine.release
     status.problems = problems
+    if is_drill(status.cluster_id):
+        status.warnings.append(DRILL_NOTICE)
     status.threads = {
         thread.name: {
             "doing": thread.doing,

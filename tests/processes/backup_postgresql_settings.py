@@ -1,4 +1,6 @@
-"""Settings of the nodes of test_disaster_postgresql.py."""
+"""Settings of the nodes that are backed up and restored on PostgreSQL."""
 
 from tests.processes.backup_settings import STORAGES  # noqa: F401
 from tests.processes.orm_postgresql_settings import *  # noqa: F403
+
+INSTALLED_APPS = [*INSTALLED_APPS, "benchmarks.site"]  # noqa: F405

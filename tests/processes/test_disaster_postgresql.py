@@ -2,12 +2,11 @@
 
 import time
 from datetime import UTC, datetime
-from operator import itemgetter
 
 import pytest
 
 from tests.processes.postgresql_databases import assert_equal, cluster_of, node_databases
-from tests.processes.recipes import confirmed, follow
+from tests.processes.recipes import follow
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios")]
 
@@ -30,7 +29,7 @@ def test_a_lost_majority_and_a_mistaken_delete(tmp_path, monkeypatch):
     module = "tests.processes.backup_postgresql_settings"
     options = {"BACKUP_STORAGE": "backups", "ARCHIVE_INTERVAL": 0.2}
     with node_databases() as server, cluster_of(server, tmp_path, module, options=options) as cluster:
-        a, b, c = cluster
+        a, b, _ = cluster
         cluster.begin()
         a.manage("raft", "transfer", "b")
         add(b, "one")
@@ -38,7 +37,6 @@ def test_a_lost_majority_and_a_mistaken_delete(tmp_path, monkeypatch):
 
         cluster.kill("abc")
         follow("recover", cluster)
-        a.start()
         cluster.wait_for_leader(TIMEOUT)
         assert add(a, "two") == "one two"
 
@@ -51,13 +49,6 @@ def test_a_lost_majority_and_a_mistaken_delete(tmp_path, monkeypatch):
         cluster.wait_for(lambda found: found["a"]["backup"]["archived_index"] >= written, TIMEOUT, "all is archived")
         a.kill()
         follow("restore", cluster, {"2026-03-01 14:59:59": before.isoformat()})
-        a.start()
-        cluster.wait_for_leader(TIMEOUT)
-        for host in (b, c):
-            confirmed(host, ["raft", "recover", "--rejoin", "--noinput"])
-            host.start()
-            cluster.wait_for(itemgetter(host.node_id), TIMEOUT, "it answers")
-            a.manage("raft", "add", host.node_id, host.address)
         a.manage("raft", "transfer", "c")
         assert add(b, "four") == "one two three four"
         cluster.wait_all_applied(TIMEOUT)

@@ -9,7 +9,8 @@ of file from a peer. A SQLite snapshot is a database and a PostgreSQL snapshot i
 with `sqlite3 -readonly FILE` and `zcat < FILE`.
 
 --verify checks the signature and every checksum, then restores the backup into a temporary database. This needs as much
-disk space as the database and, on PostgreSQL, a role with the CREATEDB privilege.
+disk space as the database and, on PostgreSQL, a role with the CREATEDB privilege. With --storage, it examines only the
+backups of this host's cluster.
 
 Set BACKUP_INTERVAL and BACKUP_KEEP for scheduled backups, and ARCHIVE_INTERVAL for point-in-time recovery: the leader
 then archives committed entries next to the backups. `raft restore` creates a new cluster from a backup and the archive.
@@ -41,6 +42,8 @@ from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output, table, utc
 from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.backup.choose_store import store_to_verify
+from raftlog.operations.backup.cluster_ids import DRILL_NOTICE, is_drill, own_cluster_id
 from raftlog.operations.backup.make import (
     back_up_to_file,
     back_up_to_storage,
@@ -64,6 +67,7 @@ def add_arguments(parser: CommandParser) -> None:
         "--keep", type=int, metavar="N", help="afterwards, keep only the newest N backups and their archive"
     )
     parser.add_argument("--if-leader", action="store_true", help="do nothing unless this host's node is the leader")
+    parser.add_argument("--cluster-id", metavar="ID", default="", help="whose backup to verify (default: this host's)")
     what = parser.add_mutually_exclusive_group()
     what.add_argument("--list", action="store_true", help="list the backups in --storage")
     what.add_argument("--show", action="store_true", help="describe FILE, reading only the metadata at its end")
@@ -76,6 +80,8 @@ def run(options: dict[str, Any], output: Output) -> int:
         raise CommandError("Pass either FILE or --storage NAME, but not both.")
     if options["keep"] is not None and (options["keep"] < 1 or not options["storage"]):
         raise CommandError("--keep requires --storage NAME and a value of at least 1.")
+    if options["cluster_id"] and not (options["verify"] and options["storage"]):
+        raise CommandError("--cluster-id requires --storage NAME and --verify.")
     if options["list"]:
         list_backups(settings, options["storage"], output)
     elif options["show"]:
@@ -92,6 +98,8 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 
 def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None:
+    if is_drill(own_cluster_id(settings)):
+        raise CommandError(f"{DRILL_NOTICE.capitalize()}. To get a cluster that does, restore again without --drill.")
     describe, name = describe_here(settings), options["file"]
     reason = why_path_is_published(name) if name else why_storage_is_published(options["storage"], settings.cluster)
     if reason:
@@ -153,7 +161,8 @@ def verify(settings: Settings, options: dict[str, Any], output: Output) -> None:
         if options["file"]:
             header, entries = verify_file(settings, Path(options["file"]), on_progress), 0
         else:
-            header, entries = verify_storage(settings, options["storage"], Path(directory), on_progress)
+            store = store_to_verify(settings, options["storage"], options["cluster_id"])
+            header, entries = verify_storage(settings, store, Path(directory), on_progress)
     text = f", and {entries:,} archived entries after it" if options["storage"] else ""
     output.line(f"Verified: {summary(header)}{text}", style="green")
     output.result({"ok": True, "archived_entries": entries, **as_data(header)})

@@ -8,6 +8,9 @@ The survivor with the most recent log becomes the only voter of a cluster with a
 join that cluster with empty data directories. Nodes of the old cluster that come back are rejected because they have
 the old ID, but they can rejoin in the same way.
 
+A node stops serving when it finds that `raft restore` has replaced one of its voters. Use --rejoin to join the restored
+cluster or, if the restore was a mistake, --ignore-restore to continue with the old one.
+
 examples:
   manage.py raft recover --report > b.json                 on b: describe its log; copy the file to a
   manage.py raft recover --survivor b.json                 on a: dry run
@@ -29,7 +32,9 @@ from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_l
 from raftlog.management.output import Output, render_steps, table, utc
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.backup.empty import move_aside
+from raftlog.operations.backup.found_restores import load_restores, save_restores
 from raftlog.operations.backup.losses import rows_that_no_member_has
+from raftlog.operations.backup.new_cluster import open_directory
 from raftlog.operations.backup.recover import Plan, execute_plan, make_plan
 from raftlog.operations.backup.survivors import Survivor, SurvivorError, encode_report, read, read_directory
 from raftlog.operations.status.conditions import raft_step
@@ -50,6 +55,9 @@ def add_arguments(parser: CommandParser) -> None:
     what.add_argument(
         "--rejoin", action="store_true", help="move this host's data directory and database aside so it can be added"
     )
+    what.add_argument(
+        "--ignore-restore", action="store_true", help="serve again, although a restore has replaced this cluster"
+    )
     add_confirm_arguments(parser)
     parser.add_argument(
         "--timeout", type=float, default=2.0, help="seconds to wait for each lost member to respond (default: 2)"
@@ -63,6 +71,9 @@ def run(options: dict[str, Any], output: Output) -> None:
         rejoin(settings, options, output)
         return
     local = read_directory(settings.data_dir)
+    if options["ignore_restore"]:
+        ignore_restore(settings, local.cluster_id, options, output)
+        return
     if options["report"]:
         output.stream.write(encode_report(local) + "\n")
         return
@@ -105,6 +116,25 @@ def rejoin(settings: Settings, options: dict[str, Any], output: Output) -> None:
     output.line("Then:", style="green")
     output.show(render_steps(steps))
     output.result({"node_id": settings.node_id, "done": True, "notes": notes, "steps": steps})
+
+
+def ignore_restore(settings: Settings, cluster_id: str, options: dict[str, Any], output: Output) -> None:
+    with open_directory(settings) as storage:
+        restores = load_restores(storage, cluster_id)
+        if restores:
+            question = (
+                f"Let {settings.node_id} serve the old cluster again? While the cluster that was restored on "
+                f"{restores[-1].node_id} runs too, each accepts writes that the other never gets."
+            )
+            confirm(output, question, options)
+            save_restores(storage, [msgspec.structs.replace(each, is_ignored=True) for each in restores])
+        else:
+            output.line(f"{settings.node_id} has found no restore, so there is nothing to ignore.")
+    steps = [raft_step(settings.node_id, "run")]
+    output.line("Then:", style="green")
+    output.show(render_steps(steps))
+    ignored = [each.new_cluster_id for each in restores]
+    output.result({"node_id": settings.node_id, "done": True, "ignored": ignored, "steps": steps})
 
 
 def refuse_if_alive(plan: Plan, settings: Settings, timeout: float) -> None:

@@ -2,7 +2,10 @@
 
 The new cluster has a different ID, so it rejects nodes of the old cluster and does not have what they wrote
 after the backup. When the node starts, it applies the archived entries like any other log. The other hosts then
-join with empty data directories and databases, through `raft add`.
+join with empty data directories and databases, through `raft add`. A node of the old cluster stops serving when it
+finds that one of its voters was restored with --replace.
+
+To practise on a spare host, pass --drill. The new cluster then runs no scheduled calls and writes no backups.
 
 By default, the whole archive is applied. For point-in-time recovery, --to-time and --to-index set the last entry to
 restore. An entry's time is the log time that its leader assigned. A time without an offset is interpreted in TIME_ZONE.
@@ -16,6 +19,7 @@ If the command is interrupted, run it again with the same arguments.
 examples:
   manage.py raft restore /backup/shop.raftlog
   manage.py raft restore --storage backups
+  manage.py raft restore --storage backups --drill
   manage.py raft restore --storage backups --to-time "2026-03-01 14:59:59"     the second before a mistaken DELETE
   manage.py raft restore --storage backups --to-index 120345
 """
@@ -31,8 +35,10 @@ from django.core.management.base import CommandError, CommandParser
 
 from raftlog.conf import Settings, load_settings
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
-from raftlog.management.output import Output, utc
+from raftlog.management.output import Output, render_steps, utc
 from raftlog.management.raft.log import parse_time
+from raftlog.operations.backup.choose_store import store_to_restore
+from raftlog.operations.backup.cluster_ids import DRILL_NOTICE, find_metadata, is_drill
 from raftlog.operations.backup.empty import move_directory, now_stamp
 from raftlog.operations.backup.losses import Loss, rows_that_no_log_holds
 from raftlog.operations.backup.restore import (
@@ -48,8 +54,9 @@ from raftlog.operations.backup.restore import (
     refuse_unusable,
     restore,
 )
-from raftlog.operations.backup.store import BackupError, BackupStore, open_storage_named, stores_of
-from raftlog.operations.backup.unfinished import has_restored_log, is_installed
+from raftlog.operations.backup.store import BackupError
+from raftlog.operations.backup.unfinished import has_restored_log, incarnations_to_replace, is_installed
+from raftlog.operations.status.conditions import STOP, raft_step
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.snapshots.file import SnapshotHeader, check_signature, read_header
 from raftlog.snapshots.signing import signing_keys
@@ -61,10 +68,13 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("file", nargs="?", help="the backup file to restore")
     parser.add_argument("--storage", metavar="NAME", help="use this alias in Django's STORAGES instead of a file")
     parser.add_argument("--snapshot", metavar="NAME", default="", help="the backup in --storage (default: the newest)")
-    parser.add_argument("--cluster-id", metavar="ID", help="required if --storage has several clusters with this name")
+    parser.add_argument(
+        "--cluster-id", metavar="ID", default="", help="whose backup, if --storage has several clusters"
+    )
     parser.add_argument("--to-time", metavar="TIME", help="restore up to this time (ISO 8601)")
     parser.add_argument("--to-index", metavar="N", type=int, help="restore up to this entry")
     parser.add_argument("--replace", action="store_true", help="move this host's existing data aside")
+    parser.add_argument("--drill", action="store_true", help="practise: run no scheduled calls, and write no backups")
     parser.add_argument("--unsigned", action="store_true", help="skip signature checks; only for storage you trust")
     add_confirm_arguments(parser)
 
@@ -84,9 +94,20 @@ def run(options: dict[str, Any], output: Output) -> None:
             check_signature(path, keys)
         with output.progress("verify") as on_progress:
             refuse_unusable(settings, path, entries, on_progress)
-        make_room(settings, read_header(path), options, output)
+        header = read_header(path)
+        replaced = () if options["drill"] else incarnations_to_replace(settings, header)
+        make_room(settings, header, options, output)
         with output.progress("restore") as on_progress:
-            made = restore(settings, path, entries, on_progress, output.line, replace=options["replace"])
+            made = restore(
+                settings,
+                path,
+                entries,
+                on_progress,
+                output.line,
+                replace=options["replace"],
+                replaced_incarnations=replaced,
+                drill=options["drill"],
+            )
     show_result(settings, made, output)
 
 
@@ -98,7 +119,7 @@ def source(
     if options["file"]:
         yield Path(options["file"]), lambda header: iter(())
         return
-    store = choose_store(settings, options)
+    store = store_to_restore(settings, options["storage"], options["cluster_id"])
     snapshot = choose_snapshot(store, goal, options["snapshot"])
     pieces = choose_pieces(store, snapshot.index, goal, keys)
     output.line(f"Using {snapshot.name} from {store.directory} and {len(pieces)} archived log files")
@@ -114,23 +135,16 @@ def source(
         path.unlink(missing_ok=True)
 
 
-def choose_store(settings: Settings, options: dict[str, Any]) -> BackupStore:
-    stores = stores_of(open_storage_named(options["storage"]), settings.cluster)
-    found = {store.cluster_id: store for store in stores if store.snapshots()}
-    cluster_id = options["cluster_id"] or ("".join(found) if len(found) == 1 else "")
-    if not found:
-        raise BackupError(f"{options['storage']} has no backup of {settings.cluster}. Create one with `raft backup`.")
-    if not cluster_id:
+def refuse_drill_over_member(settings: Settings) -> None:
+    """A drill would answer the site's requests at the member's address, beside the member's cluster."""
+    if not (settings.data_dir / METADATA).exists():
+        return
+    metadata = find_metadata(settings.data_dir)
+    if metadata is None or not is_drill(metadata.cluster_id):
         raise BackupError(
-            f"{options['storage']} has backups of several clusters named {settings.cluster}. Pass --cluster-id with "
-            f"one of {', '.join(found)} (`raft backup --storage {options['storage']} --list` shows their backups)."
+            f"{settings.data_dir} belongs to a cluster that is not a drill. Run the drill on a spare host. If this is "
+            "one, first move its data aside with `raft recover --rejoin`."
         )
-    if cluster_id not in found:
-        raise BackupError(
-            f"{options['storage']} has no backup of cluster {cluster_id}. "
-            f"Pass --cluster-id with one of {', '.join(found)}."
-        )
-    return found[cluster_id]
 
 
 def make_room(settings: Settings, header: SnapshotHeader, options: dict[str, Any], output: Output) -> None:
@@ -140,6 +154,8 @@ def make_room(settings: Settings, header: SnapshotHeader, options: dict[str, Any
             output.line(text)
     if is_repeated and not (settings.data_dir / METADATA).exists():
         return
+    if options["drill"]:
+        refuse_drill_over_member(settings)
     if not options["replace"]:
         refuse_data(settings)
         return
@@ -155,7 +171,18 @@ def show_result(settings: Settings, made: Restored, output: Output) -> None:
         + f" ({utc(made.last_log_time)}); the new cluster's id is {made.configuration.cluster_id}.",
         style="green",
     )
-    output.line("Run `manage.py raft run` here to apply the log. Then start the other nodes, empty, and add them.")
+    drill = is_drill(made.configuration.cluster_id)
+    if drill:
+        output.line(f"{DRILL_NOTICE.capitalize()}.")
+    else:
+        output.line(
+            "Once started, the node runs the scheduled calls that were waiting at that point, even if the old cluster "
+            "has run them since. If you are only practising, repeat this command with --drill first.",
+            style="yellow",
+        )
+    steps = next_steps(settings, drill=drill)
+    output.line("Then:")
+    output.show(render_steps(steps))
     output.result(
         {
             "node_id": settings.node_id,
@@ -163,5 +190,19 @@ def show_result(settings: Settings, made: Restored, output: Output) -> None:
             "snapshot_index": made.snapshot.index,
             "last_index": made.last_index,
             "last_log_time": made.last_log_time,
+            "drill": drill,
+            "steps": steps,
         }
     )
+
+
+def next_steps(settings: Settings, *, drill: bool) -> list[dict[str, str]]:
+    here = settings.node_id
+    others = [node_id for node_id in settings.members if node_id != here]
+    if drill or not others:
+        return [raft_step(here, "run")]
+    steps = []
+    for node_id in others:
+        steps += [{"on": node_id, "run": STOP}, raft_step(node_id, "recover --rejoin")]
+    steps += [raft_step(node_id, "run") for node_id in (here, *others)]
+    return [*steps, raft_step(here, "add")]

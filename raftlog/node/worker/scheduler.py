@@ -16,6 +16,7 @@ from django.db import Error, connections
 from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.commands import scheduled
+from raftlog.operations.backup.cluster_ids import is_drill
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.entry_watch import EntryWatch
@@ -36,7 +37,7 @@ REFRESH_INTERVAL: Final = 10.0  # seconds between two queries at most, because a
 
 
 class Scheduler(Component):
-    """Every node has one, and only the leader's works. Call wake() when the leader changes."""
+    """Every node has one, and only the leader's works, except in a drill. Call wake() when the leader changes."""
 
     def __init__(self, server: RaftServer, alias: str) -> None:
         super().__init__(server.state.raft.node_id, server.died)
@@ -82,7 +83,8 @@ class Scheduler(Component):
         state = self._state
         with state.monitor:
             now = state.monitor.monotonic()
-            term = state.raft.current_term if state.raft.role is Role.LEADER else 0
+            runs_calls = state.raft.role is Role.LEADER and not is_drill(state.raft.configuration.cluster_id)
+            term = state.raft.current_term if runs_calls else 0
             log_time = state.log_time(now) if term else 0
             if term and state.proposals.calls is not None and state.proposals.calls.has_scheduled:
                 return QUEUE_INTERVAL

@@ -7,6 +7,7 @@ This code runs on a subcommand's main thread.
 
 from __future__ import annotations
 
+import glob
 import os
 from collections.abc import Iterator
 from datetime import UTC, datetime
@@ -73,3 +74,8 @@ def rename_aside(path: Path, kept: Path) -> None:
 
 def path_aside(path: Path, stamp: str) -> Path:
     return path.with_name(f"{path.name}.before-{stamp}")
+
+
+def moved_aside(path: Path) -> list[Path]:
+    """Return what has been moved aside from `path`, newest first."""
+    return sorted(path.parent.glob(f"{glob.escape(path.name)}.before-*"), reverse=True)

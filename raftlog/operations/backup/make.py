@@ -15,8 +15,8 @@ from django.core.files.storage import Storage
 from raftlog.conf import Settings
 from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageError
 from raftlog.operations.ask import ask
-from raftlog.operations.backup.restore import Goal, archived_entries, choose_pieces, fetch_snapshot
-from raftlog.operations.backup.store import BackupError, BackupStore, open_storage_named, snapshot_name, stores_of
+from raftlog.operations.backup.restore import Goal, archived_entries, choose_pieces, choose_snapshot, fetch_snapshot
+from raftlog.operations.backup.store import BackupError, BackupStore, snapshot_name
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log import open_for_reading
 from raftlog.raft.log.filesystem import RealFileSystem
@@ -134,20 +134,14 @@ def verify_file(settings: Settings, path: Path, on_progress: Progress) -> Snapsh
 
 
 def verify_storage(
-    settings: Settings, alias: str, directory: Path, on_progress: Progress
+    settings: Settings, store: BackupStore, directory: Path, on_progress: Progress
 ) -> tuple[SnapshotHeader, int]:
-    """Verify the newest backup of any cluster with this name, and the archive after it, using a copy in `directory`.
+    """Verify the newest backup in `store`, and the archive after it, using a copy in `directory`.
 
     Returns the backup's header, and the number of archived entries that follow the backup. Raises BackupError,
     WrongSignature.
     """
-    stores = stores_of(open_storage_named(alias), settings.cluster)
-    found = [(snapshot, store) for store in stores for snapshot in store.snapshots()]
-    if not found:
-        raise BackupError(
-            f"there is no backup of {settings.cluster} in {alias}: make one with `raft backup --storage {alias}`"
-        )
-    snapshot, store = max(found, key=lambda each: each[0].made_at)
+    snapshot = choose_snapshot(store, Goal())
     fetch_snapshot(store, snapshot, directory / "snapshot", on_progress)
     header = verify_file(settings, directory / "snapshot", on_progress)
     keys = signing_keys(settings.backup_secrets)

@@ -15,11 +15,11 @@ This code runs on a subcommand's main thread.
 
 from __future__ import annotations
 
-import uuid
 from contextlib import closing
 from typing import Any
 
 from raftlog.conf import Settings
+from raftlog.operations.backup.cluster_ids import is_drill, new_cluster_id
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.state import HardState
@@ -48,7 +48,9 @@ def begin_new_cluster(
     Raises DiskFull, StorageFailed.
     """
     metadata = storage.metadata
-    cluster_id = uuid.uuid4().hex if metadata.cluster_id in ("", former_id) else metadata.cluster_id
+    cluster_id = metadata.cluster_id
+    if cluster_id in ("", former_id):
+        cluster_id = new_cluster_id(drill=is_drill(former_id))
     unmark(storage.filesystem, storage.directory, SEVERAL_VOTERS)
     storage.replace_cluster_id(cluster_id)
     term = max(storage.hard_state.load().current_term, last_term) + 1

@@ -24,6 +24,7 @@ from django.conf import settings as django_settings
 from raftlog.apply import features
 from raftlog.conf import Settings
 from raftlog.operations.backup.archive import read_stored_piece
+from raftlog.operations.backup.cluster_ids import new_cluster_id
 from raftlog.operations.backup.empty import keep_database, move_directory, now_stamp
 from raftlog.operations.backup.new_cluster import begin_new_cluster, open_directory
 from raftlog.operations.backup.store import BackupError, BackupStore, StoredPiece, StoredSnapshot
@@ -209,6 +210,8 @@ def restore(
     note: Callable[[str], None] = lambda text: None,
     *,
     replace: bool = False,
+    replaced_incarnations: tuple[str, ...] = (),
+    drill: bool = False,
 ) -> Restored:
     """Create this host's data directory and database from the snapshot at `path` and the entries after that snapshot.
 
@@ -229,7 +232,12 @@ def restore(
     if replace:
         for text in move_directory(settings, stamp):
             note(text)
-    with open_directory(settings, cluster_id=uuid.uuid4().hex, new_incarnation=uuid.uuid4().hex) as storage:
+    with open_directory(
+        settings,
+        cluster_id=new_cluster_id(drill=drill),
+        new_incarnation=uuid.uuid4().hex,
+        replaced_incarnations=replaced_incarnations,
+    ) as storage:
         # The catalog is new, so every file that the backup lacks or has with other contents is moved aside.
         unpack_files(
             Media(settings.data_dir, django_settings.MEDIA_ROOT, note), path, header.files, had_files=had_files

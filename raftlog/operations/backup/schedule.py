@@ -18,6 +18,7 @@ from typing import Any, Final
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.backup.archive import Piece, write_piece
+from raftlog.operations.backup.cluster_ids import is_drill
 from raftlog.operations.backup.make import back_up_to_storage
 from raftlog.operations.backup.store import BackupError, BackupStore, open_storage_named, piece_name
 from raftlog.raft.consensus.entries import EntryBatch
@@ -90,7 +91,7 @@ class BackupSchedule(Component):
 
         If the log files grow beyond MAX_KEPT_BYTES, compaction may remove them anyway, and a warning is logged.
         """
-        if not self._settings.archive_interval:
+        if not self._settings.archive_interval or is_drill(self._state.raft.configuration.cluster_id):
             return NOTHING
         size = sum(file.stat().st_size for file in self._settings.data_dir.glob("log-*.segment"))
         if size > MAX_KEPT_BYTES:
@@ -107,7 +108,7 @@ class BackupSchedule(Component):
     def archive(self) -> None:
         """Write newly committed entries to the storage. Raises RaftlogError, OSError."""
         is_leader, commit_index, cluster_id = self._leadership()
-        if not cluster_id:
+        if not cluster_id or is_drill(cluster_id):
             return
         self._refuse_if_published()
         store = BackupStore(self._storage, self._settings.cluster, cluster_id)
@@ -168,7 +169,7 @@ class BackupSchedule(Component):
     def back_up_if_due(self) -> None:
         """Make a backup if this node leads and the newest one is old. Raises RaftlogError, OSError, DatabaseError."""
         is_leader, _, cluster_id = self._leadership()
-        if not is_leader or not cluster_id:
+        if not is_leader or not cluster_id or is_drill(cluster_id):
             return
         self._refuse_if_published()
         settings = self._settings

@@ -8,10 +8,9 @@ from __future__ import annotations
 from django.db import DatabaseError
 
 from raftlog.conf import Settings
-from raftlog.exceptions import StorageError
+from raftlog.operations.backup.cluster_ids import find_metadata
 from raftlog.operations.backup.elsewhere import changed_by_others
-from raftlog.raft.log.data_directory import load_metadata
-from raftlog.raft.log.filesystem import RealFileSystem
+from raftlog.operations.backup.empty import moved_aside
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.unreplicated import inspect_database
 
@@ -33,9 +32,19 @@ def has_restored_log(settings: Settings, header: SnapshotHeader) -> bool:
 
     If is_installed() is also true, no node has run with it, because the database would have advanced.
     """
-    try:
-        metadata = load_metadata(RealFileSystem(), str(settings.data_dir))
-    except (StorageError, OSError):
+    metadata = find_metadata(settings.data_dir)
+    if metadata is None:
         return False
     incarnations = {server.incarnation for server in header.base.configuration.servers.values()}
     return metadata.cluster_id not in ("", header.cluster_id) and metadata.incarnation not in incarnations
+
+
+def incarnations_to_replace(settings: Settings, header: SnapshotHeader) -> tuple[str, ...]:
+    """Return the incarnation of DATA_DIR, and those that it has itself replaced (rule: replaced clusters)."""
+    metadata = find_metadata(settings.data_dir)
+    if metadata is None and is_installed(settings, header):  # an interrupted run has already moved the directory
+        earlier = map(find_metadata, moved_aside(settings.data_dir.resolve()))
+        metadata = next(filter(None, earlier), None)
+    if metadata is None:
+        return ()
+    return (*metadata.replaced_incarnations, metadata.incarnation)

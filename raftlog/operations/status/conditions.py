@@ -162,6 +162,13 @@ CONDITIONS: Final[dict[str, Condition]] = {
     ),
     "cut_off": Condition("is not receiving messages from the leader, {member}", "Check the network between them."),
     # Problems that a node reports itself. The first matching expression wins.
+    "cluster_replaced": Condition(
+        "{detail}",
+        "If the restore was a mistake, stop the restored node and this one, and run `raft recover --ignore-restore` on "
+        "{node}. Otherwise, join the restored cluster:",
+        (_STOP, _REJOIN, _RUN, _ADD),
+        reported_as=r"^a restore on (?P<member>.+) has replaced this cluster",
+    ),
     "disk_full": Condition(
         "{detail}", "Free some disk space; the node resumes automatically.", reported_as=r"^the disk is full"
     ),

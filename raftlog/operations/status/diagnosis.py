@@ -23,6 +23,9 @@ def diagnose(report: ClusterReport, here: str) -> list[Found]:
     """Return the conditions of each node, then the conditions of the cluster. `here` is the ID of this host's node."""
     rows = report.members
     found = [condition for row in rows for condition in _of_node(row, report, here)]
+    if any(_replaced_by_restore(row) for row in rows if row.cluster_id == report.cluster_id):
+        # Any other advice would repair the old cluster, for example by emptying the restored host.
+        return [each if each["name"] == "cluster_replaced" else each | {"advice": "", "steps": []} for each in found]
     for name in ("wrong_secret", "wrong_certificate"):
         found = _whose_fault(name, found, report, here)
     alive = ("wrong_secret", "wrong_certificate", "wrong_name", "hangs", "partitioned")
@@ -43,7 +46,8 @@ def _of_node(row: MemberReport, report: ClusterReport, here: str) -> Iterator[Fo
     fields = {"address": row.address, "member": leader_id or next(iter(others), node_id)}
     for name, detail in _causes(row, report, fields["member"], here):
         match = re.search(CONDITIONS[name].reported_as, detail, re.DOTALL)
-        yield describe_condition(name, node_id, **fields, detail=detail, **(match.groupdict() if match else {}))
+        reported = match.groupdict() if match else {}
+        yield describe_condition(name, node_id, detail=detail, **(fields | reported))
 
 
 def _causes(row: MemberReport, report: ClusterReport, member: str, here: str) -> Iterator[Cause]:
@@ -55,12 +59,19 @@ def _causes(row: MemberReport, report: ClusterReport, member: str, here: str) ->
             yield "never_added", ""
         elif not report.runs_in_clients:
             yield _of_silence(row, report, member, here)
+    elif problem := _replaced_by_restore(row):
+        yield "cluster_replaced", problem
     elif name := _why_unknown(row, report):
         yield name, str(row.cluster_id)
     else:
         yield from _of_failed_links(row, report)
         yield from _seen_by_others(row)
         yield from _reported_by_itself(row, report.leader_id)
+
+
+def _replaced_by_restore(row: MemberReport) -> str:
+    """Return the node's report that a restore has replaced its cluster, or ""."""
+    return next((problem for problem in row.problems or [] if name_of(problem) == "cluster_replaced"), "")
 
 
 def _seen_by_others(row: MemberReport) -> Iterator[Cause]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
 from functools import partial
@@ -12,6 +13,7 @@ from msgspec.structs import replace
 
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.backup.cluster_ids import is_drill
 from raftlog.operations.backup.survivors import SurvivorError, read_directory
 from raftlog.operations.status.dates import dates_of
 from raftlog.operations.status.diagnosis import SILENT, diagnose, merge_diverged
@@ -79,6 +81,9 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     wait([asked], LOCAL_TIMEOUT)
     own = asked.result().status if asked.done() else None
     known = own if own and own.members else in_directory(settings)
+    if is_drill(known.cluster_id):
+        # MEMBERS may list production's hosts, which must not be told to join the drill.
+        settings = dataclasses.replace(settings, members={})
     answers = {here: asked.result()} if own else {}
     # This host's member list may be stale, so a second round queries members that only the others know about.
     for _ in range(2):

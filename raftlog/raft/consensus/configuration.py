@@ -45,7 +45,7 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     the ID of that other cluster (`raft recover`, `raft restore`).
     """
 
-    cluster_id: str = ""  # 32 random hex digits, or "" until the cluster is formed
+    cluster_id: str = ""  # 32 characters, unique to the cluster, or "" until the cluster is formed
     servers: dict[str, Server] = {}
     voters: tuple[str, ...] = ()
     outgoing: tuple[str, ...] = ()

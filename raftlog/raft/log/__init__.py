@@ -91,6 +91,7 @@ def open_storage(
     cluster: str = "",
     cluster_id: str = "",
     new_incarnation: str = "",
+    replaced_incarnations: tuple[str, ...] = (),
     filesystem: FileSystem | None = None,
     segment_bytes: int = SEGMENT_BYTES,
 ) -> Storage:
@@ -100,6 +101,7 @@ def open_storage(
         directory: Created, with its parents, if it does not exist.
         node_id, cluster, cluster_id: The expected owner. Pass "" for an unknown cluster or cluster_id.
         new_incarnation: 32 hex digits (a new uuid4), used only if this call creates the directory.
+        replaced_incarnations: See Metadata. Also used only for a new directory.
         filesystem: Defaults to the real file system.
         segment_bytes: The size of new segment files, at least 4096.
 
@@ -118,7 +120,8 @@ def open_storage(
         lock = disk.lock(f"{path}/{LOCK}")
         on_failure.callback(lock.release)
         if not disk.exists(f"{path}/{METADATA}"):
-            _create(disk, path, Metadata(FORMAT, cluster, cluster_id, node_id, new_incarnation), segment_bytes)
+            new = Metadata(FORMAT, cluster, cluster_id, node_id, new_incarnation, replaced_incarnations)
+            _create(disk, path, new, segment_bytes)
         metadata = load_metadata(disk, path)
         check_identity(f"{path}/{METADATA}", metadata, node_id=node_id, cluster=cluster, cluster_id=cluster_id)
         hard_state = open_hard_state(disk, path)

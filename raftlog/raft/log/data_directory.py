@@ -7,6 +7,7 @@
 - log-SEQUENCE-INDEX.segment: entries starting at INDEX (see segment.py); sequence numbers are consecutive
 - wanted: locked by processes that are waiting for the lock (see interest.py)
 - last_end: why the node is not running
+- restores: the restores that have replaced this node's cluster (see operations/backup/found_restores.py)
 - damaged-NAME: directories of files quarantined by a repair, which no program reads
 - NAME.new: a file under construction, removed at the next startup
 
@@ -33,6 +34,7 @@ METADATA: Final = "metadata"
 HARD_STATE: Final = "hard_state"
 BASE: Final = "base"
 LAST_END: Final = "last_end"
+RESTORES: Final = "restores"
 TEMPORARY: Final = ".new"
 
 WHAT_TO_DO: Final = (
@@ -90,7 +92,8 @@ class Metadata(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_def
     """The identity of the directory's owner.
 
     `cluster` is the name from the settings. `cluster_id` is the cluster's random ID, or "" until the cluster is formed.
-    `incarnation` is 32 random hex digits, generated when the directory was created.
+    `incarnation` is 32 random hex digits, generated when the directory was created. `replaced_incarnations` are those
+    of the directories that `raft restore` has replaced with this one, in one step or several.
     """
 
     format: int
@@ -98,6 +101,7 @@ class Metadata(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_def
     cluster_id: str
     node_id: str
     incarnation: str
+    replaced_incarnations: tuple[str, ...] = ()
 
 
 def encode_metadata(metadata: Metadata) -> bytes:

@@ -89,7 +89,7 @@ def test_the_newest_backup_in_a_storage_is_verified_listed_and_restored_by_name(
     [path] = (tmp_path / "store").rglob(name)
     path.rename(path.with_name(name.replace("4-", "9-")))
     with pytest.raises(CommandError, match=r"contains entry 4 of cluster .* so it was renamed"):
-        raft("backup", "--storage", "backups", "--verify")
+        raft("backup", "--storage", "backups", "--verify", "--cluster-id", CLUSTER)
 
 
 @pytest.mark.parametrize(
@@ -152,3 +152,47 @@ def test_a_backup_in_a_file_is_private_whatever_the_umask(applied, tmp_path):
     with no_umask():
         raft("backup", str(tmp_path / "copy"))
     assert mode_of(tmp_path / "copy") == 0o600
+
+
+@pytest.fixture
+def stored(applied, tmp_path, settings):
+    """The path of this cluster's only backup, in the storage "backups"."""
+    location = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": tmp_path / "store"}}
+    settings.STORAGES = {"backups": location}
+    settings.RAFTLOG = {"DATA_DIR": tmp_path / "raft"}
+    raft("backup", "--storage", "backups")
+    [path] = (tmp_path / "store").rglob("snapshot-*")
+    return path
+
+
+def add_other_cluster(stored, year):
+    directory = stored.parent.with_name("other")
+    directory.mkdir(exist_ok=True)
+    (directory / f"snapshot-{year:020d}-{year}0101T000000Z.raftlog").write_text("damaged")
+
+
+def test_only_the_backups_of_this_cluster_are_verified(stored):
+    verify = ["backup", "--storage", "backups", "--verify"]
+    add_other_cluster(stored, 2999)
+    assert json.loads(raft(*verify, "--json"))["cluster_id"] == CLUSTER
+    with pytest.raises(CommandError, match="is not a raftlog snapshot"):
+        raft(*verify, "--cluster-id", "other")
+    stored.unlink()
+    with pytest.raises(CommandError, match=f"no backup of cluster {CLUSTER}"):
+        raft(*verify)
+
+
+def test_a_restore_chooses_this_cluster_unless_another_has_a_newer_backup(stored):
+    restore = ["restore", "--storage", "backups", "--replace", "--move-aside", "all"]
+    add_other_cluster(stored, 1999)
+    assert CLUSTER in raft(*restore)
+    assert "runs the scheduled calls" in raft(*restore)
+    add_other_cluster(stored, 2999)
+    with pytest.raises(CommandError, match="Pass --cluster-id"):
+        raft(*restore)
+
+
+def test_a_drill_writes_no_backup_while_its_database_still_has_the_id_of_production(stored):
+    raft("restore", "--storage", "backups", "--drill", "--replace", "--move-aside", "all")
+    with pytest.raises(CommandError, match="restore drill"):
+        raft("backup", "--storage", "backups", "--keep", "1")

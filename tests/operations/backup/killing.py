@@ -64,6 +64,7 @@ from raftlog.conf import load_settings  # noqa: E402
 from raftlog.management.commands.raft import find_subcommands  # noqa: E402
 from raftlog.management.raft import repair  # noqa: E402
 from raftlog.node.node import Node  # noqa: E402
+from raftlog.operations.backup.cluster_ids import find_metadata  # noqa: E402
 from raftlog.operations.backup.survivors import read_directory  # noqa: E402
 from raftlog.raft.consensus.configuration import Server, encode_configuration  # noqa: E402
 from raftlog.raft.consensus.entries import EntryBatch, Run  # noqa: E402
@@ -265,6 +266,11 @@ def waits_for_a_snapshot():
         assert storage.log.base.index == storage.log.last_index - 1  # it has given up all entries that were applied
 
 
+def knows_what_it_replaced():
+    original = find_metadata(min(path for path in HOST.glob("raft.before-*") if path.is_dir()))
+    assert original.incarnation in find_metadata(HOST / "raft").replaced_incarnations
+
+
 def is_emptied():
     assert not inspect_database("default").tables
     assert not (HOST / "raft").exists()
@@ -293,7 +299,9 @@ SCENARIOS = {
     "adopt-again": Scenario("member", "init --adopt --noinput", [lambda: serves(ROWS)]),
     "restore": Scenario("empty", f"restore {BACKUP}", [lambda: serves(ROWS[:2])]),
     "restore-replace": Scenario(
-        "alone", f"restore {BACKUP} --replace --move-aside 3", [kept_a_copy, lambda: serves(ROWS[:2])]
+        "alone",
+        f"restore {BACKUP} --replace --move-aside 3",
+        [kept_a_copy, knows_what_it_replaced, lambda: serves(ROWS[:2])],
     ),
     "recover": Scenario("member", "recover --execute --noinput", [lambda: serves(ROWS)]),
     "rejoin": Scenario("member", "recover --rejoin --move-aside 3", [kept_a_copy, is_emptied]),

@@ -191,3 +191,12 @@ def test_nothing_is_stored_where_the_site_would_serve_it(make, storage, settings
     with pytest.raises(module.BackupError, match="is inside MEDIA_ROOT"):
         getattr(make(), work)()
     assert storage.listdir("") == ([], [])
+
+
+def test_a_drill_stores_nothing_and_does_not_hold_back_compaction(make, storage, monkeypatch):
+    monkeypatch.setattr("tests.operations.backup.fakes.CLUSTER_ID", "drill-1")
+    schedule = make()
+    schedule.archive()
+    schedule.back_up_if_due()
+    assert storage.listdir("") == ([], [])
+    assert schedule.log_must_keep_after() == module.NOTHING

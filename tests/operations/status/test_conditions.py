@@ -17,6 +17,7 @@ from raftlog import conf
 from raftlog.management.commands.raft import Command
 from raftlog.management.output import Output, render_condition
 from raftlog.management.raft.status import show
+from raftlog.operations.backup.found_restores import FoundRestore
 from raftlog.operations.status.conditions import CONDITIONS, STOP, describe_condition
 from raftlog.operations.status.report import NodeStatus
 from raftlog.operations.status.status import collect, health, sentence
@@ -54,6 +55,11 @@ DIVERGED = "this node's database has diverged since entry 5: "
         (status("a"), "wrong_node", RESTART),
         ({"cluster_id": "", "incarnation": "new"}, "emptied", ["b$ replace c ws://h:3"]),
         ({"cluster_id": "bad"}, "other_cluster", [f"c$ {STOP}", "c$ recover --rejoin", "c$ run", "b$ add c ws://h:3"]),
+        (
+            {"problems": [str(FoundRestore("a", "old", "new"))]},
+            "cluster_replaced",
+            [f"c$ {STOP}", "c$ recover --rejoin", "c$ run", "a$ add c ws://h:3"],
+        ),
         ({"problems": ["the disk is full: no room"]}, "disk_full", []),
         ({"problems": ["the disk is not responding: a write has taken over 1 s"]}, "disk_stalled", []),
         ({"problems": ["its log is damaged: x"]}, "log_damaged", [f"c$ {STOP}", "c$ repair --execute", "c$ run"]),
@@ -331,3 +337,17 @@ def test_the_report_does_not_wait_for_a_question_that_hangs():
     release.set()
     assert clock.monotonic() - asked_at < 10
     assert [each["name"] for each in report.conditions] == ["hangs"]
+
+
+def test_a_replaced_cluster_does_not_advise_emptying_the_restored_host():
+    old = {"problems": [str(FoundRestore("a", "old", "new"))], "current_term": 99}
+    report = report_of(settings(), a=status("a", cluster_id="new"), b=status("b", **old), c=status("c", **old))
+    steps = [step for condition in report.conditions for step in steps_of(condition)]
+    assert [step for step in steps if "--rejoin" in step] == ["b$ recover --rejoin", "c$ recover --rejoin"]
+
+
+def test_a_drill_does_not_advise_emptying_the_hosts_of_production():
+    drill = status("a", role="leader", cluster_id="drill-1", current_term=99)
+    drill["members"] = {"a": drill["members"]["a"]}
+    report = report_of(settings(), a=drill, b=status("b", role="leader"), c=status("c"))
+    assert [row.node_id for row in report.members] == ["a"]
