@@ -8,16 +8,17 @@ from typing import Any
 
 from demo_site.demo.compare import Comparison, compare
 from demo_site.demo.ledger import Ledger
+from demo_site.demo.startup import start_cluster
 from demo_site.demo.story import Story
 from demo_site.demo.writers import Writers, open_accounts
-from raftlog.testing.processes import POLL_INTERVAL, NodeProcess, ProcessCluster, ProcessTimeout, leader_of
+from raftlog.testing.processes import POLL_INTERVAL, ProcessCluster, ProcessTimeout, leader_of
 from raftlog.utils import clock
 
 KILL_AT = 0.35  # the share of writes after which the nodes are killed
 RESTART_AT = 0.65  # … and started again
 ACCOUNTS = 20
 PAYMENTS = 0.1  # the share of payments, which are transactions of the ORM; the other writes are commands
-START_TIMEOUT = 60.0  # seconds for the nodes to start, or to catch up
+START_TIMEOUT = 60.0  # seconds for an election, or for the nodes to catch up
 WRITE_TIMEOUT = 120.0  # seconds without any progress
 
 
@@ -45,28 +46,20 @@ class Result:
 
 
 class Scenario:
-    """Runs in one thread alongside the writers. `cluster` must not be started; `prepare` gets a migrated node."""
+    """Runs in one thread alongside the writers. `cluster` must not be started."""
 
-    def __init__(
-        self,
-        cluster: ProcessCluster,
-        story: Story,
-        *,
-        commands: int,
-        kill: int,
-        prepare: Callable[[NodeProcess], object] = lambda node: None,
-    ) -> None:
+    def __init__(self, cluster: ProcessCluster, story: Story, *, commands: int, kill: int) -> None:
         self.cluster = cluster
         self.story = story
         self.kill_count = kill
-        self.prepare = prepare
         self.ledger = Ledger(commands, math.ceil(commands * PAYMENTS))
         self.down: set[str] = set()
         self.result = Result(nodes=len(cluster), killed=kill)
 
     def run(self) -> Result:
-        self._start()
-        accounts = open_accounts(self.cluster.running[0], ACCOUNTS)
+        start_cluster(self.cluster, self.story)
+        with self.story.step(f"opening {ACCOUNTS} accounts"):
+            accounts = open_accounts(self.cluster.running[0], ACCOUNTS)
         self.ledger.set_accounts(accounts)
         with Writers(self.cluster, self.ledger.next_write, self.ledger.note) as writers:
             self.story.say(
@@ -86,16 +79,6 @@ class Scenario:
         return self.result
 
     # The steps
-
-    def _start(self) -> None:
-        self.story.say(f"starting {len(self.cluster)} nodes, each with its own database and log")
-        self.cluster.start()
-        self._wait_until(lambda statuses: leader_of(statuses) is not None, START_TIMEOUT, "a first leader")
-        leader = self.cluster.wait_for_leader(START_TIMEOUT)
-        self.story.say(f"{leader} was elected, in term {self._term(leader)}", "bold green")
-        self.story.say("running manage.py migrate on one node, which migrates them all")
-        self.cluster.migrate()
-        self.prepare(self.cluster[leader])
 
     def _kill(self) -> float:
         """Kill the leader and any extra followers, and wait for a new leader. Returns the time of the kill."""

@@ -1,6 +1,8 @@
 """The demo's progress output: a live table in a terminal, and plain lines otherwise."""
 
-from collections.abc import Mapping
+import threading
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any, TextIO
 
 from rich.console import Console, Group
@@ -12,13 +14,14 @@ from rich.text import Text
 from raftlog.utils import clock
 
 REDRAW_INTERVAL = 0.1  # seconds
+REMINDER_INTERVAL = 3.0  # seconds between the lines that say that a step is still running
 COLORS = {"leader": "bold green", "follower": "cyan", "candidate": "yellow", "pre_candidate": "yellow"}
 
 
 class Story:
     """say() adds a line; show() refreshes the picture of the cluster. Use as a context manager, from one thread."""
 
-    def __init__(self, stream: TextIO, nodes: list[str], total: int) -> None:
+    def __init__(self, stream: TextIO, nodes: list[str], total: int = 0) -> None:
         self.console = Console(file=stream, highlight=False)
         self.nodes = nodes
         self.total = total
@@ -38,6 +41,24 @@ class Story:
     def say(self, text: str, style: str = "") -> None:
         elapsed = clock.monotonic() - self._started_at
         self.console.print(Text.assemble((f"{elapsed:6.2f} s  ", "dim"), (text, style)), soft_wrap=True)
+
+    @contextmanager
+    def step(self, doing: str, detail: str = "") -> Iterator[None]:
+        """Announce a step, and repeat that while it runs, because a busy machine can take a minute for it."""
+        finished = threading.Event()
+
+        def remind() -> None:
+            while not finished.wait(REMINDER_INTERVAL):
+                self.say(f"still {doing}", "dim")
+
+        self.say(f"{doing}, {detail}" if detail else doing)
+        thread = threading.Thread(target=remind, name="demo-progress", daemon=True)
+        thread.start()
+        try:
+            yield
+        finally:
+            finished.set()
+            thread.join()
 
     def show(self, statuses: Mapping[str, dict[str, Any] | None], down: set[str], acknowledged: int) -> None:
         if self.console.is_terminal:
@@ -64,6 +85,8 @@ class Story:
                 numbers = (str(status[name]) for name in ("current_term", "commit_index", "last_applied"))
                 role = str(status["role"])
                 table.add_row(node_id, Text(role, COLORS.get(role, "")), *numbers)
+        if not self.total:
+            return Group(Text(), table)
         progress = Table.grid(padding=(0, 2))
         progress.add_row(
             "acknowledged",

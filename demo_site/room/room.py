@@ -13,6 +13,8 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from demo_site.demo.startup import start_cluster
+from demo_site.demo.story import Story as ConsoleStory
 from demo_site.room.held import VOTES
 from demo_site.room.story import Story
 from demo_site.room.view import SHOWN, View, health_of
@@ -62,11 +64,9 @@ class Room:
         self.story = Story(self.view)
         self._entries: deque[str] = deque()  # the parts of the view that name entries, the newest last
 
-    def start(self) -> None:
+    def start(self, progress: ConsoleStory) -> None:
         """Start the nodes, and make the tables."""
-        self.cluster.start()
-        self.cluster.wait_for_leader(120)
-        self.cluster.migrate()
+        start_cluster(self.cluster, progress)
         self._refresh_view()
 
     def heal(self) -> int:

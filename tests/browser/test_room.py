@@ -253,4 +253,5 @@ def test_at_the_end_all_databases_are_equal(room, demo):
     assert demo.end() == 0, demo.text()
     room.wait("document.getElementById('health').textContent.startsWith('The demo has ended')")
     assert room.page.query_selector_all("button:not(.word):not([disabled])") == []
+    assert "is up (1 of " in demo.text()
     assert "OK: all databases equal, no money made or lost." in demo.text()

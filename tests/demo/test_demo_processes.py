@@ -43,6 +43,7 @@ def test_a_killed_leader_costs_no_acknowledged_command(tmp_path):
     assert result["failover_ms"] > 0
     assert result["write_gap_ms"] > 0
     assert result["catch_up_ms"] > 0
+    assert all(f"is up ({count} of 3)" in done.stderr for count in (1, 2, 3))
     assert "kill -9" in done.stderr
     assert processes_of(tmp_path) == []
 

@@ -68,7 +68,8 @@ class Command(BaseCommand):
         try:
             if options["serve"]:
                 output = Output(self.stdout, as_json=options["json"])
-                sys.exit(serve(nodes, directory, output, options["port"], browse=not options["no_browser"]))
+                progress = Output(self.stderr) if options["json"] else output
+                sys.exit(serve(nodes, directory, output, progress, options["port"], browse=not options["no_browser"]))
             result = self._play(directory, nodes, kill, options)
         except KeyboardInterrupt:
             self.stderr.write("interrupted; the nodes were stopped")
@@ -95,7 +96,6 @@ class Command(BaseCommand):
         )
         with cluster:
             with Story(story_stream, list(cluster.nodes), options["commands"]) as story:
-                story.say(f"the nodes' data directories are in {directory}")
                 result = Scenario(cluster, story, commands=options["commands"], kill=kill).run()
             tell(result, output)
             output.result(result.as_dict())
@@ -159,16 +159,17 @@ def in_ms(value: float | None) -> str | None:
     return None if value is None else f"{value:,.0f} ms"
 
 
-def serve(nodes: int, directory: Path, output: Output, port: int, *, browse: bool) -> int:
+def serve(nodes: int, directory: Path, output: Output, progress: Output, port: int, *, browse: bool) -> int:
     """Serve the page until Ctrl-C or SIGTERM, then restore all nodes and compare them. Returns the exit code."""
     room = Room(nodes, directory, MANAGE, {"DJANGO_SUPERUSER_PASSWORD": USER})
     try:
-        output.line(f"starting {nodes} nodes, each a process with its own database (in {directory})")
-        room.start()
-        make_user(next(iter(room.cluster)))
+        with Story(progress.stream, list(room.cluster.nodes)) as story:
+            room.start(story)
+            with story.step("creating the admin's user"):
+                make_user(next(iter(room.cluster)))
         visitors = Visitors(room)
-        serve_page(room, visitors, port, lambda address: announce(room, output, address, browse=browse))
-        output.line("bringing all nodes back, to compare their databases")
+        serve_page(room, visitors, port, lambda address: announce(room, progress, address, browse=browse))
+        progress.line("bringing all nodes back, to compare their databases")
         index = room.heal()
         found = compare({node.node_id: node.database for node in room.cluster}, visitors.acknowledged)
         found.broken_rules += [
