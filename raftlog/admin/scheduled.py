@@ -60,7 +60,7 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
 
     actions = ("run_now", "cancel")
     list_filter = (StateFilter, CommandFilter)
-    ordering = ("failed_at", "run_after", "pk")  # as in the table's index
+    ordering = ("-failed_at", "run_after", "pk")  # the latest failure first, then the waiting calls as they are due
     sortable_by = ()
     show_full_result_count = False
     show_facets = admin.ShowFacets.NEVER

@@ -83,6 +83,12 @@ def test_neither_a_search_nor_a_filter_confirms_a_hidden_value(as_staff, failed)
     assert as_staff("view_scheduledcall", "read_arguments").get(LIST, {"q": "a key"}).context["cl"].result_count == 1
 
 
+def test_failed_calls_are_listed_first_and_the_others_as_they_are_due(as_staff, failed):
+    add_item.with_options(run_after=datetime.timedelta(hours=1), key="sooner").schedule(name="tea")
+    calls = as_staff("view_scheduledcall").get(LIST).context["cl"].result_list
+    assert [call.key for call in calls] == ["a key", "sooner", None]
+
+
 def test_the_filters(as_staff, failed):
     client = as_staff("view_scheduledcall")
     queries = [{"state": "failed"}, {"state": "waiting"}, {"command": add_item.name}]
