@@ -6,13 +6,15 @@ from typing import Any
 
 from django.http import HttpRequest, HttpResponseBase
 
+from raftlog.admin.attention import link_for
 from raftlog.admin.diagram import picture
-from raftlog.admin.pages import render, report_of_cluster
+from raftlog.admin.pages import render, report_of_cluster, rights_of
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.status import lease_sentence, primary_sentence, sentence, write_lock_sentence
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
+    context["rights"] = rights_of(request.user)
     return render(request, "cluster", context | fragment_context(report_of_cluster()))
 
 
@@ -24,6 +26,7 @@ def fragment_context(report: ClusterReport) -> dict[str, Any]:
         "primary": primary_sentence(report),
         "write_lock": write_lock_sentence(report),
         "leases": lease_sentence(report),
+        "attention": [(condition, link_for(condition)) for condition in report.conditions],
         "picture": picture(report),
         **colours(report),
     }

@@ -169,6 +169,7 @@ class LinkedPages:
         tabs = [tab for tab in PAGES if tab.live]
         report = report_of_cluster(self._settings)
         context = {"page": page, "root": root, "tabs": tabs, "cluster": self._settings.cluster, "report": report}
+        context["rights"] = ()  # the admin's other pages are not available here
         return templates().render_to_string("raftlog/page.html", context | module_of(page).fragment_context(report))
 
 

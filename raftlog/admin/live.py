@@ -24,7 +24,7 @@ from django.http import HttpRequest, JsonResponse
 from django.template.loader import render_to_string
 from django.utils.translation import gettext as _
 
-from raftlog.admin.pages import TIMEOUT, node_not_responding, path_of, report_of_cluster
+from raftlog.admin.pages import TIMEOUT, node_not_responding, path_of, report_of_cluster, rights_of
 from raftlog.admin.tabs import LIVE, module_of
 from raftlog.client.reads import catch_up_if_possible
 from raftlog.conf import load_settings
@@ -126,15 +126,6 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
         await self._send({"type": "websocket.send", "text": json.dumps(what)})
 
 
-def rights_of(user: Any) -> set[str]:
-    """Return the names of the raftlog permissions that an admin user has."""
-    if not (user.is_authenticated and user.is_active and user.is_staff):
-        return set()
-    return {
-        name for name in ("view_cluster", "change_members", "transfer_leadership") if user.has_perm(f"raftlog.{name}")
-    }
-
-
 async def rights_now(scope: dict[str, Any]) -> set[str]:
     """Like rights_of(), for the user who is currently logged in to the page's Django session."""
     store = import_module(django_settings.SESSION_ENGINE).SessionStore
@@ -158,6 +149,7 @@ def page_of(message: dict[str, Any]) -> str | None:
 
 def fragment(page: str, report: ClusterReport, rights: set[str]) -> str:
     context = module_of(page).fragment_context(report)
+    context["rights"] = rights
     context |= {"may_change": "change_members" in rights, "may_transfer": "transfer_leadership" in rights}
     return render_to_string(f"admin/raftlog/cluster/_{page}.html", context)
 

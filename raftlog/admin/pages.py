@@ -17,10 +17,19 @@ from raftlog.operations.status.status import collect
 from raftlog.utils.program import reword
 
 TIMEOUT: Final = 1.0  # seconds for each node's answer
+# The permissions on which the content of a live page depends.
+LIVE_PERMISSIONS: Final = ("view_cluster", "view_log", "view_scheduledcall", "change_members", "transfer_leadership")
 
 
 def may(request: HttpRequest, permission: str) -> bool:
     return bool(getattr(request.user, "has_perm", lambda name: False)(f"raftlog.{permission}"))
+
+
+def rights_of(user: Any) -> set[str]:
+    """Return those of LIVE_PERMISSIONS that an admin user has."""
+    if not (user.is_authenticated and user.is_active and user.is_staff):
+        return set()
+    return {name for name in LIVE_PERMISSIONS if user.has_perm(f"raftlog.{name}")}
 
 
 def refuse_unless(request: HttpRequest, permission: str) -> None:
