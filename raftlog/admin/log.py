@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import Any, Final
-from urllib.parse import urlencode
 
 from django.apps import apps
 from django.core.exceptions import ValidationError
@@ -13,6 +12,7 @@ from django.http import HttpRequest, HttpResponseBase
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 
+from raftlog.admin.log_changelist import LogChangeList, SidebarFilter
 from raftlog.admin.log_filter import FILTERED_OUTCOMES, KINDS, FilterForm, LogFilter
 from raftlog.admin.log_reader import open_reader
 from raftlog.admin.log_sentences import OUTCOMES, user_names, users_of, viewable_user_model, worded
@@ -43,11 +43,9 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     names = user_names(request, [user, *users_of(items)])
     context |= {
         "entries": [worded(item, names) for item in items],
-        "filters": list(filters(request, settings, visible, names, user)),
-        "search_parameters": parameters_without(request, "q"),
-        "is_filtered": any(request.GET.get(name) for name in form.fields if name != "before"),
         "sees_actors": visible.arguments,
     }
+    context |= LogChangeList(request, filters(request, settings, visible, names, user)).context()
     return render(request, "log", context, status=200 if form.is_valid() else 400)
 
 
@@ -87,22 +85,22 @@ def search(
 
 def filters(
     request: HttpRequest, settings: Settings, visible: Visibility, names: dict[str, str], user: str
-) -> Iterable[dict[str, Any]]:
+) -> Iterable[SidebarFilter]:
     everything = [("", _("All"))]
-    yield list_filter(request, "kind", _("kind"), KINDS.items())
+    yield SidebarFilter(request, "kind", _("kind"), KINDS.items())
     outcomes = [(name, OUTCOMES[name]) for name in FILTERED_OUTCOMES]
-    yield list_filter(request, "outcome", _("outcome"), [*everything, *outcomes])
+    yield SidebarFilter(request, "outcome", _("outcome"), [*everything, *outcomes])
     commands = sorted({*registry.known(), request.GET.get("command", "")} - {""})
-    yield list_filter(request, "command", _("command"), [*everything, *zip(commands, commands, strict=True)])
+    yield SidebarFilter(request, "command", _("command"), [*everything, *zip(commands, commands, strict=True)])
     if visible.arguments:  # a site has too many users to list, so these are the ones on this page
         users = sorted(names.items(), key=lambda pair: pair[1].lower())
-        by_actor = list_filter(request, "actor", _("actor"), [*everything, *users], selected=user)
-        yield by_actor | text_filter(request, "actor", _("Username or key"))
+        yield SidebarFilter(
+            request, "actor", _("actor"), [*everything, *users], selected=user, input_label=_("Username or key")
+        )
     if request.GET.get("model"):
         chosen = [(key, key)] if (key := request.GET.get("object")) else []
-        by_object = list_filter(request, "object", _("object"), [*everything, *chosen])
-        yield by_object | text_filter(request, "object", _("Primary key"))
-    yield list_filter(request, "model", _("model"), [*everything, *replicated_models(settings)])
+        yield SidebarFilter(request, "object", _("object"), [*everything, *chosen], input_label=_("Primary key"))
+    yield SidebarFilter(request, "model", _("model"), [*everything, *replicated_models(settings)])
 
 
 def replicated_models(settings: Settings) -> list[tuple[str, str]]:
@@ -114,30 +112,3 @@ def replicated_models(settings: Settings) -> list[tuple[str, str]]:
     ]
     names = {meta.label_lower: f"{capfirst(meta.verbose_name_plural)} ({meta.app_label})" for meta in models}
     return sorted(names.items(), key=lambda pair: pair[1])
-
-
-def list_filter(
-    request: HttpRequest, name: str, title: str, choices: Iterable[tuple[str, Any]], selected: str | None = None
-) -> dict[str, Any]:
-    selected = request.GET.get(name, "") if selected is None else selected
-    return {
-        "title": title,
-        "choices": [
-            {"display": display, "selected": value == selected, "query_string": query_with(request, name, value)}
-            for value, display in choices
-        ],
-    }
-
-
-def text_filter(request: HttpRequest, name: str, label: str) -> dict[str, Any]:
-    return {"input": {"name": name, "label": label, "parameters": parameters_without(request, name)}}
-
-
-def parameters_without(request: HttpRequest, name: str) -> list[tuple[str, Any]]:
-    """Return the parameters that remain when the filter `name` changes. The list then starts at the newest entry."""
-    dropped = {name, "before", "object"} if name == "model" else {name, "before"}
-    return [(key, request.GET[key]) for key in FilterForm.base_fields if request.GET.get(key) and key not in dropped]
-
-
-def query_with(request: HttpRequest, name: str, value: str) -> str:
-    return f"?{urlencode([*parameters_without(request, name), *([(name, value)] if value else [])])}"

@@ -70,7 +70,7 @@ class ClusterAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         context = self.admin_site.each_context(request) | {
             "title": page.title,
             "page": page,
-            "app_name": self.opts.app_config.verbose_name,
+            "admin_template": "admin/base_site.html",  # which base.html extends
             "tabs": [(tab, f"admin:raftlog_cluster_{tab.name}") for tab in tabs],
             "live_path": get_script_prefix().rstrip("/") + LIVE_PATH if page.live else "",
         }

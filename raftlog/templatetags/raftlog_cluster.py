@@ -1,11 +1,13 @@
-"""Template filters for the cluster's admin pages: `{% load raftlog_cluster %}`. They are thread-safe."""
+"""Template tags and filters for the cluster's admin pages: `{% load raftlog_cluster %}`. They are thread-safe."""
 
 from __future__ import annotations
 
 import re
 from typing import Any
 
+import django
 from django import template
+from django.apps import apps
 from django.utils.html import escape
 from django.utils.safestring import SafeString
 from rich.filesize import decimal
@@ -43,3 +45,15 @@ def milliseconds(value: Any) -> str | None:
 def with_code(text: Any) -> SafeString:
     """Escape a message, and show what it has in backticks as code."""
     return SafeString(re.sub(r"`([^`]+)`", r"<code>\1</code>", escape(text)))
+
+
+@register.inclusion_tag("admin/raftlog/_breadcrumbs.html")
+def breadcrumbs(title: str, parent: str = "", parent_view: str = "") -> dict[str, Any]:
+    """Render a page's breadcrumbs. The admin has no template for them, and styles only its own version's markup."""
+    return {
+        "is_list": django.VERSION >= (6, 1),
+        "app": apps.get_app_config("raftlog"),
+        "parent": parent,
+        "parent_view": parent_view,
+        "title": title,
+    }
