@@ -231,9 +231,6 @@ def test_under_gunicorn_the_charts_fill_and_the_pages_follow_the_cluster(browser
         tab = Tab(context.new_page(), gunicorn)
         tab.open("cluster")
         tab.wait_for_text(".rl-live.rl-on", "Updates every 2 seconds.")
-        # Django's own markup and style, which differ between its versions.
-        colour = "(e) => getComputedStyle(e).backgroundColor"
-        assert tab.page.eval_on_selector(".breadcrumbs", colour) == "rgb(38, 75, 93)"
         for chart in ("writes", "latency", "lag"):  # the login was a write
             tab.page.wait_for_selector(f"#rl-chart-{chart} polyline", state="attached")
             top, middle, bottom = map(float, tab.text(f"#rl-scale-{chart}").replace(",", "").split())
@@ -412,6 +409,8 @@ def test_without_a_majority_the_pages_say_so_nobody_can_log_in_and_a_link_opens_
     page.goto(link)
     page.wait_for_selector(".rl-live.rl-on")
     assert "1 of 3 up: no majority" in page.inner_text("#rl-health")
+    page.click("#rl-attention a:text-is('View the members')")
+    page.wait_for_selector("#rl-members")
     page.click("text=Elections")
     page.wait_for_selector("#rl-terms")
     page.screenshot(path=str(tmp_path / "page.png"))
