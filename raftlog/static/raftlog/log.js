@@ -18,3 +18,6 @@
         results.replaceWith(older);
     }
 })();
+
+// The admin labels its search box only with an image, so give it the text of its button.
+document.getElementById("searchbar")?.setAttribute("aria-label", document.querySelector("#changelist-search [type=submit]").value);
