@@ -16,6 +16,7 @@ from raftlog.apply.batch import BatchEffects, Entry, entries
 from raftlog.apply.connection import ApplyConnection
 from raftlog.apply.failures import describe_failure, describe_refusal
 from raftlog.apply.held import EntryPrimary, Held, Watch
+from raftlog.apply.metadata.former_clusters import record_former_cluster
 from raftlog.apply.metadata.rejections import record_if_rejected
 from raftlog.apply.metadata.sessions import Result, refused
 from raftlog.apply.modes import Mode, RetryBatch
@@ -173,6 +174,7 @@ class Dispatcher:
                 raise ApplyStopped(
                     f"entry {entry.index} belongs to cluster {new}, but the database to {known}. {REBUILD_ADVICE}"
                 )
+            record_former_cluster(effects.cursor, known, configuration.shared_index)
             effects.feed_begins(entry.index)
         effects.applied = msgspec.structs.replace(effects.applied, cluster_id=new)
 

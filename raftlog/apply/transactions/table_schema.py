@@ -20,6 +20,7 @@ OWN_TABLES: Final = (
     "raftlog_clientsession",
     "raftlog_sessionresult",
     "raftlog_rejection",
+    "raftlog_formercluster",
     "raftlog_tables",
     "raftlog_rows",
     "raftlog_fragments",

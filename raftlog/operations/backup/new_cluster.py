@@ -35,7 +35,7 @@ def open_directory(settings: Settings, **if_new: Any) -> closing[Storage]:
 
 
 def begin_new_cluster(
-    storage: Storage, former_id: str, address: str, *, last_term: int, last_log_time: int
+    storage: Storage, former_id: str, address: str, *, last_term: int, last_log_time: int, shared_index: int
 ) -> Configuration:
     """Durably append the new cluster's first configuration, and return it.
 
@@ -44,6 +44,7 @@ def begin_new_cluster(
         former_id: the cluster ID in the newest configuration of its log.
         address: the address of this node, the only member.
         last_term, last_log_time: those of the last entry, which may no longer be in the log.
+        shared_index: the last entry of the log that the former cluster is known to have committed.
 
     Raises DiskFull, StorageFailed.
     """
@@ -56,7 +57,9 @@ def begin_new_cluster(
     term = max(storage.hard_state.load().current_term, last_term) + 1
     storage.hard_state.save(HardState(term, metadata.node_id))
     server = Server(address, metadata.incarnation)
-    configuration = Configuration(cluster_id, {metadata.node_id: server}, (metadata.node_id,), recovered_from=former_id)
+    configuration = Configuration(
+        cluster_id, {metadata.node_id: server}, (metadata.node_id,), recovered_from=former_id, shared_index=shared_index
+    )
     log_time = max(last_log_time, clock.wall_microseconds())
     payload = encode_configuration(configuration)
     storage.log.append(EntryBatch(storage.log.last_index + 1, [Run(1, term, log_time)], [payload]))

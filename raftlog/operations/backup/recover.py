@@ -115,5 +115,10 @@ def execute_plan(plan: Plan, settings: Settings) -> Configuration:
         if (log.last_term, log.last_index) != survivor.rank or storage.metadata.incarnation != survivor.incarnation:
             raise SurvivorError("the data directory has changed since it was inspected: run the command again")
         return begin_new_cluster(
-            storage, survivor.cluster_id, settings.address, last_term=log.last_term, last_log_time=log.last_log_time
+            storage,
+            survivor.cluster_id,
+            settings.address,
+            last_term=log.last_term,
+            last_log_time=log.last_log_time,
+            shared_index=log.base.index,  # the lost majority may have replaced any later entry
         )

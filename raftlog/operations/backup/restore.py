@@ -250,6 +250,11 @@ def restore(
         storage.log.sync()
         last_index, last_term = storage.log.last_index, max(last_term, header.base.committed_in)
         configuration = begin_new_cluster(
-            storage, header.cluster_id, settings.address, last_term=last_term, last_log_time=last_log_time
+            storage,
+            header.cluster_id,
+            settings.address,
+            last_term=last_term,
+            last_log_time=last_log_time,
+            shared_index=last_index,
         )
     return Restored(header, last_index, last_log_time, configuration)

@@ -122,8 +122,11 @@ class BackupSchedule(Component):
         pieces = store.pieces()
         if pieces:
             return max(piece.last_index for piece in pieces)
+        base = self._log.base
+        if base.configuration.cluster_id not in ("", store.cluster_id):
+            return base.index  # leave no gap after the former cluster's archive (rule: former clusters)
         snapshots = store.snapshots()
-        return snapshots[-1].index if snapshots else self._log.base.index
+        return snapshots[-1].index if snapshots else base.index
 
     def _archive_piece(self, store: BackupStore, commit_index: int) -> None:
         base = self._log.base

@@ -17,6 +17,7 @@ import msgspec
 from django.db import connections
 from django.utils import timezone
 
+from raftlog.apply.metadata.former_clusters import read_former_clusters
 from raftlog.apply.metadata.rejections import read_rejections
 from raftlog.apply.transactions.write_set import SKIPPED, Actor, CallRecord, actor_of
 from raftlog.client import propose
@@ -107,6 +108,7 @@ def history(since: Since = 0, *, commands: Iterable[str | CommandFunction] = ())
 
     This function works on any host. The iterator reads that host's log, and the archive for entries that the log no
     longer has. The iterator covers every call that had committed when you called `history()`, and then ends.
+    After a restore, it also has the earlier calls that are in the archive, but none that the restore undid.
 
     Args:
         since (int | tuple[int, int] | datetime | None): Where to start: after the entry with this index, after the call
@@ -139,6 +141,7 @@ def history(since: Since = 0, *, commands: Iterable[str | CommandFunction] = ())
     settings = load_settings()
     with linearizable(), staleness.local_reads():
         rejections = read_rejections(connections[settings.database], after[0], _NEWEST, only_calls=True)
+        former_clusters = read_former_clusters(connections[settings.database])
     if after[0] > rejections.applied_index:
         raise HistoryUnavailable(
             f"since is at entry {after[0]}, but the log ends at {rejections.applied_index}. If the cluster has been "
@@ -146,7 +149,7 @@ def history(since: Since = 0, *, commands: Iterable[str | CommandFunction] = ())
         )
     first_index = after[0] + 1 if isinstance(since, int) else after[0]
     start = since if since is None or isinstance(since, datetime.datetime) else first_index
-    calls = logged_calls(settings, rejections, start, lambda call: _has_happened(call, names))
+    calls = logged_calls(settings, rejections, former_clusters, start, lambda call: _has_happened(call, names))
     next(calls)  # raises if the start is not kept
     return History(filter(None, calls), after, names, rejections.applied_index)
 

@@ -6,7 +6,7 @@ import bisect
 import datetime
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.conf import Settings
 from raftlog.exceptions import HistoryUnavailable
@@ -23,18 +23,32 @@ WRITE_TIMEOUT: Final = 2.0  # seconds for the log's file to get an entry that th
 POLL_INTERVAL: Final = 0.02
 
 
+class _UsablePiece(NamedTuple):
+    """The range of an archived file that belongs to this cluster's log. A restore may have undone the rest."""
+
+    first_index: int
+    last_index: int
+    store: BackupStore
+    stored: StoredPiece
+
+
 class KeptEntries:
     """The entries up to `last_index`, which this host's database has applied. Only one thread may use this.
+
+    `archives` has the ID of each cluster whose archive is read, with the last index to take from that archive
+    (rule: former clusters).
 
     The methods raise HistoryUnavailable, the errors of the source, BackupError and WrongSignature.
     """
 
-    def __init__(self, settings: Settings, source: LogSource, cluster_id: str, last_index: int, last_term: int) -> None:
+    def __init__(
+        self, settings: Settings, source: LogSource, archives: dict[str, int], last_index: int, last_term: int
+    ) -> None:
         self.last_index = last_index
         self._settings = settings
         self._source = source
-        self._cluster_id = cluster_id
-        self._pieces: list[StoredPiece] = []  # as of the last listing
+        self._archives = archives
+        self._pieces: list[_UsablePiece] = []  # as of the last listing
         self._batches: list[EntryBatch] = []  # of the piece that was read last
         self._wait_for_log(last_term)
 
@@ -100,31 +114,38 @@ class KeptEntries:
     # The archive
 
     @cached_property
-    def _store(self) -> BackupStore | None:
+    def _stores(self) -> list[BackupStore]:
         if not self._settings.backup_storage:
-            return None
+            return []
         storage = open_storage_named(self._settings.backup_storage)
-        return BackupStore(storage, self._settings.cluster, self._cluster_id)
+        return [BackupStore(storage, self._settings.cluster, cluster_id) for cluster_id in self._archives]
 
     def _list_pieces(self) -> None:
-        self._pieces = self._store.pieces() if self._store else []
+        pieces = []
+        for store in self._stores:
+            limit = self._archives[store.cluster_id]
+            for stored in store.pieces():
+                if stored.first_index <= limit:
+                    pieces.append(_UsablePiece(stored.first_index, min(stored.last_index, limit), store, stored))
+        self._pieces = sorted(pieces, key=lambda piece: piece.first_index)
 
     def _read_piece(self, index: int) -> list[EntryBatch]:
-        stored = self._piece_with(index)
-        if stored is None:  # the entry may have been archived since the last listing
+        usable = self._piece_with(index)
+        if usable is None:  # the entry may have been archived since the last listing
             self._list_pieces()
-            stored = self._piece_with(index)
-        if stored is None or self._store is None:
+            usable = self._piece_with(index)
+        if usable is None:
             raise self._not_kept(f"entry {index} is")
-        piece = read_stored_piece(self._store, stored, signing_keys(self._settings.backup_secrets))
-        if piece.cluster_id != self._cluster_id:
+        _, last, store, stored = usable
+        piece = read_stored_piece(store, stored, signing_keys(self._settings.backup_secrets))
+        if piece.cluster_id != store.cluster_id:
             raise BackupError(
-                f"{stored.name} belongs to cluster {piece.cluster_id}, but this is {self._cluster_id}: keep each "
+                f"{stored.name} belongs to cluster {piece.cluster_id}, but is in {store.directory}: keep each "
                 "cluster's files in a separate directory, as `raft backup` does"
             )
-        return piece.batches
+        return [batch.slice(batch.first_index, last) for batch in piece.batches if batch.first_index <= last]
 
-    def _piece_with(self, index: int) -> StoredPiece | None:
+    def _piece_with(self, index: int) -> _UsablePiece | None:
         """Pieces may overlap, because a new leader may archive entries again."""
         end = bisect.bisect_right(self._pieces, index, key=lambda piece: piece.first_index)
         earlier = (self._pieces[position] for position in reversed(range(end)))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import datetime
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
@@ -43,7 +44,7 @@ def _open_log(settings: Settings) -> LogSource:
 
 
 def logged_calls(
-    settings: Settings, rejections: Rejections, start: Start, is_wanted: IsWanted
+    settings: Settings, rejections: Rejections, former_clusters: dict[str, int], start: Start, is_wanted: IsWanted
 ) -> Iterator[tuple[tuple[int, int], int, CallRecord] | None]:
     """Yield None once the start has been found, and then the position, log time and record of each call.
 
@@ -51,7 +52,8 @@ def logged_calls(
     """
     last = rejections.applied_index
     with contextlib.closing(_open_log(settings)) as source:
-        kept = KeptEntries(settings, source, rejections.cluster_id, last, rejections.applied_term)
+        archives = former_clusters | {rejections.cluster_id: sys.maxsize}
+        kept = KeptEntries(settings, source, archives, last, rejections.applied_term)
         first = _first_index(kept, start)
         next(kept.batches(first, min(first, last)), None)
         yield None

@@ -42,7 +42,8 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     5. `newcomers` are the `goal_voters` that were not members before the change. They leave if it is abandoned.
 
     `recovered_from` is set only in the first configuration of a cluster that took over another cluster's log, and is
-    the ID of that other cluster (`raft recover`, `raft restore`).
+    the ID of that other cluster (`raft recover`, `raft restore`). `shared_index` is set with it: up to that index, this
+    log is known to have the entries that the other cluster has committed.
     """
 
     cluster_id: str = ""  # 32 characters, unique to the cluster, or "" until the cluster is formed
@@ -54,6 +55,7 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     goal_members: tuple[str, ...] = ()
     newcomers: tuple[str, ...] = ()
     recovered_from: str = ""
+    shared_index: int = 0
 
     @property
     def is_joint(self) -> bool:
@@ -146,7 +148,9 @@ def configuration_from_data(data: Mapping[str, Any]) -> Configuration:
     try:
         servers = {node_id: Server(**server) for node_id, server in data["servers"].items()}
         lists = {name: tuple(map(str, data[name])) for name in _MEMBER_LISTS}
-        configuration = Configuration(cluster_id=str(data["cluster_id"]), servers=servers, recovered_from="", **lists)
+        configuration = Configuration(
+            cluster_id=str(data["cluster_id"]), servers=servers, recovered_from="", shared_index=0, **lists
+        )
     except (AttributeError, KeyError, TypeError) as error:
         raise _invalid(f"a configuration of {sorted(data)}: {type(error).__name__} {error}") from error
     configuration.check()

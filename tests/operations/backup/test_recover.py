@@ -153,6 +153,7 @@ def test_the_log_continues_as_that_of_a_cluster_of_one(settings, directory):
     configuration = execute_plan(plan, settings)
     assert configuration.cluster_id != CLUSTER_ID
     assert configuration.recovered_from == CLUSTER_ID
+    assert configuration.shared_index == 0  # none of its entries is known to be committed
     assert configuration.servers == {"a": Server("ws://a:1", "a" * 32)}
     storage = opened(settings)
     log = load_raft_log(storage.log)

@@ -21,6 +21,7 @@ from raftlog.exceptions import HistoryUnavailable, InsideTransaction
 from raftlog.operations.backup.archive import Piece, write_piece
 from raftlog.operations.backup.store import BackupStore, open_storage_named, piece_name
 from raftlog.operations.inspection import kept_entries
+from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log import open_storage
@@ -50,10 +51,14 @@ class Files:
         self.log.append(entries)
         self.log.sync()
 
-    def archive(self, first, last, key=None):
-        file, piece = io.BytesIO(), Piece(CLUSTER, 1, [self.log.read(first, last, 1 << 30)])
+    def archive(self, first, last, key=None, undone=()):
+        """`undone` are the payloads of further entries, which the log does not have."""
+        batches = [self.log.read(first, last, 1 << 30)]
+        if undone:
+            batches.append(batch(undone, last + 1))
+        file, piece = io.BytesIO(), Piece(self.store.cluster_id, 1, batches)
         write_piece(file, piece, key or signing_keys(load_settings().secret_keys)[0])
-        self.store.save(piece_name(first, last), file)
+        self.store.save(piece_name(first, last + len(undone)), file)
 
     def compact(self, index=None):
         self.log.seal()
@@ -255,6 +260,28 @@ def test_a_gap_in_the_archive_is_never_skipped(five_calls, files):
     for _ in range(2):
         with pytest.raises(HistoryUnavailable, match=f"entry {five_calls[1].index} is no longer kept"):
             next(calls)
+
+
+def test_the_history_continues_across_restores_without_the_calls_that_they_undid(leader, caller, files):
+    for name, new_id in [("nail", "d" * 32), ("screw", "e" * 32)]:
+        add_item.propose(name=name)
+        leader.settle()
+        last = files.log.last_index
+        files.archive(files.log.first_index, last, undone=[leader.worker.entries[-1]] * 9)
+        files.compact()
+        restored = Configuration(
+            new_id, {"a": Server("ws://a")}, ("a",), recovered_from=files.store.cluster_id, shared_index=last
+        )
+        caller.outcomes(encode_configuration(restored))
+        files.store = BackupStore(files.store.storage, load_settings().cluster, new_id)
+    add_item.propose(name="bolt")
+    leader.settle()
+
+    assert names() == names(None) == ["nail", "screw", "bolt"]
+    assert names(next(raftlog.history()).position) == ["screw", "bolt"]
+    files.compact()  # only the undone entries have these indexes now
+    with pytest.raises(HistoryUnavailable, match=f"entry {last + 1} is no longer kept"):
+        names()
 
 
 def test_a_piece_that_somebody_else_has_written_is_refused(five_calls, files):
