@@ -205,7 +205,7 @@ def _may_read_arguments(request: HttpRequest) -> bool:
 
 def _formatted(log_time: int) -> str:
     moment = timezone.localtime(EPOCH + datetime.timedelta(microseconds=log_time))
-    return formats.date_format(moment, "Y-m-d H:i:s")
+    return formats.date_format(moment, "Y-m-d H:i:sO")
 
 
 def _arguments_of(call: ScheduledCall) -> list[str]:

@@ -7,7 +7,6 @@ import io
 import json
 import shutil
 from collections.abc import Callable, Iterator, Sequence
-from datetime import UTC, datetime
 from itertools import groupby
 from typing import Any, Final, TextIO
 
@@ -30,6 +29,7 @@ from rich.text import Text
 from raftlog.operations.status.conditions import STOP
 from raftlog.utils import clock
 from raftlog.utils.program import reword
+from raftlog.utils.times import format_log_time
 
 UNLIMITED_WIDTH: Final = 1_000  # columns; enough to measure any table at its natural width
 # Minimum seconds between two lines of progress outside a terminal.
@@ -148,7 +148,7 @@ class Foldable:
 
 def utc(microseconds: int) -> str:
     """Format a time given in microseconds since the epoch. 0 means unknown."""
-    return datetime.fromtimestamp(microseconds / 1e6, UTC).strftime("%Y-%m-%d %H:%M:%S UTC") if microseconds else "–"
+    return format_log_time(microseconds) if microseconds else "–"
 
 
 def shown(value: Any) -> str:

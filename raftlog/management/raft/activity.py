@@ -9,7 +9,7 @@ examples:
 
 from __future__ import annotations
 
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any
 
 import msgspec
@@ -38,8 +38,8 @@ def run(options: dict[str, Any], output: Output) -> None:
     for title, activities in sections.items():
         output.line(title if activities else f"{title}: none", style="bold")
         for each in activities:
-            since = datetime.fromtimestamp(each.began_at).astimezone()
+            since = datetime.fromtimestamp(each.began_at, UTC).isoformat(timespec="seconds")
             what = f"{each.seconds:.1f} s for {each.event}" if each.event else f"{each.seconds:.1f} s"
-            output.line(f"  {since:%H:%M:%S}  node {each.node_id}  {what}  {each.owner}")
+            output.line(f"  {since}  node {each.node_id}  {what}  {each.owner}")
             if each.reason:
                 output.line(f"      {each.reason}")

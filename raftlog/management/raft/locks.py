@@ -14,6 +14,7 @@ examples:
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
@@ -44,13 +45,13 @@ def run(options: dict[str, Any], output: Output) -> None:
             each["state"],
             str(each.get("token", "")),
             each["who"],
-            each["since"][:19].replace("T", " "),
+            datetime.fromisoformat(each["since"]).isoformat(timespec="seconds"),
             f"{each['expires_in']:.1f} s",
         )
         for each in found
     ]
     if rows:
-        output.show(table(("lock", "state", "token", "process", "since (UTC)", "expires in"), rows))
+        output.show(table(("lock", "state", "token", "process", "since", "expires in"), rows))
     else:
         output.line("no locks are held")
 

@@ -8,6 +8,9 @@ Without --from, the most recent entries are shown, oldest first. A * marks an un
 still replace. Row values are labeled with column names, or with positions if the table's schema has changed since.
 Calls that have committed together have the same index.
 
+Times are in UTC, with an offset, so you can pass one to --since, --until or `raft restore --to-time`, each of which
+then includes that entry. A time without an offset is interpreted in TIME_ZONE.
+
 With --json, each call and transaction has an "actor" and an "outcome": succeeded, failed (the command raised an
 exception), rejected (the entry took no effect), pending (not applied on this host yet) or unknown. Only this host's
 database knows which entries were rejected, so the outcomes in a copied directory are unknown unless a call failed.
@@ -114,7 +117,7 @@ def show_entry(entry: dict[str, Any], output: Output) -> None:
 
 def format_entry(entry: dict[str, Any]) -> str:
     mark = "*" if entry["committed"] is False else " "
-    timestamp = entry["time"].removesuffix("+00:00") if time_of(entry) else f"{'-':<23}"
+    timestamp = entry["time"] if time_of(entry) else f"{'-':<32}"
     return f"{entry['index']:>9}{mark} {entry['term']:>4}  {timestamp}  {entry['kind']:<13} {line_of(entry)}".rstrip()
 
 
@@ -142,7 +145,7 @@ def parse_time(text: str | None, option: str) -> datetime.datetime | None:
     if text is None:
         return None
     try:
-        parsed = parse_datetime(text) or datetime.datetime.strptime(text, "%Y-%m-%d")
+        parsed = parse_datetime(re.sub(r"\s*UTC$", "Z", text.strip())) or datetime.datetime.strptime(text, "%Y-%m-%d")
     except ValueError as error:
         hint = "use the format 2026-03-01T12:00:00, in TIME_ZONE or with an offset such as +00:00"
         raise CommandError(f"{option} {text}: {hint}") from error

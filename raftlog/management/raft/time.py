@@ -18,7 +18,6 @@ examples:
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
@@ -28,6 +27,7 @@ from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table
 from raftlog.operations.membership.members import Cluster
 from raftlog.raft.consensus.clocks import format_duration
+from raftlog.utils.times import format_log_time
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -51,11 +51,11 @@ def run(options: dict[str, Any], output: Output) -> None:
 
 
 def _show(cluster: Cluster, output: Output, summary: str) -> None:
-    log_time = datetime.fromtimestamp(cluster.status.log_time / 1_000_000, UTC)
+    log_time = format_log_time(cluster.status.log_time)
     members = {node_id: member.clock_error for node_id, member in cluster.members.items()}
     output.result(
         {
-            "log_time": log_time.isoformat(),
+            "log_time": log_time,
             "ahead": cluster.status.log_time_ahead,
             "clock_errors": members,
             "wrong": [node_id for node_id, member in cluster.members.items() if member.has_wrong_clock],
@@ -63,4 +63,4 @@ def _show(cluster: Cluster, output: Output, summary: str) -> None:
     )
     rows = [(node_id, "unknown" if error is None else f"{error:+.3f} s") for node_id, error in members.items()]
     output.show(table(("node", "clock offset from the voters' median"), rows))
-    output.line(f"The latest entry is dated {log_time:%Y-%m-%d %H:%M:%S} UTC; {summary}")
+    output.line(f"The latest entry is dated {log_time}; {summary}")

@@ -52,6 +52,7 @@ from raftlog.raft.consensus.entries import CLIENT_KINDS, HEADER_BYTES, WRITE_SET
 from raftlog.raft.server.ports import APPLIED
 from raftlog.uploads.change import decode_change
 from raftlog.utils.redaction import OMITTED
+from raftlog.utils.times import format_log_time
 
 KIND_NAMES: Final = {
     kinds.NO_OP: "no-op",
@@ -118,8 +119,7 @@ def describe(batch: EntryBatch, columns_of: ColumnsOf, visible: Visibility) -> I
 
 
 def describe_position(index: int, term: int, log_time: int) -> dict[str, Any]:
-    moment = datetime.datetime.fromtimestamp(log_time / 1_000_000, datetime.UTC)
-    return {"index": index, "term": term, "time": moment.isoformat(timespec="milliseconds")}
+    return {"index": index, "term": term, "time": format_log_time(log_time)}
 
 
 def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, visible: Visibility) -> list[dict[str, Any]]:

@@ -49,7 +49,7 @@ def test_a_backup_is_made_shown_and_verified(applied, tmp_path):
     shown = raft("backup", "--show", str(path))
     for words in (
         "raftlog (cccc",
-        "4 of term 1, log time 2023-11-14 22:13:20 UTC",
+        "4 of term 1, log time 2023-11-14T22:13:20.000000+00:00",
         "a (as of entry 1)",
         "warehouse_item",
     ):

@@ -12,8 +12,10 @@ from django.utils import timezone
 from raftlog import Actor
 from raftlog.commands import codec
 from raftlog.commands.failures import encode_failure
-from raftlog.management.raft.log import parse_time
+from raftlog.management.output import utc
+from raftlog.management.raft.log import build_filter, format_entry, parse_time
 from raftlog.operations.inspection import read_log
+from raftlog.operations.inspection.entries import describe_position
 from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run, client_payload
 from raftlog.raft.log import open_storage
 from raftlog.raft.server.ports import FAILED
@@ -65,7 +67,7 @@ def test_raft_log_shows_the_newest_entries_of_a_directory(directory):
     assert indices("--limit", "3") == [28, 29, 30]
     assert len(indices()) == 30
     lines = shown("--limit", "1")
-    assert lines == ["       30     2  2026-01-01T00:00:30.000  command       shop.sell item=30"]
+    assert lines == ["       30     2  2026-01-01T00:00:30.000000+00:00  command       shop.sell item=30"]
 
 
 def test_without_the_database_only_a_failure_or_a_stale_term_is_a_known_outcome(directory):
@@ -160,3 +162,16 @@ def test_a_time_without_a_zone_is_in_the_zone_of_the_project():
     for wrong in ("three o'clock", "2026-02-30 12:00"):
         with pytest.raises(CommandError, match="--to-time"):
             parse_time(wrong, "--to-time")
+
+
+@pytest.mark.parametrize("zone", ["Asia/Kolkata", "America/Chicago"])
+def test_a_printed_time_is_read_back_as_the_same_instant(settings, zone):
+    settings.TIME_ZONE = zone
+    entry = describe_position(7, 1, START + 123_456) | {"kind": "no-op", "committed": True}
+    for printed in (format_entry(entry).split()[2], entry["time"], utc(START + 123_456)):
+        assert parse_time(printed, "--to-time") == datetime(2026, 1, 1, 0, 0, 0, 123_456, UTC)
+        options = dict.fromkeys(["term", "kind", "command", "grep"]) | {"since": printed, "until": printed}
+        assert build_filter(options)(entry)
+    # As in `raft status`, the name of a backup, and the admin.
+    for printed in ("2026-01-01 00:00 UTC", "20260101T000000Z", "2026-01-01 01:00:00+0100"):
+        assert parse_time(printed, "--to-time") == datetime(2026, 1, 1, tzinfo=UTC)
