@@ -27,7 +27,7 @@ class PublicReader(Reader):
             for change in item.get("changes", ()):
                 for part in ("key", "values"):
                     if change.get(part):
-                        change[part] = without_secrets(change["table"], change[part])
+                        change[part] = without_secrets(change["table"], change[part], change.get("former_columns", ()))
                 if "sql" in change:
                     change["sql"] = without_secret_literals(change["sql"])
         return items

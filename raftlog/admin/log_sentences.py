@@ -45,17 +45,19 @@ def key_of(change: dict[str, Any]) -> str | None:
     if model is None or change["operation"] not in VERBS:
         return None
     pk = model._meta.pk
-    # If the table has been altered since, the values have positions instead of names.
+    # The key may have had another name when the entry was written, or its name may be unknown.
     if change["operation"] == "insert":
         values = change["values"] or {}
-        value = values.get(pk.column, values.get("column 0") if model._meta.local_concrete_fields[0] is pk else None)
+        value = values.get(
+            pk.column, next(iter(values.values()), None) if model._meta.local_concrete_fields[0] is pk else None
+        )
     elif len(key := change["key"] or {}) != 1:
         return None
     elif change["operation"] == "add":
         parameters = key.get(f"{pk.column} = ?")
         value = parameters[0] if isinstance(parameters, list) else None
     else:
-        value = key.get(pk.column, key.get("key 0"))
+        (value,) = key.values()
     return None if value is None or is_hidden(value) else key_as_text(model, value)
 
 

@@ -13,8 +13,10 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
+from raftlog.apply.transactions.column_names import ColumnNameStore
 from raftlog.apply.transactions.table_schema import UnsupportedTable
 from raftlog.apply.transactions.versions import BaseVersions, TableVersions
+from raftlog.apply.transactions.write_set import ColumnNames
 from raftlog.operations.divergence.differences import COMPUTED
 
 
@@ -28,9 +30,10 @@ class Bound(NamedTuple):
 class BaseSnapshot(ABC):
     """Implements Snapshot (operations/divergence/differences.py), using the vendor's Schema."""
 
-    def __init__(self, schema: Any, versions: BaseVersions) -> None:
+    def __init__(self, cursor: Any, schema: Any, versions: BaseVersions) -> None:
         self._schema = schema
         self._versions = versions
+        self._column_names = ColumnNameStore(cursor, versions.schema_prefix, versions.placeholder)
 
     @property
     def schema_index(self) -> int:
@@ -41,6 +44,9 @@ class BaseSnapshot(ABC):
 
     def columns(self, table: str) -> list[str]:
         return [*self.table_schema(table).columns, *self._computed_for(table)]
+
+    def column_names(self, digest: bytes) -> ColumnNames | None:
+        return self._column_names.find(digest)
 
     def table_schema(self, table: str) -> Any:
         """Return the table's schema, or None if the table does not exist or is not replicated."""

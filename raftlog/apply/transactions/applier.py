@@ -17,6 +17,7 @@ from raftlog.apply.administration import dialect_of
 from raftlog.apply.metadata.changes import Group
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.transactions.altered import Rows
+from raftlog.apply.transactions.column_names import COLUMN_NAMES_TABLE, ColumnNameStore, column_names_of
 from raftlog.apply.transactions.entry import BaseEntry
 from raftlog.apply.transactions.fragments import FRAGMENT_TABLE, FragmentStore
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Refused, Unexplained
@@ -63,6 +64,7 @@ class BaseApplier(ABC):
         self.rows = rows
         self.versions = versions
         self.fragments = FragmentStore(cursor, versions.schema_prefix, versions.placeholder, **reading)
+        self.column_names = ColumnNameStore(cursor, versions.schema_prefix, versions.placeholder)
         self.log_time = 0  # the entry's, if a node applies it. The backend's port sets this
         # Raises Refused unless a worker's transaction may commit. The node's Dispatcher sets this for each entry.
         self.admit_group: Callable[[CallGroup], None] = lambda group: None
@@ -82,8 +84,15 @@ class BaseApplier(ABC):
 
     def create_tables(self, fingerprints: Callable[[], Mapping[str, bytes]]) -> None:
         """Create the tables that an applier needs, in the caller's transaction. See BaseVersions.make_tables()."""
-        self.cursor.execute(FRAGMENT_TABLE.format(**dialect_of(self.versions.vendor)))
-        self.versions.make_tables(fingerprints)
+
+        def adopt_existing_tables() -> Mapping[str, bytes]:
+            found = fingerprints()
+            self.column_names.add(column_names_of(map(self.schema.find, found)))
+            return found
+
+        for statement in (FRAGMENT_TABLE, COLUMN_NAMES_TABLE):
+            self.cursor.execute(statement.format(**dialect_of(self.versions.vendor)))
+        self.versions.make_tables(adopt_existing_tables)
 
     def apply(self, index: int, write_set: WriteSet, mode: Mode = Mode.SINGLE) -> ApplyResult:
         """Certify and apply the entry at `index`. The caller begins the transaction and closes the versions.
@@ -155,6 +164,7 @@ class BaseApplier(ABC):
             elif apply_result.kind is not ApplyStatus.INTEGRITY or not write_set.flags & FAST_PATH:
                 self.unexplained = entry.unexplained(apply_result.reason, getattr(error, "row", None))
         else:
+            self.column_names.add(write_set.column_names)
             self.effects, self.unexplained = entry.finish(), entry.other_result()
         if saved:
             self.cursor.execute("RELEASE raftlog_entry")

@@ -122,7 +122,9 @@ def _pieces_by_entry(parts: Iterable[bytes], stream: bytes) -> Iterator[list[Fra
 def _committing_entry(write_set: WriteSet, fragments: Fragments) -> WriteSet:
     """Return the write set without the fields that can be large, and with a reference to its fragments instead."""
     group = None if write_set.group is None else _without_large_bodies(write_set.group)
-    return msgspec.structs.replace(write_set, steps=[], read_rows=[], altered=[], fragments=fragments, group=group)
+    return msgspec.structs.replace(
+        write_set, steps=[], read_rows=[], altered=[], column_names=[], fragments=fragments, group=group
+    )
 
 
 def _without_large_bodies(group: CallGroup) -> CallGroup:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from operator import length_hint
 from typing import Any, Final
 
+from raftlog.apply.transactions.column_names import column_names_of
 from raftlog.apply.transactions.fragments import Parts, encode_part
 from raftlog.apply.transactions.spool import Spool
 from raftlog.apply.transactions.table_schema import TableSchema
@@ -18,6 +19,7 @@ from raftlog.apply.transactions.write_set import (
     Addition,
     Assigned,
     Captured,
+    ColumnNames,
     Deletes,
     EndOfCall,
     Inserts,
@@ -97,6 +99,12 @@ class StepBuilder:
         if self.steps:
             self._end_part()
         return Parts(self.parts.__getitem__, len(self.parts), self.parts.size)  # type: ignore[return-value]
+
+    def column_names(self) -> list[ColumnNames]:
+        """Name the columns of a schema entry's rows, whose tables may have had them only between two statements."""
+        if not self.flags & HAS_STATEMENTS:
+            return []
+        return column_names_of(self._table_schemas[number] for number in self._numbers)
 
     def _end_part(self) -> None:
         """A row that changes again in a later part gets the hash of the image that this part has written."""

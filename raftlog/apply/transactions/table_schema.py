@@ -21,6 +21,7 @@ OWN_TABLES: Final = (
     "raftlog_sessionresult",
     "raftlog_rejection",
     "raftlog_formercluster",
+    "raftlog_columnnames",
     "raftlog_tables",
     "raftlog_rows",
     "raftlog_fragments",

@@ -390,6 +390,14 @@ class Origin(msgspec.Struct, array_like=True, frozen=True):
     changes: bytes  # the encoded groups for the change feed
 
 
+class ColumnNames(msgspec.Struct, array_like=True, frozen=True):
+    """The columns of the table schema with this digest, and the positions of its key (column_names.py)."""
+
+    digest: Annotated[bytes, msgspec.Meta(max_length=HASH_BYTES)]
+    names: tuple[str, ...]
+    key: tuple[int, ...]
+
+
 class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     """One transaction. `base` is the applied index of the state that the transaction saw."""
 
@@ -406,11 +414,13 @@ class WriteSet(msgspec.Struct, array_like=True):  # rule: stored formats
     # The tables that the transaction's statements altered, created or dropped.
     altered: list[Altered] = []
     allocated: list[KeyOrigin] = []
-    # If set, the steps, `read_rows` and `altered` are in these fragments instead.
+    # If set, the steps, `read_rows`, `altered` and `column_names` are in these fragments instead.
     fragments: Fragments | None = None
     origin: Origin | None = None
     group: CallGroup | None = None
     actor: Actor | None = None  # a group has none, because each call has its own actor
+    # Only in a schema entry: those of the altered tables, and of the tables whose rows it has changed.
+    column_names: list[ColumnNames] = []
 
     @classmethod
     def of_steps(cls, steps: list[Step], *, flags: int = 0) -> WriteSet:

@@ -80,7 +80,7 @@ class Snapshot(BaseSnapshot):
     _versions: Versions
 
     def __init__(self, cursor: psycopg.Cursor[Any], schema: Schema) -> None:
-        super().__init__(schema, Versions(BatchingCursor(cursor.connection), schema.project_schema))
+        super().__init__(cursor, schema, Versions(BatchingCursor(cursor.connection), schema.project_schema))
         self._cursor = cursor
         self._has_versions = self._value("SELECT to_regclass(%s) IS NOT NULL", schema.sql_name("raftlog_tables"))
         if self._has_versions:

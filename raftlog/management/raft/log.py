@@ -5,7 +5,8 @@ not respond, they are read from DATA_DIR. A directory is neither changed nor loc
 running node.
 
 Without --from, the most recent entries are shown, oldest first. A * marks an uncommitted entry, which a new leader may
-still replace. Row values are labeled with column names, or with positions if the table's schema has changed since.
+still replace. Row values are labeled with the names that their columns had at the time, or with positions if this
+host's database does not know those names.
 Calls that have committed together have the same index.
 
 Times are in UTC, with an offset, so you can pass one to --since, --until or `raft restore --to-time`, each of which

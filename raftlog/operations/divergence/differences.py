@@ -24,7 +24,7 @@ from raftlog.apply.metadata.running_hash import History, first_difference
 from raftlog.apply.transactions.fingerprint import EMPTY, Remainder, as_sum, row_hash_as_int, sum_of
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.versions import TableVersions
-from raftlog.apply.transactions.write_set import row_hash
+from raftlog.apply.transactions.write_set import ColumnNames, row_hash
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.divergence.secrets import without_secrets
 from raftlog.raft.consensus.entries import SCHEMA, TRANSACTION
@@ -69,6 +69,9 @@ class Snapshot(Protocol):
 
     def columns(self, table: str) -> list[str]:
         """Names of the columns of an image."""
+
+    def column_names(self, digest: bytes) -> ColumnNames | None:
+        """Return the columns of a present or earlier table schema, or None if the digest is unknown."""
 
     def table_schema(self, table: str) -> TableSchema | None: ...
 

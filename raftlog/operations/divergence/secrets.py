@@ -8,7 +8,7 @@ so cannot be complete. The functions are thread-safe.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from functools import cache
 from hashlib import blake2b
 from typing import Any, Final
@@ -39,9 +39,15 @@ def is_hidden(value: Any) -> bool:
     return isinstance(value, str) and _PLACEHOLDER.fullmatch(value) is not None
 
 
-def without_secrets(table: str, values: Mapping[str, Any]) -> dict[str, Any]:
-    """Redact `values`, which are a row's columns or a command's arguments."""
-    return {name: hide(value) if _is_secret(table, name) else value for name, value in values.items()}
+def without_secrets(table: str, values: Mapping[str, Any], former: Collection[str] = ()) -> dict[str, Any]:
+    """Redact `values`, which are a row's columns or a command's arguments.
+
+    `former` has the columns that may have been renamed since, possibly to the name of a secret.
+    """
+    return {
+        name: hide(value) if _is_secret(table, name, is_former=name in former) else value
+        for name, value in values.items()
+    }
 
 
 def without_secret_literals(sql: str) -> str:
@@ -50,10 +56,10 @@ def without_secret_literals(sql: str) -> str:
 
 
 @cache
-def _is_secret(table: str, name: str) -> bool:
+def _is_secret(table: str, name: str, *, is_former: bool) -> bool:
     if SECRET.search(column := f"{table}.{name}") or column in _ENCODED:
         return True
-    if not _POSITION.fullmatch(name):
+    if not (is_former or _POSITION.fullmatch(name)):
         return False
     # The value comes from an older table schema, so it could belong to any column.
     models = [model for model in apps.get_models(include_auto_created=True) if model._meta.db_table == table]

@@ -100,6 +100,7 @@ class Columns(NamedTuple):
 
     names: Sequence[str]
     key: Sequence[int]
+    former: Sequence[str] = ()  # the names of the columns that may have been renamed or removed since
 
 
 # (table, digest of the table's schema when the entry was written) -> the columns, or None if that schema is unknown.
@@ -296,6 +297,8 @@ def _rows(
 ) -> Iterator[dict[str, Any]]:
     for row in step.rows:
         change: dict[str, Any] = {"operation": type(step).__name__.lower()[:-1], "table": table}
+        if is_visible and columns is not None and columns.former:
+            change["former_columns"] = list(columns.former)
         if isinstance(step, Inserts):
             values = dict(zip(_names(columns, range(len(row))), row, strict=True))
             change["values"] = values if is_visible else None

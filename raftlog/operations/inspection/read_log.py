@@ -25,6 +25,7 @@ from raftlog.apply.port import port_of
 from raftlog.conf import Settings
 from raftlog.exceptions import NodeUnavailable, RaftlogError
 from raftlog.operations.ask import connect, fetch_status
+from raftlog.operations.divergence.differences import Snapshot
 from raftlog.operations.inspection.entries import (
     FAILED,
     PENDING,
@@ -269,7 +270,7 @@ def address_of(settings: Settings, node_id: str | None) -> str | None:
 
 @contextlib.contextmanager
 def columns_of(alias: str) -> Iterator[ColumnsOf]:
-    """Yield a function that looks up a table's current columns in this host's database."""
+    """Yield a function that looks up the columns of an entry's table in this host's database."""
     errors = connections[alias].Database.Error, DatabaseError  # type: ignore[attr-defined]
     with contextlib.ExitStack() as stack:
         reader = None
@@ -278,14 +279,22 @@ def columns_of(alias: str) -> Iterator[ColumnsOf]:
 
         @cache
         def find(table: str, digest: bytes) -> Columns | None:
-            table_schema = None
             if reader is not None:  # one snapshot for all of `--follow` would hold back checkpoints and VACUUM
                 with contextlib.suppress(*errors), reader.snapshot() as snapshot:
-                    table_schema = snapshot.table_schema(table)
-            return (
-                Columns(table_schema.columns, table_schema.key)
-                if table_schema is not None and table_schema.digest == digest
-                else None
-            )
+                    return _columns_in(snapshot, table, digest)
+            return None
 
         yield find
+
+
+def _columns_in(snapshot: Snapshot, table: str, digest: bytes) -> Columns | None:
+    current = snapshot.table_schema(table)
+    if current is not None and current.digest == digest:
+        return Columns(current.columns, current.key)
+    earlier = snapshot.column_names(digest)
+    if earlier is None:
+        return None
+    present = current.columns if current is not None else ()
+    # Columns are added at the end, so a name that follows a new one may have been given to another column.
+    unchanged = set(itertools.takewhile(lambda name: name in earlier.names, present))
+    return Columns(earlier.names, earlier.key, [name for name in earlier.names if name not in unchanged])

@@ -9,6 +9,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.apply.metadata.changes import ChangeCollector
+from raftlog.apply.transactions.column_names import column_names_of
 from raftlog.apply.transactions.fingerprint import as_sum, row_hash_as_int
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.write_set import (
@@ -84,6 +85,7 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
         altered=altered,
         origin=origin,
         group=current.group,
+        column_names=builder.column_names() + column_names_of(map(schema.find, altered_tables)),
     )
 
 

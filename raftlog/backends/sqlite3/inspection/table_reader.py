@@ -57,7 +57,7 @@ class Snapshot(BaseSnapshot):
     _versions: Versions
 
     def __init__(self, connection: sqlite3.Connection, schema: Schema) -> None:
-        super().__init__(schema, Versions(connection.cursor()))
+        super().__init__(connection.cursor(), schema, Versions(connection.cursor()))
         self._connection = connection
 
     @property

@@ -12,9 +12,10 @@ from typing import NamedTuple
 
 from raftlog.apply.transactions import altered
 from raftlog.apply.transactions.altered import KeptTable
+from raftlog.apply.transactions.column_names import column_names_of
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.table_schema import Definition, is_replicated, quoted
-from raftlog.apply.transactions.write_set import Altered, WriteSet
+from raftlog.apply.transactions.write_set import Altered, ColumnNames, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.apply.table_rows import TableRows
 from raftlog.backends.sqlite3.capture.replayable import copies_only
@@ -33,6 +34,7 @@ class Classification(NamedTuple):
 
     unread: list[Altered]  # those that get the same rows on every host, so that the entry need not carry any
     copied: list[KeptTable]  # the others, with a copy of their rows
+    column_names: list[ColumnNames]  # of all that still exist
 
     @property
     def are_small(self) -> bool:
@@ -122,7 +124,7 @@ class AlteredTables:
                 copied.append(KeptTable(rows, name))
             else:
                 unread.append(Altered(name, None))
-        return Classification(unread, copied)
+        return Classification(unread, copied, column_names_of(map(schema.find, sorted(names))))
 
     def dry_run(self, write_set: WriteSet, tables: Classification) -> ApplyResult:
         """Apply the entry as every host will, then roll it back. Raises the database's own errors.

@@ -391,6 +391,7 @@ class Transaction(BaseTransaction):
             tables = self.altered_tables.classify()
             self._roll_back_locally()
             write_set.altered = tables.describe()
+            write_set.column_names += tables.column_names
             apply_result = self._dry_run(write_set, tables)
         if apply_result.kind is not ApplyStatus.APPLIED:
             raise self._refused(apply_result)

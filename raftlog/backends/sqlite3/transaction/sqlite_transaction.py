@@ -121,6 +121,7 @@ class SQLiteTransaction:
             write_set = WriteSet(
                 FORMAT, self.base, builder.flags, builder.tables, steps, read_tables, read_rows=[], group=group
             )
+            write_set.column_names = builder.column_names()
             if not self._database.pragma("foreign_keys"):
                 write_set.flags |= FOREIGN_KEYS_OFF
             if is_sole_writer:
