@@ -18,7 +18,7 @@ class SnapshotEngine(Protocol):
     """`alias` is that of the replicated database. All functions raise SnapshotError and OSError."""
 
     def make(self, alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
-        """Copy the database into an empty file. `started` is called with the position before anything is copied."""
+        """Copy the database into an empty file. `started` is called with the position before each attempt."""
 
     def install(self, alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:
         """Replace the contents of the database, and return its new position."""

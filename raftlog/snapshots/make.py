@@ -39,8 +39,8 @@ from raftlog.uploads.media import Media
 from raftlog.uploads.snapshot import FilesSection, contents_kept, pack_files, total_bytes
 from raftlog.utils import clock
 
-# Maps the (index, term) of the last applied entry to the base of a log that continues from that entry. Called once,
-# before anything is copied. If the function raises, no snapshot is created.
+# Maps the (index, term) of the last applied entry to the base of a log that continues from that entry. Called
+# before each attempt to copy the database. If the function raises, no snapshot is created.
 Describe = Callable[[int, int], LogBase]
 # Replaces the uploaded files with the ones of the verified snapshot at a path.
 InstallFiles = Callable[[Path, FilesSection], None]
@@ -78,7 +78,7 @@ def make_snapshot(
         with contextlib.ExitStack() as stack:
             stack.enter_context(contents_kept(data_dir))
             rows, server = engine.make(alias, part, started, lambda done, total: on_progress(done, 2 * total))
-            ((position, base),) = begun
+            position, base = begun[-1]
             file = stack.enter_context(part.open("r+b"))
             database_bytes = file.seek(0, 2)
             pack_files(Media(data_dir, settings.MEDIA_ROOT), position.index, file)

@@ -30,6 +30,7 @@ from raftlog.backends.postgresql.execution import (
     upkeep,
 )
 from raftlog.backends.postgresql.execution.call import Call, Send, merge_parameters
+from raftlog.backends.postgresql.gate import backup_lock
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.session_effects import OUTLASTS_ROLLBACK, Effect
 from raftlog.backends.postgresql.sql.statements import (
@@ -230,6 +231,9 @@ class StatementInterceptor:
         session = transaction.session
         info = call.info
         runs_code = transaction.current.note_statement(info)
+        # A backup does not read temporary tables, and CONCURRENTLY does not block its reads.
+        if info.word in backup_lock.WAITING_STATEMENTS and not (session.has_temporary or "concurrently" in info.words):
+            session.run(backup_lock.AWAIT_BACKUP)
         if runs_code:
             in_transaction.run_code(transaction, call)
         elif info.kind is StatementKind.SCHEMA or (

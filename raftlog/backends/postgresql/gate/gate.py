@@ -97,8 +97,11 @@ def awaiting_end(gid: str, seconds: float = 0.0) -> str:
     return f"SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = {round(seconds * 1000)}; SELECT {lock}"
 
 
-def begin_consistent(execute: Callable[[str], psycopg.Cursor[Any]]) -> None:
-    """Begin a read-only transaction whose rows are exactly those of its applied index. Raises psycopg.Error."""
+def begin_consistent(execute: Callable[[str], psycopg.Cursor[Any]], lock_tables: str = "") -> None:
+    """Begin a read-only transaction whose rows are exactly those of its applied index. Raises psycopg.Error.
+
+    `lock_tables` is a LOCK statement to run before the MVCC snapshot is taken.
+    """
     deadline = clock.monotonic() + CONSISTENT_TIMEOUT
     ((has_markers, metadata),) = execute(_SQL["own_tables"]).fetchall()
     # Installing a snapshot replaces all tables, and the new ones look empty to an older MVCC snapshot. This lock is
@@ -106,7 +109,7 @@ def begin_consistent(execute: Callable[[str], psycopg.Cursor[Any]]) -> None:
     lock = f"LOCK {metadata} IN ACCESS SHARE MODE" if metadata else ""
     notify_at = -inf
     while (now := clock.monotonic()) < deadline:
-        execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {lock}")
+        execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; {lock_tables}; {lock}")
         if not (has_markers and execute("SELECT FROM raftlog.markers LIMIT 1").rowcount):
             return
         execute("ROLLBACK")

@@ -3,6 +3,7 @@
 The format is plain SQL because pg_restore rejects archives from a newer pg_dump, and hosts are upgraded one at a time.
 
 To create a snapshot, a read transaction reads the log position and exports its MVCC snapshot for pg_dump to use.
+On the primary, that transaction first locks the tables (table_locks.py).
 The rows of the materialized views follow pg_dump's output, which would only run their queries again.
 
 To install one, a single transaction renames the project's schemas, creates the schemas of the dump under the original
@@ -34,7 +35,7 @@ from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.backends.postgresql.catalog.rewrites import is_rewritten_since_snapshot
 from raftlog.backends.postgresql.connecting.side import fetch_value, snapshot_session
-from raftlog.backends.postgresql.snapshot import extension_tables
+from raftlog.backends.postgresql.snapshot import extension_tables, table_locks
 from raftlog.backends.postgresql.snapshot.pg_dump import run_pg_dump
 from raftlog.backends.postgresql.snapshot.scratch import scratch_database
 from raftlog.backends.postgresql.snapshot.sql_dump import load, write_view_rows
@@ -45,6 +46,7 @@ from raftlog.snapshots.space import Need, Size
 from raftlog.sql.files import load_sql
 
 POLL: Final = 0.2  # seconds between progress reports
+LOCK_ATTEMPTS: Final = 20  # after which the primary makes its snapshot without locking first, as a follower does
 OLD_SCHEMA_PREFIX: Final = "raftlog_replaced_"  # an installation renames the old schemas, and later drops them
 
 _DUMP_OPTIONS: Final = (
@@ -69,29 +71,39 @@ _SQL: Final = load_sql(__name__, old_schema_prefix=OLD_SCHEMA_PREFIX)
 def make(alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
     """Dump the database into an empty file. `started` is called with the position before anything is copied.
 
-    Raises SnapshotError, OSError, and whatever `started` raises.
+    It is called again if the dump starts over. Raises SnapshotError, OSError, and whatever `started` raises.
     """
-    with snapshot_session(alias, f"could not take a snapshot of DATABASES[{alias!r}]") as connection:
+    failure = f"could not take a snapshot of DATABASES[{alias!r}]"
+    for _ in range(LOCK_ATTEMPTS):
+        with contextlib.suppress(table_locks.LockConflict), snapshot_session(alias, failure) as connection:
+            if not table_locks.is_primary(connection):  # on a follower, the locks would hold up the log
+                break
+            size = fetch_value(connection, _SIZE)
+            with table_locks.locked_snapshot(connection, partial(on_progress, 0, size)):
+                started(_read_position(connection, alias))
+                return _write_dump(connection, alias, path, on_progress)
+    with snapshot_session(alias, failure) as connection:
         port_of(connections[alias]).begin_consistent(connection)
         started(_read_position(connection, alias))
-        snapshot = fetch_value(connection, "SELECT pg_export_snapshot()")
-        size = fetch_value(connection, _SIZE)
-        with path.open("ab") as file:
-            arguments = (
-                *_DUMP_OPTIONS,
-                *extension_tables.write_rows(connection, file),
-                f"--snapshot={snapshot}",
-            )
-            run_pg_dump(
-                connection,
-                alias,
-                *arguments,
-                to=file,
-                meanwhile=lambda: on_progress(min(path.stat().st_size, size), size),
-            )
-            write_view_rows(connection, file)
-            extension_tables.write_triggers(connection, file)
-        return _count_dumped_rows(connection), f"PostgreSQL {connection.info.parameter_status('server_version')}"
+        return _write_dump(connection, alias, path, on_progress)
+
+
+def _write_dump(connection: psycopg.Connection[Any], alias: str, path: Path, on_progress: Progress) -> Contents:
+    """Replace the contents of the file with what the connection's transaction sees."""
+    snapshot = fetch_value(connection, "SELECT pg_export_snapshot()")
+    size = fetch_value(connection, _SIZE)
+
+    def meanwhile() -> None:
+        table_locks.check_pg_dump(connection)
+        on_progress(min(path.stat().st_size, size), size)
+
+    with path.open("ab") as file:
+        file.truncate(0)
+        arguments = (*_DUMP_OPTIONS, *extension_tables.write_rows(connection, file), f"--snapshot={snapshot}")
+        run_pg_dump(connection, alias, *arguments, to=file, meanwhile=meanwhile)
+        write_view_rows(connection, file)
+        extension_tables.write_triggers(connection, file)
+    return _count_dumped_rows(connection), f"PostgreSQL {connection.info.parameter_status('server_version')}"
 
 
 def _count_dumped_rows(connection: psycopg.Connection[Any]) -> dict[str, int]:

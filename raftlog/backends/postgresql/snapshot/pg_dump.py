@@ -33,7 +33,7 @@ def run_pg_dump(
             "pg_dump is not installed, but PostgreSQL snapshots require it. Install the PostgreSQL client package "
             "(postgresql-client on Debian), in the server's version or newer"
         )
-    command = ["pg_dump", _dbname_argument(alias), *arguments]
+    command = ["pg_dump", _dbname_argument(alias, application_name(connection)), *arguments]
     with _environment(connection, alias) as environment, tempfile.TemporaryFile() as errors:
         with subprocess.Popen(command, stdout=to, stderr=errors, env=environment) as process:
             try:
@@ -53,10 +53,16 @@ def run_pg_dump(
             )
 
 
-def _dbname_argument(alias: str) -> str:
+def application_name(connection: psycopg.Connection[Any]) -> str:
+    """Return the name under which the pg_dump of this connection appears in pg_stat_activity."""
+    return f"pg_dump for raftlog {connection.info.backend_pid}"
+
+
+def _dbname_argument(alias: str, application: str) -> str:
     """Return pg_dump's argument for the database. Every user of the host can read it, so it has no secrets."""
     known = {option.keyword.decode() for option in Conninfo.get_defaults()} - _secret_options()
     source = {name: value for name, value in connection_parameters(alias).items() if name in known}
+    source["application_name"] = application
     return f"--dbname={make_conninfo(**source)}"
 
 
