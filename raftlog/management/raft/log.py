@@ -146,7 +146,7 @@ def parse_time(text: str | None, option: str) -> datetime.datetime | None:
     if text is None:
         return None
     try:
-        parsed = parse_datetime(re.sub(r"\s*UTC$", "Z", text.strip())) or datetime.datetime.strptime(text, "%Y-%m-%d")
+        parsed = parse_datetime(" ".join(text.split()).replace(" UTC", "Z")) or datetime.datetime.strptime(text, "%Y-%m-%d")
     except ValueError as error:
         hint = "use the format 2026-03-01T12:00:00, in TIME_ZONE or with an offset such as +00:00"
         raise CommandError(f"{option} {text}: {hint}") from error

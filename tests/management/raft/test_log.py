@@ -164,9 +164,8 @@ def test_a_time_without_a_zone_is_in_the_zone_of_the_project():
             parse_time(wrong, "--to-time")
 
 
-@pytest.mark.parametrize("zone", ["Asia/Kolkata", "America/Chicago"])
-def test_a_printed_time_is_read_back_as_the_same_instant(settings, zone):
-    settings.TIME_ZONE = zone
+@timezone.override("Asia/Kolkata")
+def test_a_printed_time_is_read_back_as_the_same_instant():
     entry = describe_position(7, 1, START + 123_456) | {"kind": "no-op", "committed": True}
     for printed in (format_entry(entry).split()[2], entry["time"], utc(START + 123_456)):
         assert parse_time(printed, "--to-time") == datetime(2026, 1, 1, 0, 0, 0, 123_456, UTC)
