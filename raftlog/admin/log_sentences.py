@@ -48,9 +48,8 @@ def key_of(change: dict[str, Any]) -> str | None:
     # The key may have had another name when the entry was written, or its name may be unknown.
     if change["operation"] == "insert":
         values = change["values"] or {}
-        value = values.get(
-            pk.column, next(iter(values.values()), None) if model._meta.local_concrete_fields[0] is pk else None
-        )
+        first = next(iter(values.values()), None)
+        value = values.get(pk.column, first if model._meta.local_concrete_fields[0] is pk else None)
     elif len(key := change["key"] or {}) != 1:
         return None
     elif change["operation"] == "add":

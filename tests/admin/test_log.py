@@ -11,6 +11,7 @@ from raftlog import Actor
 from raftlog.apply.failures import Failure
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_apply_result
 from raftlog.apply.transactions.write_set import Addition, Deletes, EndOfCall, Inserts, Statement, Updates
+from raftlog.operations.inspection.entries import Columns
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, SCHEMA, proposal_key
 from raftlog.raft.server.ports import APPLIED
 from tests.admin.log_pages import ACCOUNT, DJANGO_SESSION, NOTE, URL, USER, call, entry, record, text_of
@@ -41,7 +42,7 @@ def bank(pages):
 
 
 def test_each_command_and_transaction_has_a_sentence_with_its_actor_and_outcome(bank):
-    rows = [row.removesuffix(" 18:00:00 2025-12-31") for row in bank.rows()]
+    rows = [row.removesuffix(" 2025-12-31 18:00:00 -0600") for row in bank.rows()]
     assert rows[0] == "9 scheduled bank.pay_in() ada Succeeded"
     assert rows[1] == "6 Changed account 2. – Rejected (conflict)"
     assert rows[2].endswith("raised KeyError: '<x>' User 8 Failed")
@@ -181,6 +182,13 @@ def test_a_large_entry_is_cut_and_names_the_command_that_shows_all(pages):
 def test_the_first_entry_has_no_date(pages):
     pages.payloads.append(NO_OP_PAYLOAD)
     assert pages.rows("?kind=all") == ["1 No-op – – –"]
+
+
+def test_a_renamed_column_is_hidden_only_if_it_may_have_become_a_secret(pages):
+    pages.columns = lambda table, digest: Columns(["id", "code"], [0], former=["code"])
+    pages.payloads.append(entry(Inserts(USER, [[7, "pbkdf2$hash"]]), Inserts(NOTE, [[7, "harmless"]])))
+    assert ("pbkdf2" in pages.markup("1/"), "harmless" in pages.markup("1/")) == (False, True)
+    assert pages.indices("kind=all&q=pbkdf2") == []
 
 
 @pytest.mark.parametrize("knows_columns", [True, False])

@@ -88,6 +88,15 @@ def test_each_entry_is_archived_once_despite_restarts_and_new_leaders(make, stor
     assert schedule.status()["backup"]["archived_index"] == 10
 
 
+def test_a_restored_cluster_archives_its_whole_log_although_it_has_a_backup(make, storage):
+    log = MemoryLog()
+    log.reset_to(LogBase(index=4, term=1, configuration_index=1, configuration=Configuration("f" * 32)))
+    append(log, 3)
+    storage.save(f"shop/{CLUSTER_ID}/snapshot-{6:020d}-20260101T000000Z.raftlog", ContentFile(b""))
+    make(log).archive()
+    assert [(first, last) for first, last, _ in stored(storage)] == [(5, 7)]
+
+
 def test_a_long_log_is_archived_in_several_pieces(make, storage, log, monkeypatch):
     monkeypatch.setattr(module, "PIECE_BYTES", 100)
     monkeypatch.setattr(module, "READ_BYTES", 41)

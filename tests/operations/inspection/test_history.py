@@ -262,7 +262,7 @@ def test_a_gap_in_the_archive_is_never_skipped(five_calls, files):
             next(calls)
 
 
-def test_the_history_continues_across_restores_without_the_calls_that_they_undid(leader, caller, files):
+def test_the_history_continues_across_restores_without_the_calls_that_they_undid(leader, files):
     for name, new_id in [("nail", "d" * 32), ("screw", "e" * 32)]:
         add_item.propose(name=name)
         leader.settle()
@@ -272,7 +272,8 @@ def test_the_history_continues_across_restores_without_the_calls_that_they_undid
         restored = Configuration(
             new_id, {"a": Server("ws://a")}, ("a",), recovered_from=files.store.cluster_id, shared_index=last
         )
-        caller.outcomes(encode_configuration(restored))
+        leader.propose([encode_configuration(restored)], 60, lambda outcomes: None)
+        leader.settle()
         files.store = BackupStore(files.store.storage, load_settings().cluster, new_id)
     add_item.propose(name="bolt")
     leader.settle()

@@ -9,11 +9,11 @@ from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from raftlog.operations.inspection.entries import ALL_VALUES, change_line, describe_entry
 from raftlog.operations.inspection.read_log import columns_of
-from tests.apply.conftest import migrated_sqlite
+from tests.apply.conftest import database, migrated_sqlite
 from tests.apply.warehouse.models import Item
 from tests.commands.conftest import leader
 
-__all__ = ["leader"]  # the fixture
+__all__ = ["database", "leader"]  # fixtures
 
 
 def test_following_the_log_holds_no_transaction_open(tmp_path, django_db_blocker):
@@ -65,8 +65,10 @@ def test_old_entries_keep_their_column_names(leader):
     ]
 
 
-def test_a_table_that_is_older_than_the_log_keeps_its_column_names(leader):
+def test_a_table_that_is_older_than_the_log_keeps_its_column_names(database):
     Item.objects.create(name="nail")
+    with closing(connection.table_reader()) as reader, reader.snapshot() as snapshot:
+        digest = snapshot.table_schema("warehouse_item").digest
     commit("ALTER TABLE warehouse_item RENAME name TO title")
-    [row] = changed_rows(leader, "warehouse_item")
-    assert row["values"]["name"] == "nail"
+    with columns_of("default") as find:
+        assert "name" in find("warehouse_item", digest).names
