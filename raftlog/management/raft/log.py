@@ -145,8 +145,9 @@ def parse_time(text: str | None, option: str) -> datetime.datetime | None:
     """Parse the value of a date and time option. Raises CommandError if it is invalid."""
     if text is None:
         return None
+    normalized = " ".join(text.split()).replace(" UTC", "Z")
     try:
-        parsed = parse_datetime(" ".join(text.split()).replace(" UTC", "Z")) or datetime.datetime.strptime(text, "%Y-%m-%d")
+        parsed = parse_datetime(normalized) or datetime.datetime.strptime(text, "%Y-%m-%d")
     except ValueError as error:
         hint = "use the format 2026-03-01T12:00:00, in TIME_ZONE or with an offset such as +00:00"
         raise CommandError(f"{option} {text}: {hint}") from error
