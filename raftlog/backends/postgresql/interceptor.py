@@ -232,7 +232,8 @@ class StatementInterceptor:
         info = call.info
         runs_code = transaction.current.note_statement(info)
         # A backup does not read temporary tables, and CONCURRENTLY does not block its reads.
-        if info.word in backup_lock.WAITING_STATEMENTS and not (session.has_temporary or "concurrently" in info.words):
+        is_concurrent = isinstance(info, SchemaChangeInfo) and info.is_concurrent
+        if info.word in backup_lock.WAITING_STATEMENTS and not (session.has_temporary or is_concurrent):
             session.run(backup_lock.AWAIT_BACKUP)
         if runs_code:
             in_transaction.run_code(transaction, call)
