@@ -29,7 +29,7 @@ running: ContextVar[DataMigration | None] = ContextVar("raftlog_data_migration",
 def track_data_migrations(*, plan: list[tuple[Migration, bool]] | None = None, **kwargs: Any) -> None:
     """Receiver of pre_migrate. The plan contains the same objects that `migrate` is about to run."""
     for migration, _ in plan or ():
-        migration.operations = [_tracked(each, migration) for each in migration.operations]  # type: ignore[misc]
+        migration.operations = [_tracked(each, migration) for each in migration.operations]
 
 
 def _tracked(operation: Operation, migration: Migration) -> Operation:

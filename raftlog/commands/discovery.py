@@ -98,7 +98,7 @@ def _parse(spec: ModuleSpec) -> ast.Module:
     """Raises ImportError if the module is installed without its source."""
     if spec.origin is None:  # a namespace package
         return ast.parse("")
-    source = getattr(spec.loader, "get_source", lambda name: None)(spec.name)
+    source: str | None = getattr(spec.loader, "get_source", lambda name: None)(spec.name)
     if source is None:
         raise ImportError(spec.name)
     with warnings.catch_warnings(action="ignore"):  # such as an invalid escape sequence in another package

@@ -80,7 +80,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             # The application may have kept the raw connection, and changed the connection's settings after Django's
             # close().
             if not transaction.has_lost_its_file() and transaction.is_reusable():
-                return idle
+                return idle.connection
             transaction.close()
         new: Connection = super().get_new_connection(conn_params)
         new.function_names.clear()  # Django's own functions read no tables
@@ -94,7 +94,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             return
         with self.wrap_database_errors:
             self.local_transaction.prepare_for_reuse()
-        idle_pool.put(self._opened_with, self.connection)
+        idle_pool.put(self._opened_with, self.connection, self.local_transaction)
 
     def _make_connection(self, *args: Any, **kwargs: Any) -> Connection:
         in_memory = self.is_in_memory_db()

@@ -15,32 +15,34 @@ from typing import Final, NamedTuple
 
 from raftlog.backends.sqlite3.connection.raw import Connection
 from raftlog.backends.sqlite3.locks.connection_lock import fork_lock
+from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 
 MAX_IDLE: Final = 16  # for all databases together
 
 
-class _IdleConnection(NamedTuple):
+class IdleConnection(NamedTuple):
     settings: object  # what the connection was opened with
     connection: Connection  # as Django had it, which may be a tracing library's proxy
+    transaction: Transaction
 
 
 # The idle connections, newest last. Hold `fork_lock` to change the list, except in a forked child.
-_idle: list[_IdleConnection] = []
+_idle: list[IdleConnection] = []
 
 
-def put(settings: object, connection: Connection) -> None:
+def put(settings: object, connection: Connection, transaction: Transaction) -> None:
     """Add a connection to the pool, and close the oldest one if the pool is full."""
     with fork_lock:
-        _idle.append(_IdleConnection(settings, connection))
+        _idle.append(IdleConnection(settings, connection, transaction))
     close_all(keep=MAX_IDLE)
 
 
-def take(settings: object) -> Connection | None:
+def take(settings: object) -> IdleConnection | None:
     """Remove and return a connection that was opened with the same settings, or None if there is none."""
     with fork_lock:
         for position in reversed(range(len(_idle))):
             if _idle[position].settings == settings:
-                return _idle.pop(position).connection
+                return _idle.pop(position)
     return None
 
 
@@ -53,7 +55,7 @@ def close_all(keep: int = 0) -> None:
     with fork_lock:
         surplus = [_idle.pop(0) for _ in range(len(_idle) - keep)]
     for idle in surplus:
-        idle.connection.transaction.close()
+        idle.transaction.close()
 
 
 def forked() -> None:
