@@ -140,8 +140,8 @@ def replace_a_member(project):
 
 
 def archived_index(project):
-    backups = json.loads(project.manage("a", "raft", "backup", "--storage", "backups", "--list", "--json"))
-    return backups[-1]["archived_to"] or 0
+    listed = json.loads(project.manage("a", "raft", "backup", "--storage", "backups", "--list", "--json"))
+    return listed["backups"][-1]["archived_to"] or 0
 
 
 def back_up_and_restore(project):
