@@ -131,6 +131,7 @@ class Comparison(Component):
         watch, index = self._watch, arguments["index"]
         held, applied = watch.held, watch.history.last_index
         return {
+            "cluster_id": self._service.state.raft.configuration.cluster_id,
             "applied": applied,
             "value": watch.history.value_at(applied),
             "at": watch.value_at(index),
@@ -321,12 +322,15 @@ class Comparison(Component):
         return sorted(self._service.state.raft.configuration.servers.keys() - {self._node_id})
 
     def _ask(self, peer: str, index: int) -> dict[str, Any] | None:
-        """Return the peer's fingerprint at `index`, or None if the peer does not respond."""
+        """Return the peer's fingerprint at `index`, or None if the peer does not respond.
+
+        After a restore, a node of another cluster may respond at the peer's address. Its answer does not count.
+        """
         try:
             answer: dict[str, Any] = self._ask_peer(peer, "fingerprint", {"index": index})
         except (RaftlogError, OSError):
             return None
-        return answer
+        return answer if answer["cluster_id"] == self._service.state.raft.configuration.cluster_id else None
 
     # For the scan (scan.py)
 

@@ -45,7 +45,7 @@ def made(voters, peers, value=A, monkeypatch=None):
         there, changes = peers[peer]
         values = {START: b"0" * 16, 11: there}
         at = values.get(arguments["index"])
-        return {"applied": 11, "value": there, "at": at, "differences": {}, "diverged": ""} | changes
+        return {"cluster_id": "", "applied": 11, "value": there, "at": at, "differences": {}, "diverged": ""} | changes
 
     comparison = Comparison(Service(voters), machine, ask, reported.append, lambda name, error: None)
     monkeypatch.setattr(comparison, "open_reader", MagicMock)

@@ -27,6 +27,7 @@ from tests.operations.divergence.nodes import START, A, B, C, Service, made
         ("abcde", {"b": (B, {}), "c": (B, {}), "d": (B, {})}, "diverged"),
         ("abc", {"b": (A, {"diverged": "by its own word"}), "c": (A, {})}, "b"),
         ("a", {}, "in sync"),
+        ("abc", dict.fromkeys("bc", (B, {"cluster_id": "restored"})), "in sync"),
     ],
 )
 def test_a_node_has_diverged_if_a_majority_has_another_hash(monkeypatch, voters, peers, expected):
