@@ -15,7 +15,7 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
-from raftlog.client.handling import is_retried, is_unavailable
+from raftlog.client.handling import Retry, handling_of, is_retried, is_unavailable
 from raftlog.exceptions import NotProposed, ProposalError
 from raftlog.exceptions.database import ReadNotConfirmed, TransactionConflict
 
@@ -63,6 +63,8 @@ class Effects:
         self.has_destroyed_file = False
         # The most recent failure of a proposal or a read, if any, even if the exception was caught.
         self.failure: BaseException | None = None
+        # Whether that failure, or an earlier one, may have taken effect.
+        self.has_unknown_outcome = False
 
     def __enter__(self) -> Self:
         self.outer = _effects.get()
@@ -72,6 +74,10 @@ class Effects:
     def __exit__(self, *_: object) -> None:
         _effects.reset(self._token)
         self._can_restart = False  # an asyncio task that the work has started may outlive the work
+
+    def record_failure(self, error: BaseException) -> None:
+        self.failure = error
+        self.has_unknown_outcome |= handling_of(error).retry is Retry.CHECK_FIRST
 
     @property
     def can_retry(self) -> bool:
@@ -172,7 +178,7 @@ def note_failure(error: BaseException) -> None:
     """Record a failed proposal or read, so that the current work knows even if other code swallows the exception."""
     if isinstance(error, ProposalError) or is_unavailable(error):
         for effects in _enclosing():
-            effects.failure = error
+            effects.record_failure(error)
 
 
 def note_server_down(error: Exception) -> None:

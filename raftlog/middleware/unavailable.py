@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import json
 import logging
-from typing import Final
+import sys
+from typing import Any, Final
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
 from django.core.exceptions import BadRequest, PermissionDenied, SuspiciousOperation
+from django.core.signals import got_request_exception
 from django.db import Error
+from django.dispatch import receiver
 from django.http import Http404, HttpRequest, HttpResponse
 from django.template import TemplateDoesNotExist, loader
 from django.utils.html import format_html
@@ -22,7 +25,7 @@ from django.utils.translation import gettext as _
 
 from raftlog.client import waits
 from raftlog.client.effects import Effects
-from raftlog.client.handling import Retry, handling_of, is_unavailable
+from raftlog.client.handling import is_unavailable
 from raftlog.client.request_name import name_of
 from raftlog.client.retry import awrites_watched, writes_watched
 from raftlog.middleware.base import Middleware
@@ -104,6 +107,14 @@ class ServiceUnavailableMiddleware(Middleware):
         return None
 
 
+@receiver(got_request_exception)
+def note_outage(request: HttpRequest | None = None, **kwargs: Any) -> None:
+    """Django turns the exception of another middleware into a response without calling process_exception()."""
+    effects, error = getattr(request, "raftlog_effects", None), sys.exception()
+    if effects is not None and is_unavailable(error):
+        effects.record_failure(error)
+
+
 def as_outage(exception: Exception, effects: Effects) -> BaseException | None:
     """Return the error to report if `exception` means that the database is unavailable, and otherwise None."""
     error: BaseException = exception
@@ -136,7 +147,8 @@ def is_due_to_failure(request: HttpRequest, response: HttpResponse) -> bool:
 
 def unavailable(request: HttpRequest, error: BaseException, effects: Effects) -> HttpResponse:
     """Return the response to a request that failed with an error for which is_unavailable() is true."""
-    is_undone = not (handling_of(error).retry is Retry.CHECK_FIRST or effects.count or effects.has_destroyed_file)
+    effects.record_failure(error)
+    is_undone = not (effects.has_unknown_outcome or effects.count or effects.has_destroyed_file)
     if is_undone:
         title, detail = _("Service temporarily unavailable"), _("Nothing was changed. Please try again.")
     elif request.method in REPEATABLE:

@@ -17,7 +17,7 @@ from django.utils.translation import trans_real
 
 from raftlog.client.node_log import log_for
 from raftlog.commands.decorator import command
-from raftlog.exceptions import CommandNotSupported, NotProposed
+from raftlog.exceptions import CommandNotSupported, DatabaseMissing, NotProposed, OutcomeUnknown
 from tests.client.one_node import one_node, sqlite_settings
 
 
@@ -107,6 +107,20 @@ def missing(request):
     raise Http404
 
 
+def unknown(request):
+    raise OutcomeUnknown("no answer", "")
+
+
+def without_database(get_response):
+    """A middleware on a host whose node has never run."""
+
+    def middleware(request):
+        get_response(request)
+        raise DatabaseMissing
+
+    return middleware
+
+
 def toolbar(get_response):
     """A middleware that runs a query on the way out, by which time the node is down."""
 
@@ -129,7 +143,7 @@ def menu():
 
 
 VIEWS = [write, write_async, propose_async, propose_command, write_then_fail, read, remember]
-VIEWS += [continue_without, fail, too_new, missing]
+VIEWS += [continue_without, fail, too_new, missing, unknown]
 urlpatterns = [path(f"{view.__name__}/", view) for view in VIEWS]
 NODE = []  # the running node, for views
 HTML = {"Accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"}
@@ -283,3 +297,10 @@ def test_a_later_outage_does_not_hide_an_unknown_outcome_or_an_error_of_the_view
     node.unavailable = path == "/fail/"
     node.answer_unknown = lambda payloads: True
     assert client.post(path).status_code == 500
+
+
+@pytest.mark.parametrize(("path", "status"), [("/missing/", 503), ("/unknown/", 500)])
+def test_any_outage_in_a_middleware_is_recognized(node, client, settings, path, status):
+    settings.MIDDLEWARE = [*settings.MIDDLEWARE, f"{__name__}.without_database"]
+    assert client.post(path).status_code == status
+    assert asyncio.run(AsyncClient(raise_request_exception=False).post(path)).status_code == status
