@@ -1,16 +1,14 @@
 """Process pools, task queues and parallel test runners can pass raftlog's exceptions to another process."""
 
 import importlib
-import inspect
 import json
 import pickle
 import re
 
 from raftlog import command
 from raftlog.exceptions import RaftlogError
+from tests.exception_examples import example_of
 from tests.recipes import ROOT
-
-VALUES = {"int": 7, "float": 1.5}
 
 
 def examples():
@@ -21,11 +19,7 @@ def examples():
     kinds = [RaftlogError]
     for kind in kinds:
         kinds += [each for each in kind.__subclasses__() if each.__module__.startswith("raftlog.")]
-        if inspect.isfunction(kind.__init__):
-            parameters = inspect.signature(kind).parameters.values()
-            yield kind(*(VALUES.get(each.annotation, each.name) for each in parameters))
-        else:
-            yield kind("text")
+        yield example_of(kind)
 
 
 def test_every_exception_survives_pickling():

@@ -14,6 +14,7 @@ from raftlog.client.handling import TABLE, Retry, handling_of
 from raftlog.exceptions import PayloadTooLarge, RaftlogError
 from raftlog.exceptions.database import TransactionNotProposed
 from tests.architecture.source import statements
+from tests.exception_examples import example_of
 
 ROOT = Path(raftlog.__file__).parent
 HANDLING = {name: handling for handling, names in TABLE.items() for name in names}
@@ -27,7 +28,7 @@ NOT_IN_VIEWS = {
 
 def fail(request):
     request.META["attempts"].append(None)
-    raise request.META["kind"].__new__(request.META["kind"])
+    raise example_of(request.META["kind"])
 
 
 urlpatterns = [path("", fail)]
