@@ -16,7 +16,8 @@ pytestmark = [pytest.mark.long("usual-project"), pytest.mark.timeout(600)]
 
 INSTRUMENTED = ("asyncio", "django", "logging", "psycopg", "sqlite3", "threading")
 REQUIREMENTS = ["sentry-sdk", "opentelemetry-sdk", *(f"opentelemetry-instrumentation-{name}" for name in INSTRUMENTED)]
-SETTINGS = """
+REQUIREMENTS += ["ddtrace", "elastic-apm", "newrelic"]
+OPENTELEMETRY_AND_SENTRY = """
 import sentry_sdk
 from opentelemetry import trace
 from opentelemetry.instrumentation import asyncio, logging, psycopg, sqlite3, threading
@@ -40,6 +41,22 @@ sqlite3.SQLite3Instrumentor().instrument()
 threading.ThreadingInstrumentor().instrument()
 sentry_sdk.init("http://key@127.0.0.1/1", transport=Discard, traces_sample_rate=1)
 """
+# These three replace each connection and cursor with a proxy. They are set up to send nothing.
+DATADOG = """
+import os
+for name in ("TRACE", "INSTRUMENTATION_TELEMETRY", "REMOTE_CONFIGURATION"):
+    os.environ[f"DD_{name}_ENABLED"] = "false"
+import ddtrace
+ddtrace.patch(psycopg=True, sqlite3=True)
+"""
+ELASTIC = "import elasticapm; elasticapm.instrument()"
+NEW_RELIC = """
+import os
+os.environ["NEW_RELIC_DEVELOPER_MODE"] = "true"
+import newrelic.agent
+newrelic.agent.initialize()
+"""
+SETTINGS = {"opentelemetry": OPENTELEMETRY_AND_SENTRY, "datadog": DATADOG, "elastic": ELASTIC, "newrelic": NEW_RELIC}
 WRITE = """
 from demo_site.bank.models import Account
 for number in range(60):
@@ -56,7 +73,7 @@ for request in range(3):
     connection.close()
 print(sum("COUNT(*)" in statement for statement in settings.STATEMENTS))
 """
-COUNT = "from demo_site.bank.models import Account; print(Account.objects.count())"
+COUNT = "from demo_site.bank.models import Account; print(len(list(Account.objects.iterator())))"
 
 
 @pytest.fixture(scope="module")
@@ -69,7 +86,7 @@ def libraries(tmp_path_factory):
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])
-def cluster(request, libraries, tmp_path):
+def cluster(request, libraries, tracer, tmp_path):
     options = {"settings_module": "traced", "options": SMALL}
     with contextlib.ExitStack() as stack:
         if request.param == "postgresql":
@@ -78,16 +95,18 @@ def cluster(request, libraries, tmp_path):
         else:
             base = "orm_settings"
             cluster = HostCluster(3, tmp_path, **options)
-        (tmp_path / "traced.py").write_text(f"from tests.processes.{base} import *\n{SETTINGS}")
+        (tmp_path / "traced.py").write_text(f"from tests.processes.{base} import *\n{SETTINGS[tracer]}")
         for host in stack.enter_context(cluster):
             host.environment["PYTHONPATH"] += f"{os.pathsep}{libraries}{os.pathsep}{tmp_path}"
         cluster.begin()
         yield cluster
 
 
-def test_queries_are_traced_and_snapshots_repair_and_backups_work(cluster, tmp_path):
+@pytest.mark.parametrize("tracer", SETTINGS)
+def test_queries_snapshots_repair_and_backups_work(cluster, tracer, tmp_path):
     follower = cluster.followers[0]
-    assert follower.shell(TRACED_QUERIES) == "6"
+    if tracer == "opentelemetry":
+        assert follower.shell(TRACED_QUERIES) == "6"
     follower.shell(WRITE)
     cluster.wait_for(
         lambda found: all(status and status["first_index"] > 1 for status in found.values()), TIMEOUT, "compaction"

@@ -96,15 +96,15 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         self.isolation_level = level or IsolationLevel.READ_COMMITTED
         connection = guarded.Connection.connect(**conn_params, autocommit=True)
         connection.isolation_level = level
-        return self._intercept(connection)
+        self._intercept(connection.unwrapped())
+        return connection
 
-    def _intercept(self, connection: guarded.Connection) -> guarded.Connection:
+    def _intercept(self, connection: guarded.Connection) -> None:
         connection.server_cursor_factory = guarded.guarded_class(psycopg.ServerCursor)
         parameters = {name: value for name, value in self.get_connection_params().items() if name != "autocommit"}
         transaction = Transaction(connection, log_for(self.alias), parameters, max_bytes=max_transaction_bytes())
         connection.local_transaction = transaction
         connection.interceptor = StatementInterceptor(transaction)
-        return connection
 
     def _chosen_isolation_level(self) -> IsolationLevel | None:
         options = self.settings_dict["OPTIONS"]
@@ -118,8 +118,9 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     def _prepare_cursor(self, cursor: Any) -> Any:
         """Django creates a named cursor from a class of its own, whichever backend's create_cursor() was called."""
-        if self._is_replicated and isinstance(cursor, psycopg.Cursor | psycopg.ServerCursor):
-            cursor.__class__ = guarded.guarded_class(type(cursor))
+        is_unguarded = self._is_replicated and not isinstance(cursor, guarded.GuardedCursor)
+        if is_unguarded and isinstance(cursor, psycopg.Cursor | psycopg.ServerCursor):
+            cursor.__class__ = guarded.guarded_class(cursor.__class__)  # type() would give the class of a proxy
         return super()._prepare_cursor(cursor)
 
     def connect(self) -> None:
@@ -205,7 +206,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def _configure_connection(self, connection: Any) -> Any:
         """A pool calls this from its own thread for each new connection."""
         if self._is_replicated and not hasattr(connection, "interceptor"):
-            self._intercept(connection)
+            self._intercept(connection.unwrapped())
         with staleness.local_reads():
             return super()._configure_connection(connection)  # type: ignore[misc]
 

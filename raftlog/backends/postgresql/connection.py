@@ -111,6 +111,10 @@ class Connection(WatchedConnection, psycopg_internals.HookedConnection):
     local_transaction: Transaction
     interceptor: StatementInterceptor
 
+    def unwrapped(self) -> Connection:
+        """Return the connection itself, even if this is called through a tracing library's proxy."""
+        return self
+
     @property
     def _is_intercepted(self) -> bool:
         return hasattr(self, "local_transaction")
