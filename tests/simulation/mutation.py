@@ -10,6 +10,8 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
+from tests.simulation.faults import names_of
+
 Patch = tuple[Any, str, Any]  # object, attribute, replacement
 
 
@@ -21,13 +23,13 @@ class Mutation:
     bug: str
     patches: Callable[[], list[Patch]]
     workload: str = "kv"  # of the simulation that finds it
-    # For a bug of leases: the only fault of that run, so that the bug stays easy to find when the protocol changes.
+    # The only fault of that run, if any, so that the bug stays easy to find when the protocol changes.
     fault: str = ""
 
     @property
     def leases(self) -> bool:
         """Whether that run has leases."""
-        return bool(self.fault)
+        return bool(self.fault) and self.fault not in names_of("applications")
 
 
 MUTATIONS: Final[dict[str, Mutation]] = {}

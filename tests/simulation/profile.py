@@ -87,11 +87,11 @@ def draw_features(rng: random.Random, profile: Profile) -> None:
         profile.features += ("old-disks",)
 
 
-def draw_application_faults(rng: random.Random, profile: Profile) -> None:
+def draw_application_faults(rng: random.Random, profile: Profile, *, is_targeted: bool) -> None:
     """For the workload on SQLite: stop applications, and cut off lock holders and leaders (sql/faults.py)."""
     profile.features = ("applications",)
-    profile.events_per_action = rng.choice((100.0, 250.0, 600.0))
-    if rng.random() < 0.5:  # without other faults, many more transactions overlap
+    profile.events_per_action = 250.0 if is_targeted else rng.choice((100.0, 250.0, 600.0))
+    if is_targeted or rng.random() < 0.5:  # without other faults, many more transactions overlap
         profile.faults, profile.network.drop, profile.network.slow = [], 0.0, 0.0
         profile.network.max_delay = min(profile.network.max_delay, 0.02)
 

@@ -70,7 +70,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     parser.add_argument("--without", type=numbers, default=[], help="leave out the planned faults of these numbers")
     parser.add_argument("--leases", action=argparse.BooleanOptionalAction, help="by default, most seeds have them")
-    parser.add_argument("--fault", choices=names_of("leases"), default="", help="with leases: no fault but this one")
+    parser.add_argument("--fault", choices=names_of("leases", "applications"), default="", help="no fault but this one")
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--trace", metavar="FILE", help="write every event of a single seed")
     parser.add_argument("--html", metavar="FILE", help="write the timeline of a history that is not linearizable")

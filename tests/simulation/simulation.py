@@ -116,7 +116,7 @@ class Simulation:
         if options.workload == "kv":
             draw_features(self.rng("features"), self.profile)
         else:
-            draw_application_faults(self.rng("features"), self.profile)
+            draw_application_faults(self.rng("features"), self.profile, is_targeted=self._targets_applications)
         self.node_ids = [f"n{number}" for number in range(1, options.nodes + 1)]
         if self.rng("has leases").random() < LEASE_SHARE if options.leases is None else options.leases:
             draw_leases(self.rng("leases"), self.profile, [options.fault] if options.fault else names_of("leases"))
@@ -153,11 +153,16 @@ class Simulation:
         self.faults = [fault for fault in self._plan() if fault.number not in options.without]
         self.trace("seed", str(seed))
 
+    @property
+    def _targets_applications(self) -> bool:
+        """Whether the run's only fault is one of sql/faults.py."""
+        return self.options.fault in names_of("applications")
+
     def _plan(self) -> list[PlannedFault]:
         """Faults, and what operators do besides."""
         profile, events = self.profile, self.options.events
         plan = plan_faults(self.rng("faults"), profile.faults, profile.events_per_fault, events)
-        actions = names_of(*profile.features)
+        actions = [self.options.fault] if self._targets_applications else names_of(*profile.features)
         plan += plan_faults(self.rng("actions"), actions, profile.events_per_action, events, len(plan))
         rng = self.rng("lease faults")
         plan += plan_faults(rng, profile.lease_faults, profile.events_per_lease_fault, events, len(plan))

@@ -23,7 +23,9 @@ def _loop_reads_unconfirmed() -> list[Patch]:
     return [(freshness, "wait", lambda log: None)]
 
 
-@mutation("grant-always-fresh", "a deposed leader's grant counts as a confirmed read", workload="sql")
+@mutation(
+    "grant-always-fresh", "a deposed leader's grant counts as a confirmed read", workload="sql", fault="depose-leader"
+)
 def _grant_always_fresh() -> list[Patch]:
     return [(Coordinator, "_leads", lambda self, report: True)]
 
