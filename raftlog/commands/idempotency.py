@@ -18,10 +18,13 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 import msgspec
+from django.db import IntegrityError, connections
 
 from raftlog.apply.metadata.tables import IdempotencyKey
+from raftlog.client import effects
 from raftlog.commands.codec import Keyed
 from raftlog.exceptions import IdempotencyKeyReused
+from raftlog.exceptions.database import TransactionConflict, UniqueConflict
 
 KEY_TTL: Final = 24 * 3600 * 1_000_000  # microseconds of log time after which a key may be reused
 MAX_KEYS: Final = 100_000  # beyond this, the oldest keys are removed
@@ -33,6 +36,7 @@ class Recorded(NamedTuple):
     """The operation recorded under a key."""
 
     result: bytes
+    log_time: int
     has_expired: bool
 
 
@@ -49,26 +53,39 @@ def find(alias: str, keyed: Keyed, log_time: int) -> Recorded | None:
         return None
     digest, recorded_at, result = found[0]
     if log_time - recorded_at > KEY_TTL:
-        return Recorded(b"", has_expired=True)
+        return Recorded(b"", recorded_at, has_expired=True)
     if bytes(digest) != keyed.digest:
         raise IdempotencyKeyReused(
             f"the idempotency key {keyed.key!r} was used before for a different operation or with different "
             "arguments. Nothing was done. Give each operation its own key"
         )
-    return Recorded(bytes(result), has_expired=False)
+    return Recorded(bytes(result), recorded_at, has_expired=False)
 
 
 def record(alias: str, keyed: Keyed, before: Recorded | None, *, log_time: int, result: bytes) -> None:
     """Record an operation, in the transaction of its changes. `before`: the result of find(), which may have expired.
 
-    Raises IntegrityError if another transaction has recorded the key meanwhile.
+    Raises UniqueConflict if another transaction has recorded the key meanwhile.
     """
-    rows = IdempotencyKey.objects.using(alias)
     pk = row_id(keyed.scope, keyed.key)
     if before is not None:
-        rows.filter(pk=pk).delete()
+        _delete(alias, "id = %s AND log_time = %s", pk, before.log_time)
     row = IdempotencyKey(pk, keyed.scope, keyed.key, keyed.digest, log_time, result)
-    rows.bulk_create([row])
+    try:
+        IdempotencyKey.objects.using(alias).bulk_create([row])
+    except TransactionConflict:
+        raise
+    except IntegrityError as error:
+        effects.note_conflict()
+        raise UniqueConflict(
+            f"the idempotency key {keyed.key!r} is in use by a concurrent transaction. Retry this transaction"
+        ) from error
+
+
+def _delete(alias: str, condition: str, *parameters: str | int) -> None:
+    """QuerySet.delete() may delete by primary key alone, and so delete a key that a rival has just recorded again."""
+    with connections[alias].cursor() as cursor:
+        cursor.execute(f"DELETE FROM {IdempotencyKey._meta.db_table} WHERE {condition}", parameters)
 
 
 # Expiry
@@ -93,7 +110,7 @@ def expired(alias: str, log_time: int) -> int | None:
 
 
 def forget_expired(alias: str, log_time: int) -> None:
-    """Remove old keys from within a command."""
+    """Remove the oldest keys that are due."""
     upto = expired(alias, log_time)
     if upto is not None:
-        IdempotencyKey.objects.using(alias).filter(log_time__lte=upto).delete()
+        _delete(alias, "log_time <= %s", upto)

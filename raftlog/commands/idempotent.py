@@ -16,10 +16,10 @@ from types import TracebackType
 from typing import Any, Final, ParamSpec, TypeVar
 
 from asgiref.sync import iscoroutinefunction
-from django.db import DatabaseError, IntegrityError, connections, transaction
+from django.db import DatabaseError, connections, transaction
 
 from raftlog.apply.introspection import is_inside_transaction
-from raftlog.client import effects, propose
+from raftlog.client import propose
 from raftlog.client.retry import retry_on_conflict
 from raftlog.commands import codec
 from raftlog.commands.arguments import signature_of
@@ -27,7 +27,7 @@ from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.registry import MAX_RESULT_BYTES
 from raftlog.commands.values import ValueType
 from raftlog.exceptions import InvalidArguments, ProposalError
-from raftlog.exceptions.database import TransactionConflict, UniqueConflict
+from raftlog.exceptions.database import TransactionConflict
 from raftlog.utils import clock
 
 logger = logging.getLogger("raftlog.backends")
@@ -94,15 +94,7 @@ class Request:
             )
         # Log time stands still between entries. After a quiet day, a key with that time would expire at its own commit.
         now = max(self._log_time, clock.wall_microseconds())
-        try:
-            idempotency.record(self._alias, self._keyed, self._before, log_time=now, result=self._recorded)
-        except TransactionConflict:
-            raise
-        except IntegrityError as error:
-            effects.note_conflict()
-            raise UniqueConflict(
-                f"the idempotency key {self.key!r} is in use by a concurrent transaction. Retry this transaction"
-            ) from error
+        idempotency.record(self._alias, self._keyed, self._before, log_time=now, result=self._recorded)
 
     def _decode_result(self) -> None:
         """Decode the recorded result. The first run also decodes, in order to see the same value as a repeat."""
@@ -252,14 +244,9 @@ def log_time(alias: str) -> int:
 
 def _forget_expired(alias: str) -> None:
     """Delete expired keys. This runs after the caller's transaction, which must not depend on these rows."""
-    from raftlog.apply.metadata.tables import IdempotencyKey
     from raftlog.commands import idempotency
 
     try:
-        upto = idempotency.expired(alias, log_time(alias))
-        if upto is not None:
-            rows = IdempotencyKey.objects.using(alias)
-            ids = list(rows.filter(log_time__lte=upto).values_list("pk", flat=True)[: idempotency.FORGOTTEN_AT_ONCE])
-            rows.filter(pk__in=ids).delete()
+        idempotency.forget_expired(alias, log_time(alias))
     except (DatabaseError, ProposalError) as error:  # a conflict, for example; the caller's transaction has committed
         logger.info("expired idempotency keys will be deleted by a later transaction: %s", error)

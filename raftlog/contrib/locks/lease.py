@@ -114,7 +114,7 @@ def guard(resource: str, token: int) -> None:
     """Record that the holder of `token` is changing `resource`, unless a later holder already has.
 
     Call this function in the transaction or command that changes the resource, so that the check and the change commit
-    together. The token is stored in a row, so two transactions that pass the check concurrently conflict.
+    together. The token is stored in a row, which stays locked until the transaction ends.
 
     Args:
         resource: A name of your choice, of up to 200 characters.
@@ -136,11 +136,9 @@ def guard(resource: str, token: int) -> None:
             f"guard({resource!r}, …) was called outside a transaction. Move it into the atomic() block on "
             f"DATABASES[{alias!r}] that changes the resource"
         )
-    newest = NewestToken.objects.select_for_update().filter(resource=resource).first()
-    if newest is None:
-        NewestToken.objects.create(resource=resource, token=token)
-    elif newest.token > token:
+    newest, _ = NewestToken.objects.select_for_update().get_or_create(resource=resource, defaults={"token": token})
+    if newest.token > token:
         late = f"token {token} is older than token {newest.token}, which belongs to a later holder of the lock"
         raise StaleToken(f"{resource}: {late}. Stop this work, or acquire the lock again")
-    elif newest.token < token:
+    if newest.token < token:
         NewestToken.objects.filter(resource=resource).update(token=token)
