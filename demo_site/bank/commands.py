@@ -35,7 +35,7 @@ def transfer(*, source: str, target: str, amount: int, reference: str = "") -> i
         raise ValueError(f"amount is {amount}; it must be at least 1")
     if source == target:
         raise ValueError(f"{source} is both source and target")
-    payer = Account.objects.get(name=source)
+    payer = Account.objects.select_for_update().get(name=source)
     payee = Account.objects.get(name=target)
     if payer.balance < amount:
         raise NotEnoughMoney(f"{source} has {payer.balance}, less than {amount}")

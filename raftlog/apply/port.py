@@ -9,6 +9,7 @@ This module has no models, because backends are imported before Django's apps ar
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Any, Protocol
 
@@ -113,15 +114,27 @@ class TransactionPort:
         raise NotImplementedError
 
 
+class Blocked(BaseException):
+    """Ends a call that may wait no longer for a lock. A function's `except Exception` must not handle this."""
+
+
 class GroupPort:
     """The open transaction in which a worker runs a group of calls, each in a savepoint (commands/group.py).
 
     Called by the connection's thread. Methods raise Django's database errors.
     """
 
-    def savepoint(self) -> AbstractContextManager[None]:
-        """Like atomic(), around one call and its end_call(). Sets `needs_rollback` if it cannot roll back."""
-        raise NotImplementedError
+    blocker = ""  # describes the transaction for which the latest call could wait no longer. The group must then end
+    waited = 0.0  # seconds for which the calls have waited for locks
+    # Gets each increase of `waited`, during the wait. The worker sets this.
+    on_lock_wait: Callable[[float], None] = staticmethod(lambda seconds: None)
+
+    def limiting_lock_waits(self, wait_until: float) -> AbstractContextManager[None]:
+        """Wrap one call, which may briefly wait for locks, but not beyond `wait_until` on the monotonic clock.
+
+        At the limit, `blocker` is set, and the statement and end_call() raise Blocked (rule: blocked calls).
+        """
+        return contextlib.nullcontext()
 
     def end_call(self, position: int) -> None:
         """Check the deferred constraints as a commit would, and attribute the latest changes to this call."""
@@ -150,13 +163,16 @@ class GroupPort:
 class BackendPort:
     """One thread's connection to a database."""
 
-    def begin_group(self, *, locks_tables: bool) -> GroupPort:
+    def begin_group(self, term: int) -> GroupPort:
         """Begin a command worker's transaction, as the first thing inside atomic(). Raises Django's database errors.
 
-        No transaction may change a row that this transaction has read and then writes. On PostgreSQL, such a change
-        makes this one conflict, unless it `locks_tables`.
+        Waits until the previous group of the leader's `term` has ended.
         """
         raise NotImplementedError
+
+    def has_failed_statement(self) -> bool:
+        """PostgreSQL: whether the open transaction accepts nothing but a rollback, because of an error."""
+        return False
 
     def holds_write_lock(self) -> bool:
         """SQLite: whether this connection holds the cluster's write lock between transactions, for a schema editor."""

@@ -41,6 +41,7 @@ TABLE: Final[dict[Handling, tuple[str, ...]]] = {
         "Overloaded",
         "LeaderBusy",
         "WriteLockHeld",
+        "CommandBlocked",
         "NodeCannotApply",
         "NodeUnavailable",
         "NodeSilent",

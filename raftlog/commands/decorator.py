@@ -6,7 +6,9 @@ from collections.abc import Callable, Iterable
 from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, cast, overload
 
 from asgiref.sync import sync_to_async
+from django.db import transaction
 
+from raftlog.client.propose import limits
 from raftlog.commands import propose as proposing
 from raftlog.commands import schedule as scheduling
 from raftlog.commands.context import CommandContext
@@ -20,12 +22,15 @@ R = TypeVar("R")
 class Command(CommandFunction, Generic[P, R]):
     """A function that the leader runs in a transaction, as returned by `@command`.
 
-    Use `propose()` to replicate a call, or `schedule()` to have the call run later. In a unit test or another command,
-    call the command directly.
+    Use `propose()` to replicate a call, or `schedule()` to have the call run later.
+
+    A direct call runs the function in `atomic()`, in the calling thread. Outside a command, that is an ordinary
+    transaction: it does not take turns with calls, is not in the history, and must lock the rows that it relies on.
     """
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        return cast("R", self.function(*args, **kwargs))
+        with transaction.atomic(using=limits().alias):
+            return cast("R", self.function(*args, **kwargs))
 
     def propose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Replicate a call to this command and return its result.
@@ -129,7 +134,8 @@ class ContextCommand(Command[P, R]):
     """A command that is declared with `takes_context=True`. A direct call passes the context first."""
 
     def __call__(self, context: CommandContext, /, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
-        return cast("R", self.function(context, *args, **kwargs))
+        with transaction.atomic(using=limits().alias):
+            return cast("R", self.function(context, *args, **kwargs))
 
 
 class BoundCommand(Generic[P, R]):

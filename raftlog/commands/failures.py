@@ -21,6 +21,7 @@ from raftlog.apply.failures import Failure, describe_failure, read_failure, stor
 from raftlog.commands.exception_state import encode_state, rebuild
 from raftlog.conf import load_settings
 from raftlog.exceptions import (
+    CommandBlocked,
     CommandCrashed,
     CommandFailed,
     CommandNotSupported,
@@ -39,7 +40,7 @@ _FIX_OR_DECLARE: Final = "Fix it, or list the exception in raises=[…]"
 # These keep their type without being declared.
 _KEPT: Final[dict[str, type[Exception]]] = {
     type_name(kind): kind
-    for kind in (IntegrityError, DataError, IdempotencyKeyReused, NotMigrated, CommandNotSupported)
+    for kind in (IntegrityError, DataError, IdempotencyKeyReused, NotMigrated, CommandNotSupported, CommandBlocked)
 }
 # The failures of a call whose worker has ended.
 _STOPPED: Final = {type_name(kind): kind for kind in (CommandTimedOut, CommandCrashed)}

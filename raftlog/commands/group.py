@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from raftlog.apply.failures import is_deadlock, is_infrastructure, is_refusal
 from raftlog.apply.metadata.sessions import read_sessions
-from raftlog.apply.port import GroupPort, port_of
+from raftlog.apply.port import Blocked, GroupPort, port_of
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord
 from raftlog.client.handling import Retry, handling_of
 from raftlog.commands import codec, scheduled
@@ -27,7 +27,7 @@ from raftlog.commands.failures import encode_failure
 from raftlog.commands.hooks import Hook, hook_threads
 from raftlog.commands.registry import CommandFunction, Registry, registry
 from raftlog.commands.runner import Ended, UnbalancedAtomic, failed, find_command, run_call
-from raftlog.exceptions import CommandNotSupported, RaftlogError
+from raftlog.exceptions import CommandBlocked, CommandNotSupported, RaftlogError
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.raft.consensus.entries import HEADER_BYTES, client_header
 from raftlog.raft.server.calls import Call, CallBatch
@@ -39,8 +39,7 @@ from raftlog.utils.redaction import error_without_values
 # long.
 GROUP_TIME: Final = 0.05
 MAX_RESULT_BYTES: Final = 1 << 20  # likewise, of the results so far
-OPTIMISTIC_ATTEMPTS: Final = 5  # of a call that conflicts with transactions, before the worker locks all tables
-MAX_ATTEMPTS: Final = 20  # after which a conflict is the call's result
+MAX_ATTEMPTS: Final = 20  # after which a deadlock or a serialization failure is the call's result
 
 # Wraps the project's code of one call, to enforce the call's time limit. The function gets the call, its command and
 # the transaction.
@@ -50,7 +49,7 @@ Watch = Callable[[Call, CommandFunction, GroupPort], AbstractContextManager[None
 class Report(msgspec.Struct, array_like=True):
     """What a worker tells its node after an attempt at a batch."""
 
-    calls: list[Call] = []  # the calls whose `attempts`, `failure` or `deadline` have changed
+    calls: list[Call] = []  # the calls whose `attempts`, `blocker`, `failure` or `deadline` have changed
     problem: str = ""  # why no call can commit at the moment, or ""
     # Whether the process must run no more calls, because an atomic() block that a call has left open may end in any.
     is_last: bool = False
@@ -88,9 +87,11 @@ class Group:
         self._watch = watch
         self._commands = commands
         self._records: list[CallRecord] = []
+        self._result_bytes = 0
         self._started: list[_Started] = []  # the calls whose functions have run
         self._hooks: list[list[Hook]] = []  # for each call that has any
         self._obsolete: list[Call] = []  # scheduled calls that are no longer due
+        self._blocked: list[Call] = []  # the call that has ended the group by waiting for a lock, if any
         self._needs_new_connection = False
 
     def run(self) -> Report:
@@ -108,56 +109,66 @@ class Group:
             return self._after_transaction_has_failed(error)
         finally:
             self._close_connections()
-        return Report([replace(call, deadline=0.0) for call in self._obsolete])
+        return Report([replace(call, deadline=0.0, blocker="") for call in self._obsolete] + self._blocked)
 
     # In the transaction
 
     def _run_calls(self) -> None:
         self._connection.clean_savepoints()  # with the same names as in the last group, their statements are cached
-        attempts = self._batch.calls[0].attempts
-        # Every other attempt does without the locks, which a long transaction may keep the attempt from getting.
-        port = port_of(self._connection).begin_group(locks_tables=attempts >= OPTIMISTIC_ATTEMPTS and attempts % 2 == 1)
+        port = port_of(self._connection).begin_group(self._batch.term)
         ends_at = clock.monotonic() + GROUP_TIME
-        log_time, result_bytes = self._batch.log_time, 0
+        log_time, wait_until = self._batch.log_time, self._batch.wait_until
         with read_sessions(self._connection) as sessions:
             for call in self._batch.calls:
-                if self._records and (clock.monotonic() > ends_at or result_bytes > MAX_RESULT_BYTES):
+                # A wait does not count, so that the calls that have queued for the same lock can share it.
+                is_late = clock.monotonic() - port.waited > ends_at
+                if self._records and (is_late or self._result_bytes > MAX_RESULT_BYTES):
                     break
                 if self._records and not port.can_continue():
                     break
-                if call.is_scheduled and not scheduled.is_due(self._connection.alias, call, log_time):
-                    self._obsolete.append(call)
-                elif not call.is_scheduled and sessions.lookup(client_header(call.payload), log_time) is not None:
+                if not call.is_scheduled and sessions.lookup(client_header(call.payload), log_time) is not None:
                     self._record(call, SKIPPED, b"", port)
-                elif call.failure:
-                    self._record(call, FAILED, call.failure, port)
-                elif clock.monotonic() < call.deadline:
-                    result_bytes += self._run_call(call, port)
+                    continue
+                with suppress(Blocked), port.limiting_lock_waits(wait_until):
+                    self._handle(call, port)
+                if port.blocker:
+                    self._blocked.append(replace(call, blocker=port.blocker))
+                    break
+                wait_until = 0.0  # a later call would wait while holding the locks of the earlier ones
         if self._records:
             port.attach(CallGroup(self._batch.term, self._records))
 
-    def _run_call(self, call: Call, port: GroupPort) -> int:
-        """Run and record a call. Returns the size of the result. Raises _RollBack."""
+    def _handle(self, call: Call, port: GroupPort) -> None:
+        """Run a call, unless it has ended already. Raises _RollBack, and Blocked after rolling back a savepoint."""
+        if call.is_scheduled and not scheduled.lock_if_due(self._connection.alias, call, self._batch.log_time):
+            self._obsolete.append(call)
+        elif call.failure:
+            self._record(call, FAILED, call.failure, port)
+        elif call.must_give_up(clock.monotonic()):
+            self._record(call, FAILED, encode_failure(_blocked_error(call)), port)
+        elif clock.monotonic() < call.deadline:
+            self._run_call(call, port)
+
+    def _run_call(self, call: Call, port: GroupPort) -> None:
         try:
             command, body = find_command(self._commands, call.payload[HEADER_BYTES:])
         except CommandNotSupported as error:
             # This is a result like any other, so that a copy of the call that was sent earlier cannot commit.
             self._record(call, FAILED, encode_failure(error), port)
-            return 0
+            return
         self._started.append(_Started(call, command))
         context = CommandContext(command=command.name, term=self._batch.term, log_time=self._batch.log_time)
         end_call = partial(port.end_call, len(self._records))
-        alias, savepoint = self._connection.alias, port.savepoint()
-        if call.is_scheduled:
-            savepoint = scheduled.removing(alias, call, savepoint)
         with self._watch(call, command, port):
-            ended = run_call(alias, command, body, context, savepoint, end_call, is_scheduled=call.is_scheduled)
+            ended = run_call(self._connection.alias, call, command, body, context, end_call)
         self._needs_new_connection |= port.has_changed_session()
         self._check_transaction(call, ended, port)
+        if port.blocker:
+            self._started.pop()
+            raise Blocked
         self._record(call, ended.status, ended.result, port, command.name, is_repeat=ended.is_repeat)
         if ended.hooks:
             self._hooks.append(ended.hooks)
-        return len(ended.result)
 
     def _check_transaction(self, call: Call, ended: Ended, port: GroupPort) -> None:
         """Raise _RollBack if the call's failure cannot be committed in this transaction, or must not be.
@@ -173,9 +184,12 @@ class Group:
         except Exception as fatal_error:
             if _is_outage(fatal_error):
                 raise
-            raise _RollBack(ended.error) from None
+            is_consequence = isinstance(ended.error, transaction.TransactionManagementError)
+            raise _RollBack(fatal_error if is_consequence else ended.error) from None
         if self._connection.needs_rollback or self._connection.closed_in_transaction:
             raise _RollBack(ended.error)
+        if port.blocker:
+            return
         if call.attempts < MAX_ATTEMPTS and _is_conflict(ended.error):
             raise _RollBack(ended.error, is_conflict=True)
         if call.is_scheduled and port.has_changed_session():  # the connection may be unable to record the failure
@@ -185,11 +199,12 @@ class Group:
         self, call: Call, status: int, result: bytes, port: GroupPort, name: str = "", *, is_repeat: bool = False
     ) -> None:
         if call.is_scheduled and status == FAILED:
-            with port.savepoint():
+            with transaction.atomic(using=self._connection.alias):
                 scheduled.record_failure(self._connection.alias, call, result, self._batch.log_time)
                 port.end_call(len(self._records))
         header, body = call.payload[:HEADER_BYTES], call.payload[HEADER_BYTES:]
         name = name or codec.name_of_command(body)
+        self._result_bytes += len(result)
         self._records.append(CallRecord(header, name, b"" if status == SKIPPED else body, status, result, is_repeat))
 
     # After a rollback
@@ -203,9 +218,7 @@ class Group:
     def _after_transaction_has_failed(self, error: Exception) -> Report:
         """The transaction could not begin, or could not commit."""
         if not self._started or _is_outage(error) or self._is_fault_of_server(error):
-            first = self._batch.calls[0]
-            changed = [_with_another_attempt(first)] if first.attempts >= OPTIMISTIC_ATTEMPTS else []
-            return Report(changed, error_without_values(f"{type(error).__name__}: {error}"))
+            return Report(problem=error_without_values(f"{type(error).__name__}: {error}"))
         if len(self._started) > 1 or (_is_conflict(error) and self._started[0].call.attempts < MAX_ATTEMPTS):
             return Report([_with_another_attempt(started.call) for started in self._started])
         return self._fail(self._started[0], error)
@@ -218,7 +231,7 @@ class Group:
         ended = failed(started.command, error, is_scheduled=started.call.is_scheduled)
         if ended.hooks:
             hook_threads.submit(ended.hooks)
-        return Report([replace(started.call, failure=ended.result)])
+        return Report([replace(started.call, failure=ended.result, blocker="")])
 
     def _close_connections(self) -> None:
         """Treat the other aliases as Django does after a request. The replicated one stays open if it is clean."""
@@ -233,7 +246,15 @@ class Group:
 
 
 def _with_another_attempt(call: Call) -> Call:
-    return replace(call, attempts=call.attempts + 1)
+    return replace(call, attempts=call.attempts + 1, blocker="")
+
+
+def _blocked_error(call: Call) -> CommandBlocked:
+    name = codec.name_of_command(call.payload[HEADER_BYTES:])
+    return CommandBlocked(
+        f"the command {name!r} needs a lock of {call.blocker}, which was not released within the call's timeout. "
+        "Nothing was changed. Try again once that transaction has ended"
+    )
 
 
 def _is_conflict(error: BaseException) -> bool:

@@ -5,7 +5,7 @@ A call returns once the command has been applied to this host's database, or rai
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from asgiref.sync import sync_to_async
 from django.db import connections
@@ -24,6 +24,12 @@ from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, decod
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
 from raftlog.utils import forks
+
+_CALL_DIRECTLY: Final = (
+    "The admin's forms always open a transaction. There, call the command directly, without .propose: it is then "
+    "part of your transaction, does not take turns with calls, is not in the history, and must lock its rows with "
+    "select_for_update(). "
+)
 
 
 def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
@@ -52,7 +58,7 @@ def _entry(
 ) -> EntryProposal:
     """Validate and encode the call. If this raises, nothing was proposed."""
     alias, default_timeout, max_bytes, *_ = limits()
-    refuse_inside_transaction(alias, command.name)
+    refuse_inside_transaction(alias, command.name, alternative=_CALL_DIRECTLY)
     body = command.encode(given, max_bytes, key or (next_key() if command.auto_idempotency_key else None))
     seconds = timeout
     if seconds is None:
@@ -62,8 +68,8 @@ def _entry(
     return EntryProposal(body, seconds, waits_for_progress=timeout is None)
 
 
-def refuse_inside_transaction(alias: str, name: str) -> None:
-    """Raise InsideTransaction if proposing would deadlock the caller."""
+def refuse_inside_transaction(alias: str, name: str, alternative: str = "") -> None:
+    """Raise InsideTransaction if proposing would deadlock the caller. `alternative` is added to the advice."""
     if in_command.get():
         raise InsideTransaction(
             f"{name}: a command cannot propose another command, which could only run after it. Call the other command "
@@ -78,8 +84,8 @@ def refuse_inside_transaction(alias: str, name: str) -> None:
     if connection.in_atomic_block if inline_proposer() is None else is_inside_transaction(connection):
         raise InsideTransaction(
             f"{name}: this thread has an open transaction on DATABASES[{alias!r}], which would block the proposal. "
-            "Propose before or after the atomic block, or mark the view with @transaction.non_atomic_requests. In "
-            "tests, use the raft_inline fixture or RaftInlineTestCase"
+            "Propose before or after the atomic block, or mark the view with @transaction.non_atomic_requests. "
+            f"{alternative}In tests, use the raft_inline fixture or RaftInlineTestCase"
         )
 
 

@@ -1,4 +1,4 @@
-"""Runs one call of a command, in a savepoint. Whatever the function returns or raises becomes the call's result.
+"""Runs one call of a command, in atomic(). Whatever the function returns or raises becomes the call's result.
 
 The worker (group.py) and a project's tests (testing/inline.py) both use this.
 """
@@ -10,7 +10,7 @@ import decimal
 import os
 import traceback
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from contextvars import Context
 from functools import partial
 from typing import Any, Final, NamedTuple
@@ -19,9 +19,10 @@ import msgspec
 from django.db import DatabaseError, connections, transaction
 
 from raftlog.apply.failures import lacks_schema
+from raftlog.apply.port import BackendPort
 from raftlog.client import actor
 from raftlog.client.in_command import in_command
-from raftlog.commands import codec, failures, idempotency
+from raftlog.commands import codec, failures, idempotency, scheduled
 from raftlog.commands.codec import CommandBody
 from raftlog.commands.context import CommandContext, time_of_call
 from raftlog.commands.hooks import Hook
@@ -30,12 +31,9 @@ from raftlog.commands.other_databases import other_databases_read_only
 from raftlog.commands.registry import CommandFunction, Registry
 from raftlog.commands.values import Mismatch
 from raftlog.exceptions import CommandNotSupported, NotMigrated
+from raftlog.raft.server.calls import Call
 from raftlog.raft.server.ports import APPLIED, FAILED
 
-_INCOMPLETE: Final = (
-    "the command caught a database error outside its own atomic() block, or called set_rollback(), so its changes were "
-    "rolled back. Wrap the statement in atomic(), or raise an exception"
-)
 _CLOSED: Final = "the command closed its database connection, which it shares with other calls. Remove close()"
 _UNBALANCED: Final = (
     "the command has ended inside an atomic() block of its own, so it was rolled back. Finish or close each generator "
@@ -81,40 +79,56 @@ def find_command(commands: Registry, encoded: bytes) -> tuple[CommandFunction, C
 
 def run_call(
     alias: str,
+    call: Call,
     command: CommandFunction,
     body: CommandBody,
     context: CommandContext,
-    savepoint: AbstractContextManager[None],
     check_changes: Callable[[], None],
-    *,
-    is_scheduled: bool = False,
 ) -> Ended:
     """Run a call. Raises only Interrupted.
 
     Args:
-        savepoint: atomic(), or GroupPort.savepoint().
-        check_changes: Called after the function has returned. The function raises the error of a deferred constraint.
-        is_scheduled: See failed().
+        check_changes: Called after the function has returned. It raises the error of a deferred constraint.
     """
     connection: Any = connections[alias]
     first_hook = len(connection.run_on_commit)
+    hooks = []
     try:
-        with savepoint:
+        with _atomic_call(alias, call):
             with _own_blocks_only(connection):
                 result, is_repeat = _new_context().run(_call, alias, command, body, context)
-            if connection.closed_in_transaction or connection.needs_rollback:
-                raise transaction.TransactionManagementError(
-                    _CLOSED if connection.closed_in_transaction else _INCOMPLETE
-                )
-            check_changes()
-            hooks = [partial(_run_hook, hook, body) for _, hook, _ in connection.run_on_commit[first_hook:]]
-            del connection.run_on_commit[first_hook:]
+            if connection.closed_in_transaction:
+                raise transaction.TransactionManagementError(_CLOSED)
+            if is_rolled_back := _must_roll_back(alias):
+                transaction.set_rollback(True, alias)
+            else:
+                check_changes()
+                hooks = [partial(_run_hook, hook, body) for _, hook, _ in connection.run_on_commit[first_hook:]]
+                del connection.run_on_commit[first_hook:]
+        if is_rolled_back:  # as with atomic(), the function's result stands, so the call has ended
+            with _atomic_call(alias, call):
+                check_changes()
     except Interrupted:
         raise
     except BaseException as error:  # noqa: BLE001  (even SystemExit is a result)
         del connection.run_on_commit[first_hook:]
-        return failed(command, error, is_scheduled=is_scheduled)
+        return failed(command, error, is_scheduled=call.is_scheduled)
     return Ended(APPLIED, result, [Hook(command.name, hook) for hook in hooks], is_repeat=is_repeat)
+
+
+@contextmanager
+def _atomic_call(alias: str, call: Call) -> Iterator[None]:
+    """A scheduled call's row is deleted first, because the function may schedule a successor with the same key."""
+    with transaction.atomic(using=alias):
+        if call.is_scheduled:
+            scheduled.remove(alias, call)
+        yield
+
+
+def _must_roll_back(alias: str) -> bool:
+    """Whether the function has called set_rollback(), or caught a database error outside an atomic() of its own."""
+    connection = connections[alias]
+    return connection.needs_rollback or (isinstance(connection, BackendPort) and connection.has_failed_statement())
 
 
 def failed(command: CommandFunction, error: BaseException, *, is_scheduled: bool = False) -> Ended:
@@ -180,7 +194,7 @@ def _call(alias: str, command: CommandFunction, body: CommandBody, context: Comm
         except Mismatch as mismatch:
             raise CommandNotSupported(f"the leader's command {command.name!r} {mismatch}. {_OTHER_RELEASE}") from None
         result = command.encode_result(_call_function(command, context, arguments))
-    if keyed is not None:
+    if keyed is not None and not _must_roll_back(alias):
         idempotency.record(alias, keyed, recorded, log_time=context.log_time, result=result)
         if idempotency.is_expiry_due(keyed):
             idempotency.forget_expired(alias, context.log_time)

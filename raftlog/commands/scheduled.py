@@ -8,12 +8,11 @@ The functions use the calling thread's connection. Times are microseconds since 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Iterable
 from math import inf
 from typing import Final
 
-from django.db import connections
+from django.db import connections, transaction
 from django.db.models import QuerySet
 
 from raftlog.apply.metadata.tables import ScheduledCall
@@ -72,9 +71,10 @@ def next_time(alias: str) -> float:
     return inf if earliest is None else earliest
 
 
-def due_calls(alias: str, log_time: int, limit: int) -> list[Call]:
+def due_calls(alias: str, log_time: int, limit: int, excluded: Iterable[Call] = ()) -> list[Call]:
     """Return the earliest calls that are due. A call's sequence number is the key of the call's row."""
-    rows = _waiting(alias).filter(run_after__lte=log_time).values_list("pk", "body")[:limit]
+    keys = [client_header(call.payload).sequence for call in excluded]
+    rows = _waiting(alias).filter(run_after__lte=log_time).exclude(pk__in=keys).values_list("pk", "body")[:limit]
     return [Call(client_payload(COMMAND, NO_SESSION, pk, 0, bytes(body)), deadline=inf) for pk, body in rows]
 
 
@@ -89,21 +89,21 @@ def _waiting(alias: str) -> QuerySet[ScheduledCall]:
 # The worker, inside its transaction
 
 
-def is_due(alias: str, call: Call, log_time: int) -> bool:
-    """Return False if the call has run, failed, or been cancelled or replaced since the scheduler has read the row."""
-    found = _row_of(alias, call).values_list("failed_at", "run_after", "body")
+def lock_if_due(alias: str, call: Call, log_time: int) -> bool:
+    """Lock the call's row, so that nobody cancels or replaces the call while it runs.
+
+    Returns False if the call has run, failed, or been cancelled or replaced since the scheduler has read the row.
+    """
+    with transaction.atomic(using=alias):  # the group must survive if the wait for the lock fails
+        found = list(_row_of(alias, call).select_for_update().values_list("failed_at", "run_after", "body"))
     body = call.payload[HEADER_BYTES:]
     return any(
         not failed_at and run_after <= log_time and bytes(stored) == body for failed_at, run_after, stored in found
     )
 
 
-@contextmanager
-def removing(alias: str, call: Call, savepoint: AbstractContextManager[None]) -> Iterator[None]:
-    """Enter the call's savepoint, and delete its row before the function runs, which may use the same key again."""
-    with savepoint:
-        _delete(alias, "id = %s", client_header(call.payload).sequence)
-        yield
+def remove(alias: str, call: Call) -> None:
+    _delete(alias, "id = %s", client_header(call.payload).sequence)
 
 
 def record_failure(alias: str, call: Call, failure: bytes, log_time: int) -> None:

@@ -65,6 +65,12 @@ class WriteLockHeld(Overloaded):
     """A transaction or a schema change held the cluster's write lock for the whole timeout of a command."""
 
 
+class CommandBlocked(Overloaded):
+    """On PostgreSQL, another transaction held a lock that a call needs until shortly before the call's timeout.
+
+    The call was rolled back. The message names that transaction's database process."""
+
+
 class ConfigurationChangeRefused(NotProposed):
     """A membership change was rejected, because it is invalid or another change came first."""
 

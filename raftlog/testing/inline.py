@@ -12,12 +12,12 @@ from __future__ import annotations
 import datetime
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from math import inf
 from typing import Any, Final, NamedTuple
 
 import msgspec
-from django.db import DEFAULT_DB_ALIAS, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.utils import DatabaseError
 
 from raftlog.apply.introspection import has_table, is_inside_transaction
@@ -244,13 +244,7 @@ class Inline:
         self._last_index += 1
         context = CommandContext(command=command.name, term=TERM, log_time=self.log_time)
         with self._commits.paused():
-            savepoint: AbstractContextManager[None] = transaction.atomic(self.alias)
-            check_changes = connections[self.alias].check_constraints
-            if call.is_scheduled:
-                savepoint = scheduled.removing(self.alias, call, savepoint)
-            ended = run_call(
-                self.alias, command, body, context, savepoint, check_changes, is_scheduled=call.is_scheduled
-            )
+            ended = run_call(self.alias, call, command, body, context, connections[self.alias].check_constraints)
         if isinstance(ended.error, KeyboardInterrupt):
             raise ended.error
         hooks += ended.hooks

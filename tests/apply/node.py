@@ -198,7 +198,7 @@ class Worker:
     def add(self, payloads) -> None:
         with self._lock:
             for payload in payloads:
-                self._calls.add(payload, inf, "")
+                self._calls.add(payload, inf, "", time.monotonic())
         if payloads:
             self._jobs.put((self._run_calls, None))
 
@@ -211,9 +211,9 @@ class Worker:
         self._jobs.put((function, future := Future()))
         return future.result(60)
 
-    def run(self, calls, term=1):
+    def run(self, calls, term=1, wait_until=inf):
         """Make one attempt at these calls, and return the report."""
-        self.batches.append(made := CallBatch(term, self._node.log_time, calls))
+        self.batches.append(made := CallBatch(term, self._node.log_time, calls, wait_until))
         return run_group("default", made, commands=self._commands)
 
     def stop(self) -> None:
@@ -247,11 +247,15 @@ class Worker:
     def _run_calls(self) -> None:
         while not self._is_stopping:
             with self._lock:
-                calls = self._calls.take(0.0)
-            if not calls:
-                return
-            report = self.run(calls)
+                calls = self._calls.take(time.monotonic())
+                wait_until = self._calls.wait_until()
+                if not self._calls:
+                    return
+            if not calls:  # all are blocked
+                time.sleep(0.01)
+                continue
+            report = self.run(calls, wait_until=wait_until)
             with self._lock:
-                self._calls.update(report.calls)
+                self._calls.update(report.calls, time.monotonic())
             if report.problem:
                 time.sleep(0.01)

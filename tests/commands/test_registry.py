@@ -46,7 +46,7 @@ def test_commands_declared_before_the_apps_are_loaded_are_named_later(monkeypatc
     assert ours.known() == ["warehouse.add_item"]
 
 
-def test_a_command_can_be_called_directly():
+def test_a_command_can_be_called_directly(node):
     def double(*, number: int) -> int:
         return number * 2
 
@@ -56,7 +56,7 @@ def test_a_command_can_be_called_directly():
     assert made.__wrapped__ is double
 
 
-def test_a_direct_call_passes_the_context_if_the_command_takes_one():
+def test_a_direct_call_passes_the_context_if_the_command_takes_one(node):
     made = ContextCommand(lambda context, number: context.term + number, name="add", takes_context=True)
     assert made(CommandContext(term=7), 3) == 10
 

@@ -126,7 +126,6 @@ FAULTS = {
     "file": lambda: open("/no/such/file"),  # noqa: SIM115
     "recursion": lambda: FAULTS["recursion"](),
     "exit": sys.exit,
-    "set_rollback": lambda: transaction.set_rollback(True),
 }
 
 
@@ -151,7 +150,7 @@ def test_a_call_returns_its_value_or_its_failure(caller):
         (commands.add_item, {"name": "nail"}, "IntegrityError"),
         (commands.take_blindly, {"name": "nail", "quantity": 9}, "IntegrityError"),
         (commands.take, {"name": "none such", "quantity": 1}, "DoesNotExist"),
-        (commands.swallow, {"name": "nail"}, "TransactionManagementError"),
+        (commands.swallow, {"name": "nail"}, "swallowed"),
         (commands.get_or_add, {"name": "nail"}, False),
         (commands.return_object, {}, "TypeError"),
         (commands.return_much, {"size": 2 << 20}, "ValueError"),

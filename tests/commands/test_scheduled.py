@@ -224,7 +224,7 @@ def test_a_caller_waits_for_one_batch_of_scheduled_calls_at_most_and_the_other_w
     queue = CallQueue()
     for session in (NO_SESSION, b"c" * 16):
         for sequence in range(1, 4):
-            queue.add(client_payload(COMMAND, session, sequence, 0, b""), inf, "")
+            queue.add(client_payload(COMMAND, session, sequence, 0, b""), inf, "", 0.0)
     taken = []
     while batch := queue.take(0.0):
         taken.append([call.is_scheduled for call in batch])

@@ -175,8 +175,11 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         with self.cursor() as cursor:
             cursor.execute("SET synchronous_commit = local")
 
-    def begin_group(self, *, locks_tables: bool) -> PostgreSQLGroup:
-        return PostgreSQLGroup(self, locks_tables=locks_tables)
+    def begin_group(self, term: int) -> PostgreSQLGroup:
+        return PostgreSQLGroup(self, term)
+
+    def has_failed_statement(self) -> bool:
+        return self.local_transaction.session.status is psycopg.pq.TransactionStatus.INERROR
 
     def unblocking(self, raw: psycopg.Connection[Any]) -> contextlib.AbstractContextManager[None]:
         return Unblocker(raw).watching()

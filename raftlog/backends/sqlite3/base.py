@@ -159,7 +159,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         self.ensure_connection()
         return ApplyPort(self.local_transaction)
 
-    def begin_group(self, *, locks_tables: bool) -> SQLiteGroup:
+    def begin_group(self, term: int) -> SQLiteGroup:
         with self.wrap_database_errors:
             return SQLiteGroup(self)
 

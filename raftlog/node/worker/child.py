@@ -85,6 +85,7 @@ class CallWatch:
     def watching(self, call: Call, command: CommandFunction, port: GroupPort) -> Iterator[None]:
         running = self._progress.running = RunningCall(call.key, clock.monotonic(), command.time_limit)
         self._running = running, port
+        port.on_lock_wait = self._note_lock_wait
         try:
             yield
         finally:
@@ -96,6 +97,12 @@ class CallWatch:
 
     def stop(self) -> None:
         self._stopping.set()
+
+    def _note_lock_wait(self, seconds: float) -> None:
+        if self._running is not None and not self.is_interrupted:
+            running, port = self._running
+            running = self._progress.running = running._replace(waited=running.waited + seconds)
+            self._running = running, port
 
     def _on_signal(self, *_: object) -> None:
         if self._running is not None and self._running[0].is_overdue():

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import logging
-from typing import Final
+from typing import Any, Final
 
 from raftlog.client.waits import Activity
 from raftlog.commands import codec
 from raftlog.commands.registry import MAX_TIME_LIMIT
 from raftlog.node.worker.interface import Worker
 from raftlog.raft.consensus.entries import HEADER_BYTES
-from raftlog.raft.server.calls import CallBatch, CallQueue
+from raftlog.raft.server.calls import Call, CallBatch, CallQueue
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus
@@ -22,6 +22,8 @@ logger = logging.getLogger("raftlog.commands")
 IDLE_INTERVAL: Final = 1.0  # seconds between calls of Worker.tidy_up() while no call waits
 FIRST_RETRY: Final = 0.01  # seconds until the next batch if none can commit; doubles up to LAST_RETRY
 LAST_RETRY: Final = 0.5
+BLOCKED_AFTER: Final = 0.5  # seconds after its arrival from which the status reports a blocked call
+BLOCKED_SHOWN: Final = 10.0  # seconds for which it does so
 
 
 class CommandDispatcher(Component):
@@ -34,7 +36,18 @@ class CommandDispatcher(Component):
         self._worker = worker
         self._queue = server.state.proposals.calls = CallQueue()
         self._batch: CallBatch | None = None  # the one that the worker has. Any thread may read this
+        self._blocked: tuple[Call, float] | None = None  # the latest blocked call, and when it was. Likewise
         self.add_thread("commands", self._main, step_timeout=2 * MAX_TIME_LIMIT)
+
+    def status(self) -> dict[str, Any]:
+        if self._blocked is None:
+            return {}
+        call, blocked_at = self._blocked
+        if (age := self._state.monitor.monotonic() - blocked_at) > BLOCKED_SHOWN:
+            return {}
+        name = codec.name_of_command(call.payload[HEADER_BYTES:])
+        fix = "If this continues, find that transaction with `manage.py raft activity`, and end it"
+        return {"warnings": [f"the command {name!r} was blocked by {call.blocker} {age:.0f} s ago. {fix}"]}
 
     def running(self) -> list[Activity]:
         """Return the call that the worker is running, if any. Thread-safe."""
@@ -86,7 +99,7 @@ class CommandDispatcher(Component):
         with state.monitor:
             batch = state.take_calls(now := state.monitor.monotonic())
             if batch is None and not self.stopping.is_set():
-                state.command_work.wait_until(now + IDLE_INTERVAL)
+                state.command_work.wait_until(min(now + IDLE_INTERVAL, self._queue.next_retry()))
         return batch
 
     def _run(self, batch: CallBatch) -> str:
@@ -96,8 +109,14 @@ class CommandDispatcher(Component):
         self._batch = None
         if report.calls:
             with self._state.monitor:
-                self._queue.update(report.calls)
+                self._queue.update(report.calls, now := self._state.monitor.monotonic())
+            self._note_blocked(report.calls, now)
         return report.problem
+
+    def _note_blocked(self, calls: list[Call], now: float) -> None:
+        for call in calls:
+            if call.blocker and now > call.arrived_at + BLOCKED_AFTER:
+                self._blocked = call, now
 
     def _note_problem(self, problem: str, *, is_lasting: bool) -> None:
         """Every change of leader fails a batch or two, so only a lasting problem is a warning."""

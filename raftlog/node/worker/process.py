@@ -180,7 +180,7 @@ class ProcessWorker(Worker):
         failure = report_stopped(codec.name_of_command(call.payload[HEADER_BYTES:]), kind, what, stack)
         # The failure is committed even if the call's caller has given up, so that outcome() finds the result.
         deadline = max(call.deadline, clock.monotonic() + self._proposal_timeout)
-        return Report([replace(call, failure=failure, deadline=deadline)])
+        return Report([replace(call, failure=failure, deadline=deadline, blocker="")])
 
     def _replace_child(self) -> None:
         """Let the current process finish its hooks. The next batch starts another."""

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from raftlog.utils import clock
 
-_CALL: Final = struct.Struct("=24sdd")
+_CALL: Final = struct.Struct("=24sddd")
 _HEARTBEAT: Final = struct.Struct("=d")
 
 
@@ -16,9 +16,10 @@ class RunningCall(NamedTuple):
     key: bytes
     began_at: float  # by the monotonic clock
     time_limit: float
+    waited: float = 0.0  # seconds for locks, which do not count towards the limit
 
     def is_overdue(self, grace: float = 0.0) -> bool:
-        return clock.monotonic() > self.began_at + self.time_limit + grace
+        return clock.monotonic() > self.began_at + self.waited + self.time_limit + grace
 
 
 class Progress:

@@ -29,6 +29,7 @@ from raftlog.utils.redaction import error_without_values
 logger = logging.getLogger("raftlog.commands")
 
 MAX_QUEUED: Final = 16  # scheduled calls in the leader's queue
+MAX_BLOCKED: Final = 256  # further ones that wait there for locks, and that the others overtake
 MAX_COUNTED: Final = 1_000  # failed calls
 READ_INTERVAL: Final = 0.025  # seconds between two queries at least, however often the table changes
 QUEUE_INTERVAL: Final = 0.05  # seconds between checks of the queue, which a call may leave without an entry
@@ -108,9 +109,14 @@ class Scheduler(Component):
         self._term, self._read_at = term, clock.monotonic()
 
     def _queue_due_calls(self, term: int, log_time: int) -> float:
-        if not (calls := scheduled.due_calls(self._alias, log_time, MAX_QUEUED)):
+        with self._state.monitor:
+            queue = self._state.proposals.calls
+            blocked = [call for call in queue.blocked() if call.is_scheduled] if queue else []
+        if len(blocked) >= MAX_BLOCKED:
+            return QUEUE_INTERVAL
+        if not (calls := scheduled.due_calls(self._alias, log_time, MAX_QUEUED, excluded=blocked)):
             self._next_time = scheduled.next_time(self._alias)
-            return 0.0
+            return QUEUE_INTERVAL if blocked else 0.0
         with self._state.monitor:
             self._state.queue_scheduled_calls(term, calls)
         return QUEUE_INTERVAL

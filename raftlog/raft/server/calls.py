@@ -11,6 +11,7 @@ Monitor: held, in every method of CallQueue.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from math import inf
 from typing import Final
 
 import msgspec
@@ -19,6 +20,10 @@ from raftlog.raft.consensus.entries import KEY, is_scheduled
 
 MAX_CALLS: Final = 64  # in one batch
 MAX_BYTES: Final = 1 << 20  # of the payloads in one batch. A larger call has a batch of its own
+# Seconds before its deadline at which a blocked call fails, so that the failure reaches the caller in time. A short
+# timeout has a margin of a third.
+GIVE_UP_MARGIN: Final = 1.0
+BLOCKED_PAUSE: Final = 0.25  # seconds for which the other calls have the worker, after one has waited in vain
 
 
 class Call(msgspec.Struct, array_like=True, frozen=True):
@@ -30,6 +35,15 @@ class Call(msgspec.Struct, array_like=True, frozen=True):
     attempts: int = 0
     # If not empty, the call is not run again, and this failure is committed as its result.
     failure: bytes = b""
+    blocker: str = ""  # the transaction whose lock has ended the latest attempt, if any (rule: blocked calls)
+    arrived_at: float = 0.0  # by this host's monotonic clock
+
+    @property
+    def give_up_at(self) -> float:
+        return self.deadline - min(GIVE_UP_MARGIN, (self.deadline - self.arrived_at) / 3)
+
+    def must_give_up(self, now: float) -> bool:
+        return bool(self.blocker) and now >= self.give_up_at
 
     @property
     def key(self) -> bytes:
@@ -46,6 +60,7 @@ class CallBatch(msgspec.Struct, array_like=True, frozen=True):
     term: int
     log_time: int
     calls: list[Call]
+    wait_until: float = inf  # the monotonic time beyond which the first call may not wait for a lock
 
 
 class CallQueue:
@@ -59,45 +74,78 @@ class CallQueue:
         # again.
         self._resent: set[bytes] = set()
         self._took_scheduled = False  # whether the last batch had scheduled calls
+        self._paused_until = -inf  # until then, no call waits for a lock, and blocked calls are not tried again
+        self._may_wait = b""  # the key of the last batch's call that may wait for a lock, if any
 
     def __len__(self) -> int:
         return len(self._calls)
 
     @property
     def has_scheduled(self) -> bool:
-        return any(call.is_scheduled for call in self._calls.values())
+        """Whether a scheduled call is waiting for the worker, and not for a lock."""
+        return any(call.is_scheduled and not call.blocker for call in self._calls.values())
 
-    def add(self, payload: bytes, deadline: float, sender: str) -> None:
+    def blocked(self) -> list[Call]:
+        return [call for call in self._calls.values() if call.blocker]
+
+    def add(self, payload: bytes, deadline: float, sender: str, now: float) -> None:
         key = payload[KEY]
-        known = self._calls.get(key, Call(payload, deadline))
+        known = self._calls.get(key, Call(payload, deadline, arrived_at=now))
         self._calls[key] = msgspec.structs.replace(known, deadline=max(known.deadline, deadline))
         self._senders[key] = sender
         if key in self._running:
             self._resent.add(key)
 
     def take(self, now: float) -> list[Call]:
-        """Return the calls for the worker's next batch, if any. They stay in the queue.
-
-        Batches of scheduled calls take turns with those of callers, so that neither kind can starve the other.
-        """
+        """Return the calls for the worker's next batch, if any. They stay in the queue."""
         for call in [call for call in self._calls.values() if call.deadline <= now]:
             self._remove(call.key)
-        others = [call for call in self._calls.values() if call.is_scheduled != self._took_scheduled]
-        self._took_scheduled ^= bool(others)
         batch: list[Call] = []
         size = 0
-        for call in others or self._calls.values():
+        for call in self._candidates(now):
             size += len(call.payload)
             if batch and (len(batch) == MAX_CALLS or size > MAX_BYTES or call.attempts or batch[0].attempts):
                 break
             batch.append(call)
         self._running = {call.key for call in batch}
         self._resent.clear()
+        self._may_wait = batch[0].key if batch and now >= self._paused_until else b""
         return batch
 
-    def update(self, calls: Iterable[Call]) -> None:
+    def _candidates(self, now: float) -> list[Call]:
+        """Batches of scheduled calls take turns with those of callers, so that neither kind can starve the other."""
+        blocked = self.blocked()
+        if giving_up := [call for call in blocked if call.must_give_up(now)]:
+            return giving_up
+        free = [call for call in self._calls.values() if not call.blocker]
+        ready = free if now < self._paused_until else blocked + free
+        others = [call for call in ready if call.is_scheduled != self._took_scheduled]
+        self._took_scheduled ^= bool(others)
+        return others or ready
+
+    def wait_until(self) -> float:
+        """Return CallBatch.wait_until for the last batch. No call may miss its deadline because another waits."""
+        return min(call.give_up_at for call in self._calls.values()) if self._may_wait else 0.0
+
+    def next_retry(self) -> float:
+        """Return the time from which take() returns a blocked call, or inf."""
+        return min((min(call.give_up_at, self._paused_until) for call in self.blocked()), default=inf)
+
+    def update(self, calls: Iterable[Call], now: float) -> None:
         """Keep what an attempt has found out about these calls."""
-        self._calls |= {call.key: call for call in calls if call.key in self._calls}
+        for call in calls:
+            if call.key not in self._calls:
+                continue
+            self._calls[call.key] = call
+            if call.blocker and call.key == self._may_wait:
+                self._pause(call.blocker, now)
+
+    def _pause(self, blocker: str, now: float) -> None:
+        """After a wait in vain, let the free calls run, and then the ones that have another blocker."""
+        self._paused_until = now + BLOCKED_PAUSE
+        for call in self.blocked():
+            if call.blocker == blocker:
+                self._calls[call.key] = self._calls.pop(call.key)
 
     def waiting_peers(self) -> set[str]:
         """Return the peers whose callers wait for the entry of the last batch."""

@@ -404,14 +404,14 @@ class ConsensusState(LogWriter):
         queue = self.proposals.calls
         if not queue or self.raft.role is not Role.LEADER or not (calls := queue.take(now)):
             return None
-        return CallBatch(self.raft.current_term, self.log_time(now), calls)
+        return CallBatch(self.raft.current_term, self.log_time(now), calls, queue.wait_until())
 
     def queue_scheduled_calls(self, term: int, calls: list[Call]) -> None:
         """Add calls behind the ones that are waiting, unless this server no longer leads in `term`. Monitor: held."""
         queue = self.proposals.calls
         if queue is not None and self.raft.role is Role.LEADER and self.raft.current_term == term:
             for call in calls:
-                queue.add(call.payload, call.deadline, sender="")
+                queue.add(call.payload, call.deadline, sender="", now=self.monitor.monotonic())
             self.command_work.notify()
 
     def log_time(self, now: float) -> int:

@@ -222,7 +222,7 @@ class Proposals:
             if not entries:
                 self._raft.must_accept_proposals(now)
             for payload in filter(self._is_call, payloads):
-                self.calls.add(payload, deadlines.get(payload[KEY], now), peer)
+                self.calls.add(payload, deadlines.get(payload[KEY], now), peer, now)
         return first_index
 
     def _appended(self, payloads: list[bytes]) -> None:

@@ -21,7 +21,7 @@ def queue():
     """It has the calls 1 to 3, whose deadlines are at 10, 20 and 30."""
     made = CallQueue()
     for sequence, sender in enumerate(["", "b", "c"], 1):
-        made.add(payload(sequence), 10.0 * sequence, sender)
+        made.add(payload(sequence), 10.0 * sequence, sender, now=0.0)
     return made
 
 
@@ -33,15 +33,15 @@ def test_a_call_stays_until_it_is_answered(queue):
 
 
 def test_a_call_leaves_at_its_latest_deadline(queue):
-    queue.add(payload(1), 25.0, "")
-    queue.add(payload(3), 5.0, "c")
+    queue.add(payload(1), 25.0, "", now=0.0)
+    queue.add(payload(3), 5.0, "c", now=0.0)
     assert take(queue, now=20.0) == [1, 3]
 
 
 def test_a_call_that_is_resent_while_it_runs_is_answered_again(queue):
     """Its sender may have applied the first entry before it sent the call again."""
     take(queue)
-    queue.add(payload(2), 20.0, "b")
+    queue.add(payload(2), 20.0, "b", now=0.0)
     queue.answered(payload(sequence)[KEY] for sequence in (1, 2, 3))
     assert take(queue) == [2]
     queue.answered([payload(2)[KEY]])
@@ -49,7 +49,7 @@ def test_a_call_that_is_resent_while_it_runs_is_answered_again(queue):
 
 
 def test_a_call_that_has_rolled_back_a_group_runs_alone_in_its_place(queue):
-    queue.update([replace(queue.take(0.0)[1], attempts=1)])
+    queue.update([replace(queue.take(0.0)[1], attempts=1)], now=0.0)
     for sequence in (1, 2, 3):
         assert take(queue) == [sequence]
         queue.answered([payload(sequence)[KEY]])
@@ -58,7 +58,7 @@ def test_a_call_that_has_rolled_back_a_group_runs_alone_in_its_place(queue):
 def test_a_report_does_not_bring_back_a_call_after_a_change_of_leader(queue):
     taken = queue.take(0.0)
     queue.clear()
-    queue.update(taken)
+    queue.update(taken, now=0.0)
     assert take(queue) == []
 
 
@@ -67,5 +67,35 @@ def test_a_batch_is_limited_in_calls_and_bytes(queue, monkeypatch):
     assert take(queue) == [1, 2]
     queue.clear()
     for sequence in (4, 5):
-        queue.add(payload(sequence, calls.MAX_BYTES), 10.0, "")
+        queue.add(payload(sequence, calls.MAX_BYTES), 10.0, "", now=0.0)
     assert take(queue) == [4]
+
+
+def block(queue, position, blocker="a migration", now=0.0):
+    queue.update([replace(queue.take(now)[position], blocker=blocker)], now)
+
+
+def test_a_call_that_was_not_allowed_to_wait_is_the_first_of_the_next_batch(queue):
+    block(queue, 1)
+    assert take(queue) == [2, 1, 3]
+    assert queue.wait_until() == 10.0 - calls.GIVE_UP_MARGIN
+
+
+def test_after_a_wait_in_vain_the_other_calls_run_without_waiting(queue):
+    block(queue, 0)
+    assert (take(queue), queue.wait_until()) == ([2, 3], 0.0)
+    assert take(queue, queue.next_retry()) == [1, 2, 3]
+
+
+def test_calls_with_different_blockers_take_turns_at_waiting(queue):
+    block(queue, 1)
+    block(queue, 2, "a short transaction")
+    block(queue, 0)
+    assert take(queue, queue.next_retry())[0] == 3
+
+
+def test_a_blocked_call_gives_up_before_its_deadline_even_during_a_pause(queue):
+    block(queue, 0, now=8.9)
+    assert queue.next_retry() == 9.0
+    (call,) = queue.take(9.0)
+    assert call.must_give_up(9.0)

@@ -45,8 +45,8 @@ class WatchedQueue(CallQueue):
         self.arrivals: dict[bytes, int] = {}
         self._node = node
 
-    def add(self, payload: bytes, deadline: float, sender: str) -> None:
-        super().add(payload, deadline, sender)
+    def add(self, payload: bytes, deadline: float, sender: str, now: float) -> None:
+        super().add(payload, deadline, sender, now)
         self.arrivals[payload[KEY]] = self._node.state.log_time(self._node.local_now())
 
 
@@ -116,7 +116,7 @@ class CommandWorker(SqlClient):
         def receive(state: ConsensusState) -> None:
             if state is to and state.proposals.calls is not None:
                 self._awaited_by = None
-                state.proposals.calls.update(report.calls)
+                state.proposals.calls.update(report.calls, self.node.local_now())
                 state.command_work.notify()
 
         self.simulation.after(0.0, lambda: self.node.serve(receive) if self.node.is_up else None)

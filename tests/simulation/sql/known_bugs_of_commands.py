@@ -68,9 +68,9 @@ def _time_before_arrival() -> list[Patch]:
 @mutation("failed-call-keeps-rows", "a call has no savepoint of its own", workload="sql")
 def _failed_call_keeps_rows() -> list[Patch]:
     configure_django()
-    from raftlog.backends.sqlite3.transaction.command_group import SQLiteGroup
+    from raftlog.commands import runner
 
-    return [(SQLiteGroup, "savepoint", lambda self: nullcontext())]
+    return [(runner, "_atomic_call", lambda alias, call: nullcontext())]
 
 
 @mutation("failure-outlives-its-group", "a call keeps its exception although its group was rolled back", workload="sql")
@@ -80,14 +80,13 @@ def _failure_outlives_its_group() -> list[Patch]:
 
     reported: dict[bytes, bytes] = {}  # the key of a call -> its first failure
 
-    def run_call(self: Any, call: Any, port: Any) -> int:
+    def run_call(self: Any, call: Any, port: Any) -> None:
         if call.key in reported:
-            self._record(call, FAILED, reported[call.key])
-            return 0
-        size: int = original(self, call, port)
+            self._record(call, FAILED, reported[call.key], port)
+            return
+        original(self, call, port)
         if self._records[-1].status == FAILED:
             reported[call.key] = self._records[-1].result
-        return size
 
     original = Group._run_call
     return [(Group, "_run_call", run_call)]

@@ -47,9 +47,7 @@ class Unblocker(threading.Thread):
             PostgreSQL would usually fail the reader, although only the state machine can try again unnoticed.
     """
 
-    def __init__(
-        self, connection: psycopg.Connection[Any], *, exempts_readers: bool = True, yields: bool = False
-    ) -> None:
+    def __init__(self, connection: psycopg.Connection[Any], *, yields: bool = False) -> None:
         super().__init__(name="raftlog-unblocker", daemon=True)
         self._pid = connection.pgconn.backend_pid
         self._parameters = parameters_of(connection)
@@ -58,7 +56,7 @@ class Unblocker(threading.Thread):
         # the same transaction. The connection's thread assigns this without a lock.
         self._open_transaction: object = None
         self.timeout = BLOCKING_TIMEOUT  # for the open transaction, and also assigned without a lock
-        self._exempts_readers = exempts_readers
+        self._exempts_readers = True
         self._yields = yields
         self._yielded_at: deque[float] = deque(maxlen=MAX_YIELDS)
 

@@ -13,6 +13,7 @@ from psycopg.pq import TransactionStatus
 from raftlog.utils import clock
 
 WATCH_INTERVAL: Final = 0.5  # seconds
+LOCK_CHECK_INTERVAL: Final = 0.01  # seconds
 
 
 class WatchedConnection(psycopg.Connection[Any]):
@@ -23,13 +24,30 @@ class WatchedConnection(psycopg.Connection[Any]):
 
     watch: Callable[[], None] | None = None
     has_pooler = False  # whether the connection goes through a pooler such as PgBouncer. Session sets this
+    # While a command runs, this is called every LOCK_CHECK_INTERVAL of a wait, with the seconds that have passed. It
+    # opens `observer`, a second connection to the same server (transaction/lock_waits.py).
+    check_locks: Callable[[float], None] | None = None
+    observer: WatchedConnection | None = None
 
     def wait(self, gen: Any, *arguments: Any, **keywords: Any) -> Any:
         if self.pgconn.transaction_status == TransactionStatus.ACTIVE:
             gen = self._also_reading(gen)
         if self.watch is not None:
             gen = self._with_watch(gen, self.watch)
+        if self.check_locks is not None:
+            gen = self._checking_locks(gen, self.check_locks)
+            if not arguments:
+                keywords.setdefault("interval", LOCK_CHECK_INTERVAL)
         return super().wait(gen, *arguments, **keywords)
+
+    def close(self) -> None:
+        self.close_observer()
+        super().close()
+
+    def close_observer(self) -> None:
+        observer, self.observer = self.observer, None
+        if observer is not None:
+            observer.close()
 
     def expire_in(self, seconds: float) -> None:
         """Raise errors.ConnectionTimeout from a statement that still waits after this time."""
@@ -80,6 +98,22 @@ class WatchedConnection(psycopg.Connection[Any]):
                     self.pgconn.finish()
                     raise
                 due = clock.monotonic() + WATCH_INTERVAL
+
+    def _checking_locks(
+        self, gen: Generator[Any, Any, Any], check: Callable[[float], None]
+    ) -> Generator[Any, Any, Any]:
+        """Wrap one of psycopg's generators, so that `check` is called while the socket is not ready."""
+        checked_at = clock.monotonic()
+        ready = None
+        while True:
+            try:
+                wanted = gen.send(ready)
+            except StopIteration as end:
+                return end.value
+            ready = yield wanted
+            if (now := clock.monotonic()) >= checked_at + LOCK_CHECK_INTERVAL and not self._is_ready(wanted):
+                check(now - checked_at)
+                checked_at = now
 
     def _is_ready(self, wanted: waiting.Wait) -> bool:
         """Ask the socket itself, because psycopg before 3.2.11 also reports it as ready when a wait has timed out."""

@@ -44,6 +44,7 @@ _READER_INTERVAL: Final = 0.1
 _NEVER_VISIBLE: Final = 2**62  # an xid that no snapshot shows
 LOCK_CLASS: Final = 0x7261_6674  # the upper half of the keys of raftlog's advisory locks
 _UNPREPARED_LOCK: Final = LOCK_CLASS << 32
+_GROUP_LOCKS: Final = range(_UNPREPARED_LOCK + 2**31, _UNPREPARED_LOCK + 2**32)
 # For each of raftlog's functions that runs with the node's privileges.
 # The project's role may lack privileges, and its settings must not affect raftlog's own statements.
 OPTIONS: Final = (
@@ -95,6 +96,14 @@ def awaiting_end(gid: str, seconds: float = 0.0) -> str:
     """Return SQL that waits until a transaction with a marker has committed or rolled back. 0 seconds: no limit."""
     lock = f"pg_advisory_xact_lock_shared({LOCK_CLASS}, hashtext({quote(gid)}))"
     return f"SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = {round(seconds * 1000)}; SELECT {lock}"
+
+
+def locking_group(term: int) -> str:
+    """Return SQL that waits for the previous group of calls, which may still commit after its worker has died.
+
+    Each term has its own lock, because the worker of a deposed leader cannot commit, and may never end its transaction.
+    """
+    return f"DO $$ BEGIN PERFORM pg_advisory_xact_lock({_GROUP_LOCKS[term % len(_GROUP_LOCKS)]}); END $$"
 
 
 def begin_consistent(execute: Callable[[str], psycopg.Cursor[Any]], lock_tables: str = "") -> None:

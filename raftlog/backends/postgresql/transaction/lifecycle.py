@@ -65,7 +65,7 @@ class Transaction(BaseTransaction):
         # Whether the connection applies the log, so that its transactions begin and commit on this host's server only.
         # Changes: ApplyPort.
         self.applies_log = False
-        # Ends the transactions that block this connection. Only the node and its command worker have one.
+        # Ends the transactions that block this connection. Only the node has one.
         self.unblocker: Unblocker | None = None
         # Whether the latest commit has succeeded although the connection was closed meanwhile.
         self.is_loss_unreported = False

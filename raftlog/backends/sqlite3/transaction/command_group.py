@@ -2,23 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager, suppress
 from typing import Any
-
-from django.db import Error
 
 from raftlog.apply.port import GroupPort
 from raftlog.apply.transactions.write_set import CallGroup, EndOfCall
 from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
-from raftlog.sql.statements import StatementKind
 
 
 class SQLiteGroup(GroupPort):
     """GroupPort documents the methods. `wrapper` is the DatabaseWrapper."""
 
     def __init__(self, wrapper: Any) -> None:
-        self._wrapper = wrapper
         transaction: Transaction = wrapper.local_transaction
         self._transaction = transaction
         transaction.runs_commands = True
@@ -26,25 +20,6 @@ class SQLiteGroup(GroupPort):
         with transaction.lock:
             if not transaction.is_immediate:
                 transaction.begin(is_immediate=True)
-
-    @contextmanager
-    def savepoint(self) -> Iterator[None]:
-        """atomic() would send two statements through all of Django's layers, which takes a tenth of a short call."""
-        self._run(StatementKind.SAVEPOINT)
-        try:
-            yield
-        except BaseException:
-            self._wrapper.needs_rollback = True
-            with suppress(Error):
-                self._run(StatementKind.ROLLBACK_TO)
-                self._run(StatementKind.RELEASE)
-                self._wrapper.needs_rollback = False
-            raise
-        self._run(StatementKind.RELEASE)
-
-    def _run(self, kind: StatementKind) -> None:
-        with self._wrapper.wrap_database_errors, self._transaction.lock:
-            self._transaction.savepoint(kind, "raftlog_call")
 
     def end_call(self, position: int) -> None:
         transaction = self._transaction

@@ -1,6 +1,5 @@
 """On PostgreSQL, a call finds the session and the transaction as if it were the first (rule: commands run once)."""
 
-import threading
 from contextlib import closing
 from itertools import takewhile
 
@@ -8,9 +7,7 @@ import pytest
 from django.db import connection
 
 from raftlog import CommandFailed
-from raftlog.backends.postgresql.transaction import command_group
 from tests.apply.warehouse import commands
-from tests.apply.warehouse.models import Item
 from tests.backends import postgresql
 from tests.commands.caller import group_sizes
 from tests.commands.conftest import caller, declare, leader
@@ -96,35 +93,3 @@ def test_a_statement_timeout_is_the_result_of_its_call(leader, declare):
         slow.propose()
     assert runs == [1]
     assert commands.get_or_add.propose(name="nail")
-
-
-def test_a_transaction_that_blocks_a_command_for_long_is_ended(other, monkeypatch):
-    monkeypatch.setattr(command_group, "BLOCKING_TIMEOUT", 0.1)
-    commands.add_item.propose(name="nail", stock=5)
-    other.execute("BEGIN; SELECT FROM warehouse_item FOR UPDATE")
-    assert commands.take.propose(name="nail", quantity=1) == Item.objects.get().stock == 4
-    other.close()
-
-
-def test_a_call_that_conflicts_with_a_transaction_is_retried_and_loses_no_update(leader, declare):
-    commands.add_item.propose(name="nail", stock=0)
-    has_read, may_write, seen = threading.Event(), threading.Event(), []
-
-    @declare
-    def restock():
-        item = Item.objects.get()
-        seen.append(item.stock)
-        has_read.set()
-        assert may_write.wait(30)
-        item.stock += 1
-        item.save()
-
-    thread = threading.Thread(target=restock.propose)
-    thread.start()
-    assert has_read.wait(30)
-    try:
-        Item.objects.update(stock=10)
-    finally:
-        may_write.set()
-        thread.join(30)
-    assert (seen, Item.objects.get().stock) == ([0, 10], 11)
