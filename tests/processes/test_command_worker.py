@@ -176,3 +176,19 @@ def test_a_call_whose_leader_is_killed_runs_again_and_takes_effect_once_and_no_w
     assert caller.application.answer() not in (worker, None)
     assert [count(host, "failover") for host in cluster] == [1] * 3
     wait_until(lambda: marks(cluster, "hook of failover") == 1, "its hook has run")
+
+
+def test_a_call_that_stays_blocked_fails_before_its_deadline_and_names_the_blocker(cluster):
+    caller, holder = (host.application for host in cluster.followers)
+    if holder.run("connection.vendor") == "sqlite":
+        pytest.skip("a group has the only write lock")
+    [[pid]] = holder.run("atomic.__enter__() or run('LOCK errand') or run('SELECT pg_backend_pid()')")
+    try:
+        answer = caller.run("lock_errands.with_options(timeout=4).propose()")
+        assert answer["error"] == "CommandBlocked"  # although each wait is longer than the time limit
+        assert f"database process {pid}" in answer["text"]
+        assert f"blocked by database process {pid}" in cluster.leader.manage("raft", "status", "--json")
+        assert holder.run("run('SELECT 1')") == [[1]]
+    finally:
+        holder.run("atomic.__exit__(None, None, None)")
+    assert caller.run("lock_errands.propose()") is None

@@ -20,7 +20,7 @@ from tests.torture.options import READS, Options
 from tests.torture.run import WORKLOADS, torture, workload_of
 from tests.torture.schedule import BY_NAME
 
-ON_POSTGRESQL = ("orm", "fresh-reads", "random-commands", "scheduled")
+ON_POSTGRESQL = ("orm", "fresh-reads", "mixed", "random-commands", "scheduled")
 LINE_INTERVAL = 10.0  # seconds between two lines of progress where there is no terminal
 
 EPILOG = """\

@@ -15,6 +15,7 @@ from tests.backends.postgresql import Replica, connect
 from tests.server_faults import FaultyServer
 from tests.torture import sick_primaries
 from tests.torture.fresh_reads import FreshReads
+from tests.torture.mixed import Mixed
 from tests.torture.nemesis import Strike
 from tests.torture.options import Options
 from tests.torture.random_commands import RandomCommands
@@ -73,6 +74,10 @@ class ScheduledOnPostgresql(OnPostgresql, Scheduled):
     kinds = (*_KINDS, "transfer")
 
 
+class MixedOnPostgresql(OnPostgresql, Mixed):
+    kinds = (*_KINDS, "transfer")
+
+
 class OrmOnPostgresql(OnPostgresql, Orm):
     """Transactions of plain ORM code on raftlog.backends.postgresql (postgresql_client.py)."""
 
@@ -104,6 +109,7 @@ class OrmOnPostgresql(OnPostgresql, Orm):
 WORKLOADS: Final[dict[str, type[Workload]]] = {
     "orm": OrmOnPostgresql,
     "fresh-reads": FreshReadsOnPostgresql,
+    "mixed": MixedOnPostgresql,
     "random-commands": RandomCommandsOnPostgresql,
     "scheduled": ScheduledOnPostgresql,
 }

@@ -19,6 +19,7 @@ from tests.torture.feed import Feed
 from tests.torture.fresh_reads import FreshReads
 from tests.torture.locks import Locks
 from tests.torture.machines import Machines
+from tests.torture.mixed import Mixed
 from tests.torture.nemesis import Nemesis
 from tests.torture.network import Network, make_network
 from tests.torture.options import Options
@@ -38,6 +39,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "feed": Feed,
     "fresh-reads": FreshReads,
     "locks": Locks,
+    "mixed": Mixed,
     "random-commands": RandomCommands,
     "reads": Reads,
     "scheduled": Scheduled,

@@ -28,10 +28,11 @@ class Scheduled(Workload):
     """Commands and transactions schedule calls, and cancel some of them just when they are due."""
 
     kinds: ClassVar[tuple[str, ...]] = (*COMMON, "transfer")
+    client_module: ClassVar[str] = "tests.torture.scheduled_client"
 
     def launch(self, name: str, slot: int) -> Launch:
         work = RandomWork(name, str(self.directory / f"{name}.journal"), self.options.threads)
-        return Launch(list(self.cluster)[slot % len(self.cluster)], "tests.torture.scheduled_client", work)
+        return Launch(list(self.cluster)[slot % len(self.cluster)], self.client_module, work)
 
     def stop(self) -> list[str]:
         problems = super().stop()

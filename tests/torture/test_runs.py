@@ -118,6 +118,8 @@ def test_every_query_is_fresh_on_postgresql(directory):
         ("scheduled", {"took effect": 50, "cancelled": 1}),
         ("scheduled --engine postgresql", {"took effect": 50, "cancelled": 1}),
         ("random-commands --engine postgresql", {"acknowledged": 50, "raised CommandFailed": 5}),
+        ("mixed", {"command": 10, "transaction": 5, "scheduled": 5}),
+        ("mixed --engine postgresql", {"command": 10, "transaction": 5, "scheduled": 5}),
         ("reads --no-leases", {"writes": 10}),
         ("fresh-reads", {"reads checked": 50_000, "queries of a view": 100, "queries in a transaction": 100}),
     ],

@@ -144,3 +144,8 @@ def run_sql(*, sql: str) -> list | None:
 @command
 def number() -> int:
     return get_next_value("invoice")
+
+
+@command(time_limit=0.5)
+def lock_errands() -> None:
+    run("LOCK errand")

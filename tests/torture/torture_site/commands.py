@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import Any
 
 from django.db import transaction
-from django.db.models import F
+from django.db.models import F, Max
 from django.utils import timezone
 
 from raftlog import CommandContext, command
@@ -130,3 +130,12 @@ def ring(context: CommandContext, reference: str, due: datetime.datetime) -> Non
 def set_alarms(times: dict[str, datetime.datetime]) -> None:
     for reference, due in times.items():
         ring.with_options(run_after=due, key=reference).schedule(reference, due)
+
+
+@command(time_limit=60)
+def take_number(reference: str) -> int:
+    """Insert the next number. The locked row never changes, so an outdated snapshot would cause no conflict."""
+    Counter.objects.select_for_update().get(name="numbers")
+    number: int = (Done.objects.aggregate(last=Max("number"))["last"] or 0) + 1
+    Done.objects.create(job=reference, number=number)
+    return number
