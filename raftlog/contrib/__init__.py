@@ -41,8 +41,19 @@ def _find_tables(label: str, alias: str, database: str) -> None:
     """Raises NotMigrated. Only successful calls are cached, so a failed check is repeated next time."""
     wanted = {model._meta.db_table for model in apps.get_app_config(label).get_models()}
     with raftlog.max_staleness(math.inf):  # tables that exist need no leader
-        if wanted <= set(connections[alias].introspection.table_names()):
+        if not _missing(alias, wanted):
             return
-    if missing := sorted(wanted - set(connections[alias].introspection.table_names())):
+    if missing := _missing(alias, wanted):
         advice = f"run `{migrate_command(alias, label)}`"
         raise NotMigrated(reword(f"this host's database has no table {missing[0]}: {advice}"))
+
+
+def _missing(alias: str, tables: set[str]) -> list[str]:
+    """django-tenants lists only the tables of the current tenant, although queries also find the shared ones."""
+    connection = connections[alias]
+    unlisted = sorted(tables - set(connection.introspection.table_names()))
+    if not unlisted or connection.vendor != "postgresql":
+        return unlisted
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT name FROM unnest(%s::text[]) AS name WHERE to_regclass(name) IS NULL", [unlisted])
+        return [name for (name,) in cursor.fetchall()]
