@@ -38,6 +38,7 @@ nav:
       - Commands: howto/commands.md
       - Mail and webhooks: howto/effects.md
       - Scheduled commands: howto/scheduling.md
+      - Command middleware: howto/command-middleware.md
       - Actors and history: howto/history.md
       - Idempotency: howto/exactly-once.md
       - Reads: howto/reads.md

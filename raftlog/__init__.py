@@ -17,6 +17,7 @@ __all__ = [
     "ChangedRow",
     "CommandContext",
     "CommandFailed",
+    "CommandMiddleware",
     "FeedProgress",
     "FeedReset",
     "HistoryUnavailable",
@@ -51,6 +52,7 @@ if TYPE_CHECKING:
     from raftlog.commands.context import CommandContext
     from raftlog.commands.decorator import command
     from raftlog.commands.idempotent import idempotent
+    from raftlog.commands.middleware.base import CommandMiddleware
     from raftlog.commands.outcome import aoutcome, outcome
     from raftlog.contrib.leader import only_on_leader
     from raftlog.contrib.locks import lock, semaphore
@@ -85,6 +87,7 @@ _EXPORTS = {
     "commands.context": ("CommandContext",),
     "commands.decorator": ("command",),
     "commands.idempotent": ("idempotent",),
+    "commands.middleware.base": ("CommandMiddleware",),
     "commands.outcome": ("aoutcome", "outcome"),
     "contrib.leader": ("only_on_leader",),
     "contrib.locks": ("lock", "semaphore"),

@@ -77,7 +77,7 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         return ("__str__", "due", "state", *(("key", "short_arguments") if _may_read_arguments(request) else ()))
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> tuple[str, ...]:
-        private = ("key", "arguments", "actor", *(("traceback",) if obj and obj.failed_at else ()))
+        private = ("key", "arguments", "context", "actor", *(("traceback",) if obj and obj.failed_at else ()))
         return ("command", "due", "state", *(private if _may_read_arguments(request) else ()))
 
     def get_search_fields(self, request: HttpRequest) -> tuple[str, ...]:
@@ -136,6 +136,13 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
     @admin.display(description=_("arguments"))
     def arguments(self, call: ScheduledCall) -> str:
         return format_html("<pre>{}</pre>", "\n".join(_arguments_of(call)))
+
+    @admin.display(description=_("context"))
+    def context(self, call: ScheduledCall) -> str:
+        if (body := _body_of(call)) is None:
+            return self.get_empty_value_display()
+        values = {name: value for name, value in body.context.items() if name != "actor"}
+        return format_html("<pre>{}</pre>", "\n".join(_shown(call, values)))
 
     @admin.display(description=_("scheduled by"))
     def actor(self, call: ScheduledCall) -> str:
@@ -209,12 +216,16 @@ def _formatted(log_time: int) -> str:
 
 
 def _arguments_of(call: ScheduledCall) -> list[str]:
+    if (body := _body_of(call)) is None:
+        return [str(_("(stored by a newer release)"))]
+    return _shown(call, body.arguments)
+
+
+def _shown(call: ScheduledCall, values: dict[str, Any]) -> list[str]:
     # Imported late, because every process imports the admin and few show these pages.
     from raftlog.operations.divergence.secrets import without_secrets
 
-    if (body := _body_of(call)) is None:
-        return [str(_("(stored by a newer release)"))]
-    return [f"{name}={value!r}" for name, value in without_secrets(call.command, body.arguments).items()]
+    return [f"{name}={value!r}" for name, value in without_secrets(call.command, values).items()]
 
 
 def _body_of(call: ScheduledCall) -> codec.CommandBody | None:

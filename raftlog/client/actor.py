@@ -8,8 +8,6 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
-from asgiref.sync import sync_to_async
-
 from raftlog.apply.transactions.write_set import MAX_REQUEST_ID, MAX_USER, Actor
 
 __all__ = [
@@ -18,7 +16,6 @@ __all__ = [
     "acting_as",
     "activate",
     "actor",
-    "aload_user",
     "current_actor",
     "load_user",
     "needs_user",
@@ -58,12 +55,6 @@ def load_user() -> None:
     found = _current.get()
     if found is not None and not isinstance(found, Actor) and found.needs_user() and not _is_in_event_loop():
         found.load_user()
-
-
-async def aload_user() -> None:
-    """Asynchronous version of load_user()."""
-    if needs_user():
-        await sync_to_async(load_user)()
 
 
 def _is_in_event_loop() -> bool:

@@ -106,16 +106,7 @@ class Keyed(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=
     scope: str
     key: str
     digest: bytes
-
-
-class Locale(msgspec.Struct, array_like=True, frozen=True):
-    """A caller's language, which is None if translation is off, and its time zone's name or offset in seconds."""
-
-    language: str | None = None
-    time_zone: str | int = "UTC"
-
-
-NO_LOCALE: Final = Locale()
+    namespace: str = ""  # from the caller's command middleware
 
 
 class CommandBody(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -124,20 +115,27 @@ class CommandBody(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_f
     name: str
     arguments: dict[str, Any]
     keyed: Keyed | None = None
-    locale: Locale = NO_LOCALE
-    actor: Actor | None = None  # write_set.actor_of() relies on this field's position
+    # What each command middleware has captured, by its name. write_set.actor_of() relies on this field's position.
+    context: dict[str, Any] = {}
+    required: list[str] = []  # the names of the middleware without which the call must not run
+
+    @property
+    def actor(self) -> Actor | None:
+        """Raises msgspec.ValidationError."""
+        fields = self.context.get("actor")
+        return None if fields is None else msgspec.convert(fields, Actor)
 
 
 def encode_command(
     name: str,
     arguments: dict[str, Any],
     keyed: Keyed | None = None,
-    locale: Locale = NO_LOCALE,
-    actor: Actor | None = None,
+    context: dict[str, Any] | None = None,
+    required: list[str] | None = None,
 ) -> bytes:
     """See CommandBody."""
-    key = keyed and [keyed.scope, keyed.key, keyed.digest]
-    return encode([name, arguments, key, [locale.language, locale.time_zone], actor and [actor.user, actor.request_id]])
+    key = keyed and [keyed.scope, keyed.key, keyed.digest, keyed.namespace]
+    return encode([name, arguments, key, context or {}, required or []])
 
 
 def decode_command(body: bytes | memoryview) -> CommandBody:

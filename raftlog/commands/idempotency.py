@@ -40,13 +40,14 @@ class Recorded(NamedTuple):
     has_expired: bool
 
 
-def row_id(scope: str, key: str) -> str:
-    return blake2b(msgspec.msgpack.encode((scope, key)), digest_size=16).hexdigest()
+def row_id(scope: str, key: str, namespace: str = "") -> str:
+    parts = (scope, key, namespace) if namespace else (scope, key)
+    return blake2b(msgspec.msgpack.encode(parts), digest_size=16).hexdigest()
 
 
 def find(alias: str, keyed: Keyed, log_time: int) -> Recorded | None:
     """The operation that was recorded under the key. Raises IdempotencyKeyReused."""
-    rows = IdempotencyKey.objects.using(alias).filter(pk=row_id(keyed.scope, keyed.key))
+    rows = IdempotencyKey.objects.using(alias).filter(pk=row_id(keyed.scope, keyed.key, keyed.namespace))
     # Filter by primary key only, so that certification counts a read of this row rather than the table.
     found = list(rows.values_list("digest", "log_time", "result"))
     if not found:
@@ -67,7 +68,7 @@ def record(alias: str, keyed: Keyed, before: Recorded | None, *, log_time: int, 
 
     Raises UniqueConflict if another transaction has recorded the key meanwhile.
     """
-    pk = row_id(keyed.scope, keyed.key)
+    pk = row_id(keyed.scope, keyed.key, keyed.namespace)
     if before is not None:
         _delete(alias, "id = %s AND log_time = %s", pk, before.log_time)
     row = IdempotencyKey(pk, keyed.scope, keyed.key, keyed.digest, log_time, result)
@@ -93,7 +94,7 @@ def _delete(alias: str, condition: str, *parameters: str | int) -> None:
 
 def is_expiry_due(keyed: Keyed) -> bool:
     """Return whether the use of this key should remove expired ones, which holds for one key in FORGET_EVERY."""
-    return int(row_id(keyed.scope, keyed.key), 16) % FORGET_EVERY == 0
+    return int(row_id(keyed.scope, keyed.key, keyed.namespace), 16) % FORGET_EVERY == 0
 
 
 def expired(alias: str, log_time: int) -> int | None:

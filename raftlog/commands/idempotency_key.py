@@ -20,6 +20,10 @@ class IdempotencyName(NamedTuple):
 
     scope: str
     key: str
+    namespace: str = ""  # from the caller's command middleware
+
+    def within(self, namespace: str) -> IdempotencyName:
+        return IdempotencyName(self.scope, self.key, namespace)
 
     def asking(self, *what: Any) -> Keyed:
         """The key with a digest of the operation `what`. Raises InvalidArguments, CannotEncode."""
@@ -30,7 +34,7 @@ class IdempotencyName(NamedTuple):
                     f"idempotency {name} {shown[:60]}{'…' if len(shown) > 60 else ''}: it must be a str of {least} to "
                     f"{MAX_KEY_LENGTH} printable characters"
                 )
-        return Keyed(self.scope, self.key, codec.digest(what))
+        return Keyed(self.scope, self.key, codec.digest(what), self.namespace)
 
 
 # Keys for the commands that one request proposes

@@ -24,6 +24,7 @@ from raftlog.client.retry import retry_on_conflict
 from raftlog.commands import codec
 from raftlog.commands.arguments import signature_of
 from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.commands.registry import MAX_RESULT_BYTES
 from raftlog.commands.values import ValueType
 from raftlog.exceptions import InvalidArguments, ProposalError
@@ -54,7 +55,7 @@ class Request:
         self.is_repeat = False
         self.result: Any = None
         self._alias = alias
-        self._keyed = name.asking("transaction", fingerprint)
+        self._keyed = name.within(key_namespace()).asking("transaction", fingerprint)
         self._is_discarded = False
         # _find() sets `_log_time` and `_before`, which is the key's row or None.
         # `_recorded` is the encoded result. _find() sets that field for a repeat, and _close() for a first run.

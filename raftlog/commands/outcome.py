@@ -18,6 +18,7 @@ from raftlog.client.node_log import TRANSACTION_SUFFIX, apply_result_of
 from raftlog.client.read_rounds import current_rounds
 from raftlog.client.reads import refuse_inside_transaction, see
 from raftlog.client.rejections import conflict
+from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.commands.propose import value_of
 from raftlog.commands.registry import decode_result
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown, RaftlogError, SessionExpired
@@ -144,7 +145,7 @@ def _recorded(key: str, scope: str) -> Any:
     from raftlog.apply.metadata.tables import IdempotencyKey
     from raftlog.commands.idempotency import row_id
 
-    rows = IdempotencyKey.objects.using(propose.limits().alias).filter(pk=row_id(scope, key))
+    rows = IdempotencyKey.objects.using(propose.limits().alias).filter(pk=row_id(scope, key, key_namespace()))
     found = rows.values_list("result", flat=True).first()
     if found is None:
         raise OutcomeUnknown("this host has not yet applied anything with this key", f"with key {key!r}")

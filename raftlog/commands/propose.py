@@ -14,12 +14,12 @@ from raftlog.apply.failures import proposal_failure, refusal_of
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.port import BackendPort
 from raftlog.client import effects
-from raftlog.client.actor import aload_user
 from raftlog.client.in_command import in_command
 from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, format_proposal_id, inline_proposer, limits
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.commands.failures import decode_failure
 from raftlog.commands.idempotency_key import IdempotencyName, next_key
+from raftlog.commands.middleware.capturing import Captured, acapture
 from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, decode_result
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
@@ -47,19 +47,22 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
     # That proposer uses the connection, which belongs to the thread of synchronous code.
     if inline_proposer() is not None:
         return await sync_to_async(propose)(command, arguments, proposal_id, **options)
-    await aload_user()
-    entry = _entry(command, arguments, **options)
+    entry = _entry(command, arguments, captured=await acapture(command.middleware), **options)
     with effects.proposing(), forks.using_node, Wait(WaitEvent.COMMIT):
         return value_of(await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async()))
 
 
 def _entry(
-    command: CommandFunction, given: dict[str, Any], timeout: float | None = None, key: IdempotencyName | None = None
+    command: CommandFunction,
+    given: dict[str, Any],
+    timeout: float | None = None,
+    key: IdempotencyName | None = None,
+    captured: Captured | None = None,
 ) -> EntryProposal:
     """Validate and encode the call. If this raises, nothing was proposed."""
     alias, default_timeout, max_bytes, *_ = limits()
     refuse_inside_transaction(alias, command.name, alternative=_CALL_DIRECTLY)
-    body = command.encode(given, max_bytes, key or (next_key() if command.auto_idempotency_key else None))
+    body = command.encode(given, max_bytes, key or (next_key() if command.auto_idempotency_key else None), captured)
     seconds = timeout
     if seconds is None:
         seconds = min(default_timeout + max(command.time_limit - DEFAULT_TIME_LIMIT, 0), MAX_TIMEOUT)

@@ -13,11 +13,11 @@ from typing import Any, Final
 import msgspec
 from django.apps import apps
 
-from raftlog.client.actor import current_actor, load_user
 from raftlog.commands import codec, failures
 from raftlog.commands.arguments import Arguments, annotated_type, signature_of
 from raftlog.commands.idempotency_key import IdempotencyName
-from raftlog.commands.locale import current_locale
+from raftlog.commands.middleware import loading
+from raftlog.commands.middleware.capturing import Captured, capture
 from raftlog.commands.values import needs_annotation
 from raftlog.exceptions import PayloadTooLarge
 
@@ -69,6 +69,16 @@ class CommandFunction:
             self._name = f"{app.label if app else self.__module__}.{self.function.__name__}"
         return self._name
 
+    @property
+    def is_internal(self) -> bool:
+        """Whether this is one of raftlog's own commands."""
+        return (self.__module__ or "").startswith("raftlog.")
+
+    @property
+    def middleware(self) -> loading.Chain:
+        """Raises ImproperlyConfigured."""
+        return loading.ACTOR_ONLY if self.is_internal else loading.configured()
+
     def __repr__(self) -> str:
         return f"<Command {self.__module__}.{self.function.__qualname__}>"
 
@@ -76,19 +86,28 @@ class CommandFunction:
         """Be pickled by name, like a function, so that a process pool can be given `buy.propose`."""
         return self.function.__qualname__
 
-    def encode(self, arguments: dict[str, Any], max_bytes: int, key: IdempotencyName | None = None) -> bytes:
-        """Return the body of a call, with this thread's language, time zone and actor.
+    def encode(
+        self,
+        arguments: dict[str, Any],
+        max_bytes: int,
+        key: IdempotencyName | None = None,
+        captured: Captured | None = None,
+    ) -> bytes:
+        """Return the body of a call, with the context `captured`, or else with that of this thread.
 
         `max_bytes` applies unless the command has its own limit. Raises InvalidArguments, PayloadTooLarge.
         """
         checked = self.arguments.check(self.name, arguments)
-        keyed = key.asking("command", self.name, self.arguments.without_defaults(checked)) if key is not None else None
-        load_user()
-        body = codec.encode_command(self.name, checked, keyed, current_locale(), current_actor())
+        captured = captured or capture(self.middleware)
+        keyed = None
+        if key is not None:
+            key = key.within(captured.key_namespace)
+            keyed = key.asking("command", self.name, self.arguments.without_defaults(checked))
+        body = codec.encode_command(self.name, checked, keyed, captured.values, captured.required)
         limit = self.max_bytes or max_bytes
         if len(body) > limit:
             raise PayloadTooLarge(
-                f"{self.name}: the arguments take {len(body)} bytes, the limit is {limit}; "
+                f"{self.name}: the arguments take {len(body)} bytes with their context, the limit is {limit}; "
                 "split it into smaller commands, or raise RAFTLOG['MAX_COMMAND_BYTES'] or @command(max_bytes=…)"
             )
         return body
@@ -138,6 +157,10 @@ class Registry:
         """Return the sorted names of the commands that this process has."""
         self._name_all()
         return sorted(self._commands)
+
+    def has_project_commands(self) -> bool:
+        self._name_all()
+        return not all(command.is_internal for command in list(self._commands.values()))
 
     def _name_all(self) -> None:
         with self._lock:

@@ -5,7 +5,6 @@ The worker (group.py) and a project's tests (testing/inline.py) both use this.
 
 from __future__ import annotations
 
-import dataclasses
 import decimal
 import os
 import traceback
@@ -20,13 +19,14 @@ from django.db import DatabaseError, connections, transaction
 
 from raftlog.apply.failures import lacks_schema
 from raftlog.apply.port import BackendPort
-from raftlog.client import actor
 from raftlog.client.in_command import in_command
 from raftlog.commands import codec, failures, idempotency, scheduled
 from raftlog.commands.codec import CommandBody
 from raftlog.commands.context import CommandContext, time_of_call
 from raftlog.commands.hooks import Hook
-from raftlog.commands.locale import activate
+from raftlog.commands.middleware import table_access
+from raftlog.commands.middleware.loading import has_project_middleware
+from raftlog.commands.middleware.wrapping import CallerContext, check_required
 from raftlog.commands.other_databases import other_databases_read_only
 from raftlog.commands.registry import CommandFunction, Registry
 from raftlog.commands.values import Mismatch
@@ -103,7 +103,10 @@ def run_call(
                 transaction.set_rollback(True, alias)
             else:
                 check_changes()
-                hooks = [partial(_run_hook, hook, body) for _, hook, _ in connection.run_on_commit[first_hook:]]
+                hooks = [
+                    partial(_run_hook, hook, command, body, context)
+                    for _, hook, _ in connection.run_on_commit[first_hook:]
+                ]
                 del connection.run_on_commit[first_hook:]
         if is_rolled_back:  # as with atomic(), the function's result stands, so the call has ended
             with _atomic_call(alias, call):
@@ -184,20 +187,20 @@ def _call(alias: str, command: CommandFunction, body: CommandBody, context: Comm
     recorded = idempotency.find(alias, keyed, context.log_time) if keyed is not None else None
     if recorded is not None and not recorded.has_expired:
         return recorded.result, True
-    activate(body.locale)
-    if body.actor is not None:
-        actor.activate(body.actor)
-        context = dataclasses.replace(context, actor=body.actor)
-    with other_databases_read_only(alias):
+    chain = command.middleware
+    check_required(chain, body)
+    own_access = table_access.current(alias) if keyed is not None and has_project_middleware(chain) else None
+    with other_databases_read_only(alias), CallerContext(chain, body, context) as with_actor:
         try:
             arguments = command.arguments.receive(body.arguments)
         except Mismatch as mismatch:
             raise CommandNotSupported(f"the leader's command {command.name!r} {mismatch}. {_OTHER_RELEASE}") from None
-        result = command.encode_result(_call_function(command, context, arguments))
+        result = command.encode_result(_call_function(command, with_actor, arguments))
     if keyed is not None and not _must_roll_back(alias):
-        idempotency.record(alias, keyed, recorded, log_time=context.log_time, result=result)
-        if idempotency.is_expiry_due(keyed):
-            idempotency.forget_expired(alias, context.log_time)
+        with table_access.restored(alias, own_access):
+            idempotency.record(alias, keyed, recorded, log_time=context.log_time, result=result)
+            if idempotency.is_expiry_due(keyed):
+                idempotency.forget_expired(alias, context.log_time)
     return result, False
 
 
@@ -210,8 +213,7 @@ def _call_function(command: CommandFunction, context: CommandContext, arguments:
             os._exit(0)
 
 
-def _run_hook(hook: Callable[[], object], body: CommandBody) -> None:
+def _run_hook(hook: Callable[[], object], command: CommandFunction, body: CommandBody, context: CommandContext) -> None:
     """hooks.run_hooks() calls this in a new context."""
-    activate(body.locale)
-    actor.activate(body.actor)
-    hook()
+    with CallerContext(command.middleware, body, context, is_hook=True):
+        hook()

@@ -12,6 +12,7 @@ from django.utils import timezone
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.client.propose import inline_proposer, limits
 from raftlog.commands.context import EPOCH, time_of_call
+from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.commands.registry import CommandFunction
 from raftlog.exceptions import InsideTransaction, InvalidArguments
 from raftlog.utils import clock
@@ -34,7 +35,7 @@ def schedule(
     if key is not None:
         _check_key(key)
     _refuse_other_transaction(alias, command.name)
-    scheduled.store(alias, command.name, body, due_at, key)
+    scheduled.store(alias, command.name, body, due_at, key, key_namespace())
 
 
 def cancel(command: CommandFunction, key: str) -> bool:
@@ -44,7 +45,7 @@ def cancel(command: CommandFunction, key: str) -> bool:
     alias = limits().alias
     _check_key(key)
     _refuse_other_transaction(alias, command.name)
-    return scheduled.cancel(alias, command.name, key)
+    return scheduled.cancel(alias, command.name, key, key_namespace())
 
 
 def _log_time_of(run_after: RunAfter) -> int:

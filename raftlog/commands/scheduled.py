@@ -25,22 +25,24 @@ _TABLE: Final = ScheduledCall._meta.db_table.encode()
 # Applications
 
 
-def store(alias: str, command: str, body: bytes, run_after: int, key: str | None) -> None:
+def store(alias: str, command: str, body: bytes, run_after: int, key: str | None, namespace: str) -> None:
     """Add a call. The new call replaces the command's waiting or failed call with the same key, if there is one."""
     rows = ScheduledCall.objects.using(alias)
-    row = ScheduledCall(command=command, key=key, body=body, run_after=run_after)
+    row = ScheduledCall(command=command, key=key, namespace=namespace, body=body, run_after=run_after)
     if key is None:
         rows.bulk_create([row])
     else:
         replaced = ["body", "run_after", "failed_at", "failure"]
-        rows.bulk_create([row], update_conflicts=True, unique_fields=["command", "key"], update_fields=replaced)
+        rows.bulk_create(
+            [row], update_conflicts=True, unique_fields=["command", "key", "namespace"], update_fields=replaced
+        )
 
 
-def cancel(alias: str, command: str, key: str) -> bool:
+def cancel(alias: str, command: str, key: str, namespace: str) -> bool:
     """Delete the command's call with this key, and return whether there was one."""
     # On PostgreSQL, a DELETE that has waited for the running call does not see a successor with the same key.
-    while not _delete(alias, "command = %s AND key = %s", command, key):
-        if not ScheduledCall.objects.using(alias).filter(command=command, key=key).exists():
+    while not _delete(alias, "command = %s AND key = %s AND namespace = %s", command, key, namespace):
+        if not ScheduledCall.objects.using(alias).filter(command=command, key=key, namespace=namespace).exists():
             return False
     return True
 

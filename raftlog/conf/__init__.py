@@ -100,6 +100,8 @@ class Settings:
     secret_keys: list[bytes] = field(repr=False)
     # Former secrets, in both forms: as given and as derived from a SECRET_KEY. They only verify backups.
     retired_secret_keys: list[bytes] = field(default_factory=list, repr=False)
+    # Dotted paths of the project's subclasses of CommandMiddleware, outermost first.
+    command_middleware: list[str] = field(default_factory=list)
 
     # Name of the cluster. All members must agree on the name. The derived secret keys depend on the name.
     cluster: str = _option("raftlog")
@@ -298,6 +300,7 @@ class _Reader:
             "members": members or {node_id: address},
             "data_dir": self._data_dir(str(values["database"])),
             "secret_keys": self._secret_keys(str(values["cluster"]), has_peers=bool(members.keys() - {node_id})),
+            "command_middleware": self._dotted_paths("COMMAND_MIDDLEWARE"),
             "retired_secret_keys": [*retired, *_derived(retired, str(values["cluster"]))],
         }
         if "ELECTION_TIMEOUT" not in self.raw and _is_postgresql(str(values["database"])):
@@ -346,6 +349,13 @@ class _Reader:
             self.problem("E004", key, message, f"Choose a value in that range (default {option.default}).")
             return option.default
         return value
+
+    def _dotted_paths(self, key: str) -> list[str]:
+        paths = list(self._typed(key, (list, tuple), (), "a list"))
+        for path in paths:
+            if not isinstance(path, str):
+                self.problem("E003", key, f"RAFTLOG[{key!r}] contains {_shown(path)}.", "List only dotted paths.")
+        return paths
 
     def _check_published(self, text: str) -> None:
         if not text:

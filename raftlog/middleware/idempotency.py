@@ -28,6 +28,7 @@ from raftlog.client import propose
 from raftlog.client.request_name import name_of
 from raftlog.commands.idempotency_key import IdempotencyName, numbered_keys
 from raftlog.commands.idempotent import idempotent
+from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, NotProposed, OutcomeUnknown, ProposalError
 from raftlog.middleware.base import Middleware
 from raftlog.middleware.unavailable import problem
@@ -127,7 +128,7 @@ class IdempotencyMiddleware(Middleware):
         except InvalidArguments as error:
             return problem(400, f"The header {self.header} is not a valid idempotency key", str(error))
         fingerprint = request_fingerprint(request)
-        with _running.alone(name, self.wait) as is_alone:
+        with _running.alone(name.within(key_namespace()), self.wait) as is_alone:
             if not is_alone:
                 return problem(409, "A request with this idempotency key is being processed", "Try again.", retry=True)
             return (yield from self._answer(request, name, fingerprint))

@@ -42,6 +42,7 @@ class Migration(migrations.Migration):
                 ("id", models.BigAutoField(primary_key=True, serialize=False)),
                 ("command", models.TextField()),
                 ("key", models.CharField(max_length=200, null=True)),
+                ("namespace", models.TextField(default="")),
                 ("body", models.BinaryField()),
                 ("run_after", models.BigIntegerField()),
                 ("failed_at", models.BigIntegerField(default=0)),
@@ -49,7 +50,9 @@ class Migration(migrations.Migration):
             ],
             {
                 "default_permissions": ("change", "delete", "view"),
-                "constraints": [models.UniqueConstraint(fields=["key", "command"], name="raftlog_scheduledcall_key")],
+                "constraints": [
+                    models.UniqueConstraint(fields=["key", "command", "namespace"], name="raftlog_scheduledcall_key")
+                ],
                 "indexes": [models.Index(fields=["failed_at", "run_after", "id"], name="raftlog_scheduledcall_due")],
             },
         ),

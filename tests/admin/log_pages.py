@@ -42,7 +42,7 @@ def entry(*steps, actor=None, calls=(), kind=TRANSACTION):
 def record(name, arguments, result=None, actor=None, session=b"c" * 16):
     """`result` is a value, an exception or a Failure."""
     header = client_payload(COMMAND, session, 1, 0, b"")
-    body = codec.encode_command(name, arguments, actor=actor)
+    body = codec.encode_command(name, arguments, context=actor and {"actor": [actor.user, actor.request_id]})
     if isinstance(result, Exception):
         return CallRecord(header, name, body, FAILED, encode_failure(result))
     if isinstance(result, Failure):

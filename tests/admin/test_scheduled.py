@@ -8,6 +8,7 @@ from django.contrib.auth.models import Permission, User
 from django.contrib.messages import get_messages
 from django.db import connection
 from django.urls import path
+from django.utils import timezone
 
 import raftlog
 from raftlog.commands import failures, scheduled
@@ -18,7 +19,7 @@ from tests.apply.warehouse.commands import OutOfStock, add_item, take
 pytestmark = pytest.mark.django_db
 
 LIST = "/admin/raftlog/scheduledcall/"
-VALUES = {"a key", "an-argument", "a-message", "an-actor"}
+VALUES = {"a key", "an-argument", "a-message", "an-actor", "Asia/Tokyo"}
 
 
 @pytest.fixture
@@ -53,7 +54,7 @@ def as_staff(with_admin, settings, client, monkeypatch):
 def failed():
     """Store a call that waits and one that has failed, and return the primary key of the second."""
     add_item.with_options(run_after=datetime.timedelta(days=1)).schedule(name="tea")
-    with raftlog.actor("an-actor"):
+    with raftlog.actor("an-actor"), timezone.override("Asia/Tokyo"):
         take.with_options(key="a key").schedule(name="an-argument", quantity=1)
     [call] = scheduled.due_calls(connection.alias, clock.wall_microseconds(), 10)
     failure, _ = failures.describe(take, OutOfStock("a-message"), is_scheduled=True)

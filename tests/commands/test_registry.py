@@ -179,7 +179,7 @@ def test_a_missing_argument_is_named():
 
 
 def test_an_argument_too_large_names_size_and_limit():
-    says = r"warehouse.add_item: the arguments take \d+ bytes, the limit is 1048576"
+    says = r"warehouse.add_item: the arguments take \d+ bytes with their context, the limit is 1048576"
     with pytest.raises(PayloadTooLarge, match=says):
         commands.add_item.encode({"name": "x" * (1 << 20)}, 1 << 20)
     small = Command(lambda *, text: None, name="small", max_bytes=30)

@@ -31,8 +31,9 @@ IN_MEMORY = {
     "raft.consensus.progress.Inflight",
     "raft.consensus.raft.Ready",
     "apply.batch.Entry",
-    "apply.transactions.write_set.Outline",  # these two read parts of a WriteSet and of a CommandBody
+    "apply.transactions.write_set.Outline",  # these three read parts of a WriteSet and of a CommandBody
     "apply.transactions.write_set._CallBody",
+    "apply.transactions.write_set._CallContext",
     "apply.metadata.applied.Applied",
     "apply.metadata.running_hash.Link",
     "raft.log.record.Draft",
@@ -187,8 +188,9 @@ def payloads():
     ]
     values += [noon.replace(tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"))]
     rows = [write_set.Inserts(0, [[1, "nail"]]), write_set.Updates(0, [1], [[2, b"old", "bolt"]])]
+    context = {"language": "de", "time_zone": "UTC", "actor": ["7", "r"], "tenant": "south"}
     call = codec.encode_command(
-        "shop.add", {"all": values}, codec.Keyed("s", "k", b"d"), codec.Locale("de", "UTC"), write_set.Actor("7", "r")
+        "shop.add", {"all": values}, codec.Keyed("s", "k", b"d", "tenant=south"), context, ["tenant"]
     )
     record = write_set.CallRecord(proposed(kinds.COMMAND, b""), "shop.add", call, 0, codec.encode(7))
     return [

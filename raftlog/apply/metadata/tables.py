@@ -73,7 +73,7 @@ class IdempotencyKey(models.Model):
     This is an ordinary replicated table, created by a migration, because transactions insert rows too.
     """
 
-    # A hash of the scope and key, as 32 hex digits.
+    # A hash of the scope, the key and its namespace, as 32 hex digits.
     id: models.CharField[str, str] = models.CharField(primary_key=True, max_length=32)
     # Scope and key, as the caller gave them.
     scope: models.CharField[str, str] = models.CharField(max_length=200)
@@ -99,6 +99,8 @@ class ScheduledCall(models.Model):
     # The name of the command, and the key by which its call is replaced or cancelled, if any.
     command: models.TextField[str, str] = models.TextField()
     key: models.CharField[str | None, str | None] = models.CharField(max_length=200, null=True)  # noqa: DJ001
+    # The namespace of the key, from the caller's command middleware.
+    namespace: models.TextField[str, str] = models.TextField(default="")
     # The encoded call, as in a proposal.
     body: models.BinaryField[bytes, bytes] = models.BinaryField()
     # Log times, in microseconds since the epoch. `failed_at` is 0 while the call waits.
@@ -110,7 +112,9 @@ class ScheduledCall(models.Model):
     class Meta:
         app_label = "raftlog"
         default_permissions = ("change", "delete", "view")
-        constraints = (models.UniqueConstraint(fields=["key", "command"], name="raftlog_scheduledcall_key"),)
+        constraints = (
+            models.UniqueConstraint(fields=["key", "command", "namespace"], name="raftlog_scheduledcall_key"),
+        )
         indexes = (models.Index(fields=["failed_at", "run_after", "id"], name="raftlog_scheduledcall_due"),)
 
     def __str__(self) -> str:

@@ -349,14 +349,19 @@ class CallRecord(msgspec.Struct, array_like=True, frozen=True):
         return is_scheduled(self.header)
 
 
+class _CallContext(msgspec.Struct, frozen=True):
+    """The one item of commands.codec.CommandBody.context that readers of the log need."""
+
+    actor: Actor | None = None
+
+
 class _CallBody(msgspec.Struct, array_like=True):
-    """The fields of commands.codec.CommandBody up to its actor."""
+    """The fields of commands.codec.CommandBody up to its context."""
 
     name: msgspec.Raw
     arguments: msgspec.Raw
     keyed: msgspec.Raw = msgspec.Raw()
-    locale: msgspec.Raw = msgspec.Raw()
-    actor: Actor | None = None
+    context: _CallContext = _CallContext()
 
 
 _call_body_decoder = msgspec.msgpack.Decoder(_CallBody)
@@ -365,7 +370,7 @@ _call_body_decoder = msgspec.msgpack.Decoder(_CallBody)
 def actor_of(call: CallRecord) -> Actor | None:
     """Return the actor of a call, without decoding its arguments."""
     try:
-        return _call_body_decoder.decode(call.body).actor if call.body else call.kept_actor
+        return _call_body_decoder.decode(call.body).context.actor if call.body else call.kept_actor
     except DECODE_ERRORS:
         return None
 

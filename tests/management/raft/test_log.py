@@ -9,7 +9,6 @@ from django.core.management import CommandError
 from django.test import override_settings
 from django.utils import timezone
 
-from raftlog import Actor
 from raftlog.commands import codec
 from raftlog.commands.failures import encode_failure
 from raftlog.management.output import utc
@@ -71,7 +70,7 @@ def test_raft_log_shows_the_newest_entries_of_a_directory(directory):
 
 
 def test_without_the_database_only_a_failure_or_a_stale_term_is_a_known_outcome(directory):
-    call = client_payload(COMMAND, SESSION, 1, 0, codec.encode_command("shop.buy", {}, actor=Actor("7")))
+    call = client_payload(COMMAND, SESSION, 1, 0, codec.encode_command("shop.buy", {}, context={"actor": ["7", ""]}))
     payloads = [group_of(call, term=2), group_of(call, FAILED, encode_failure(KeyError()), term=2), group_of(call)]
     directory.log.append(EntryBatch(31, [Run(3, 2, START + 31 * SECOND)], payloads))
     directory.log.sync()

@@ -1,0 +1,1 @@
+"""Command middleware carries a caller's context, such as its language or tenant, to the command worker."""

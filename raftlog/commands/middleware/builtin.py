@@ -1,0 +1,68 @@
+"""The middleware that every project has, for the caller's language, time zone and actor.
+
+It only sets context variables. Each call and each hook has a contextvars.Context of its own, so nothing is restored.
+"""
+
+from __future__ import annotations
+
+import datetime
+from contextlib import AbstractContextManager, nullcontext
+
+from django.conf import settings
+from django.utils import timezone, translation
+
+from raftlog.client import actor
+from raftlog.commands.context import CommandContext
+from raftlog.commands.middleware.base import CommandMiddleware
+
+
+class CallerLanguage(CommandMiddleware):
+    """The value is a language code, or "" if translation is off."""
+
+    name = "language"
+
+    def capture(self) -> str:
+        return translation.get_language() or ""
+
+    def wrap(self, value: str, context: CommandContext) -> AbstractContextManager[None]:
+        if not value:
+            translation.deactivate_all()
+        elif value != settings.LANGUAGE_CODE:  # activating a language loads its catalogs
+            translation.activate(value)
+        return nullcontext()
+
+
+class CallerTimeZone(CommandMiddleware):
+    """The value is the name of a time zone, or an offset in seconds."""
+
+    name = "time_zone"
+
+    def capture(self) -> str | int:
+        zone = timezone.get_current_timezone()
+        if name := getattr(zone, "key", None):
+            return str(name)
+        offset = datetime.datetime.now(zone).utcoffset() or datetime.timedelta()
+        return int(offset.total_seconds())
+
+    def wrap(self, value: str | int, context: CommandContext) -> AbstractContextManager[None]:
+        """Raises ZoneInfoNotFoundError if this host lacks the time zone."""
+        if isinstance(value, int):
+            timezone.activate(datetime.timezone(datetime.timedelta(seconds=value)))
+        elif value != settings.TIME_ZONE:
+            timezone.activate(value)
+        return nullcontext()
+
+
+class CallerActor(CommandMiddleware):
+    """The value has the fields of an Actor. CommandBody.actor and write_set.actor_of() read it too."""
+
+    name = "actor"
+
+    def capture(self) -> list[str] | None:
+        actor.load_user()
+        found = actor.current_actor()
+        return None if found is None else [found.user, found.request_id]
+
+    def wrap(self, value: list[str], context: CommandContext) -> AbstractContextManager[None]:
+        actor.activate(context.actor)
+        return nullcontext()
