@@ -133,7 +133,7 @@ class Dispatcher:
             if not call.is_scheduled:
                 sessions.record(header, entry.log_time, result)
         if result is not None:
-            self._effects.outcomes.append(Outcome(call.header[KEY], *result))
+            self._effects.outcomes.append(Outcome(call.header[KEY], *result, has_hooks=call.has_hooks))
 
     def _open_session(self, entry: Entry) -> Result:
         effects = self._effects

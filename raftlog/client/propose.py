@@ -30,6 +30,7 @@ from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock, forks
 
 MAX_TIMEOUT: Final = 86_400  # seconds
+HOOKS_TIMEOUT: Final = 1.0  # seconds for which the caller of a command waits for its hooks
 SPACE_TIMEOUT: Final = 2.25  # seconds for which a lack of space may last; they span two rounds of log compaction
 SPACE_CHECK_INTERVAL: Final = 0.25  # seconds
 
@@ -286,6 +287,16 @@ class EntryProposal:
         """Asynchronous version of propose_again()."""
         answer = await _without_blocking(self._repeat, proposal_id)
         return self._repeated(proposal_id, await answer.wait_async(self._remaining() + ANSWER_GRACE))
+
+    def watch_hooks(self, outcome: Outcome) -> tuple[PendingAnswer[bool], float]:
+        """Return an answer that is set when the committed call's hooks have ended, and the seconds to wait for it."""
+        timeout = HOOKS_TIMEOUT if self._waits_for_progress else min(HOOKS_TIMEOUT, self._remaining())
+        ended: PendingAnswer[bool] = PendingAnswer()
+        try:
+            current_session().proposer.watch_hooks(outcome.key, timeout, functools.partial(ended.set, True))
+        except NodeUnavailable:  # this error would tell the caller that nothing was done
+            ended.set(False)
+        return ended, timeout
 
     def _submit(self) -> Pending:
         """Propose the entry without waiting for its outcome, opening the session first if necessary."""

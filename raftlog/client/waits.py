@@ -52,6 +52,7 @@ class WaitEvent(enum.StrEnum):
     APPLY = "apply"
     FILES = "files"
     PRIMARY = "primary"
+    HOOKS = "hooks"
 
 
 class Activity(msgspec.Struct):

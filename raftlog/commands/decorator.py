@@ -40,6 +40,9 @@ class Command(CommandFunction, Generic[P, R]):
         default, and then until this host has applied them. `IntegrityError`, `DataError` and the exceptions listed in
         `@command(raises=...)` keep their type, and the listed ones their attributes.
 
+        After the commit, this waits up to one second for the call's `on_commit()` hooks, and then returns the result
+        even if they are still running.
+
         Raises:
             CommandFailed: The function raised any other exception, whose traceback is shown. The function's changes
                 were rolled back.

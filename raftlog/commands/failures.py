@@ -86,22 +86,40 @@ def describe(
         failure = replace(failure, traceback=storable(text[-MAX_TRACEBACK:]))
     if failure.name in _KEPT and not is_scheduled:
         return msgspec.msgpack.encode(failure), None
-    # The exception's message is left out, because it may quote an argument or a row (rule: secrets).
     fix = "Run or cancel the scheduled call in the admin" if is_scheduled else _FIX_OR_DECLARE
     what = f"raised {failure.name} and was rolled back. {fix}"
-    stack = "".join(traceback.format_tb(frames))
-    return msgspec.msgpack.encode(failure), partial(_log, command.name, failure.name, what, stack)
+    return msgspec.msgpack.encode(failure), partial(_log_exception, command.name, failure.name, what, error, frames)
 
 
 def report_stopped(name: str, kind: type[CommandFailed], what: str, stack: str) -> bytes:
     """Log that the worker has ended during a call of the command `name`, and return the call's result."""
-    _log(name, type_name(kind), what, stack)
+    fields = log_fields("command_failed", about=name, reason=type_name(kind))
+    logger.error("the command %r %s\n%s", name, what, stack.rstrip(), extra=fields)
     return msgspec.msgpack.encode(Failure(type_name(kind), f"the command {name!r} {what}", stack[-MAX_TRACEBACK:]))
 
 
-def _log(name: str, reason: str, what: str, stack: str) -> None:
-    fields = log_fields("command_failed", about=name, reason=reason)
-    logger.error("the command %r %s\n%s", name, what, stack.rstrip(), extra=fields)
+def _log_exception(name: str, reason: str, what: str, error: BaseException, frames: TracebackType | None) -> None:
+    """Log with `exc_info`, from which error trackers such as Sentry take the exception, as they do for a view.
+
+    The record's text leaves out the exception's message, which may quote an argument or a row (rule: secrets).
+    """
+    if not logger.isEnabledFor(logging.ERROR):
+        return
+    frames = frames or error.__traceback__
+    path, line, function, _ = logger.findCaller()
+    record = logger.makeRecord(
+        logger.name,
+        logging.ERROR,
+        path,
+        line,
+        msg="the command %r %s",
+        args=(name, what),
+        exc_info=(type(error), error, frames),
+        func=function,
+        extra=log_fields("command_failed", about=name, reason=reason),
+    )
+    record.exc_text = "".join(["Traceback (most recent call last):\n", *traceback.format_tb(frames), reason])
+    logger.handle(record)
 
 
 def _frames_from(function: Callable[..., Any], frames: TracebackType | None) -> TracebackType | None:

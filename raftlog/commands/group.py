@@ -26,6 +26,7 @@ from raftlog.commands.context import CommandContext
 from raftlog.commands.failures import encode_failure
 from raftlog.commands.hooks import Hook, hook_threads
 from raftlog.commands.registry import CommandFunction, Registry, registry
+from raftlog.commands.request_cycle import closing_old_connections
 from raftlog.commands.runner import Ended, UnbalancedAtomic, failed, find_command, run_call
 from raftlog.exceptions import CommandBlocked, CommandNotSupported, RaftlogError
 from raftlog.exceptions.database import TransactionConflict
@@ -89,7 +90,7 @@ class Group:
         self._records: list[CallRecord] = []
         self._result_bytes = 0
         self._started: list[_Started] = []  # the calls whose functions have run
-        self._hooks: list[list[Hook]] = []  # for each call that has any
+        self._hooks: list[tuple[list[Hook], bytes | None]] = []  # the arguments of hook_threads.submit()
         self._obsolete: list[Call] = []  # scheduled calls that are no longer due
         self._blocked: list[Call] = []  # the call that has ended the group by waiting for a lock, if any
         self._needs_new_connection = False
@@ -99,8 +100,8 @@ class Group:
             with hook_threads.expecting():
                 with transaction.atomic(using=self._connection.alias):
                     self._run_calls()
-                for hooks in self._hooks:
-                    hook_threads.submit(hooks)
+                for hooks, key in self._hooks:
+                    hook_threads.submit(hooks, key)
         except _RollBack as rollback:
             self._needs_new_connection |= not rollback.is_conflict
             return replace(self._after_call_has_failed(rollback), is_last=isinstance(rollback.error, UnbalancedAtomic))
@@ -108,7 +109,7 @@ class Group:
             self._needs_new_connection |= not isinstance(error, RaftlogError)
             return self._after_transaction_has_failed(error)
         finally:
-            self._close_connections()
+            self._close_if_unusable()
         return Report([replace(call, deadline=0.0, blocker="") for call in self._obsolete] + self._blocked)
 
     # In the transaction
@@ -159,7 +160,7 @@ class Group:
         self._started.append(_Started(call, command))
         context = CommandContext(command=command.name, term=self._batch.term, log_time=self._batch.log_time)
         end_call = partial(port.end_call, len(self._records))
-        with self._watch(call, command, port):
+        with self._watch(call, command, port), closing_old_connections(exempt=self._connection):
             ended = run_call(self._connection.alias, call, command, body, context, end_call)
         self._needs_new_connection |= port.has_changed_session()
         self._check_transaction(call, ended, port)
@@ -168,7 +169,13 @@ class Group:
             raise Blocked
         self._record(call, ended.status, ended.result, port, command.name, is_repeat=ended.is_repeat)
         if ended.hooks:
-            self._hooks.append(ended.hooks)
+            self._add_hooks(call, ended)
+
+    def _add_hooks(self, call: Call, ended: Ended) -> None:
+        """Keep the hooks of the call that was recorded last, and record whether a caller is to wait for them."""
+        is_awaited = not (call.is_scheduled or ended.is_repeat or ended.status == FAILED)
+        self._records[-1] = replace(self._records[-1], has_hooks=is_awaited)
+        self._hooks.append((ended.hooks, call.key if is_awaited else None))
 
     def _check_transaction(self, call: Call, ended: Ended, port: GroupPort) -> None:
         """Raise _RollBack if the call's failure cannot be committed in this transaction, or must not be.
@@ -233,14 +240,11 @@ class Group:
             hook_threads.submit(ended.hooks)
         return Report([replace(started.call, failure=ended.result, blocker="")])
 
-    def _close_connections(self) -> None:
-        """Treat the other aliases as Django does after a request. The replicated one stays open if it is clean."""
-        for connection in connections.all(initialized_only=True):
+    def _close_if_unusable(self) -> None:
+        """The group's connection stays open if it is clean, whatever CONN_MAX_AGE is."""
+        if self._needs_new_connection or self._connection.in_atomic_block:
             with suppress(Error):
-                if connection is not self._connection:
-                    connection.close_if_unusable_or_obsolete()
-                elif self._needs_new_connection or connection.in_atomic_block:
-                    connection.close()
+                self._connection.close()
         if self._connection.in_atomic_block:  # Django never reopens such a connection
             del connections[self._connection.alias]
 

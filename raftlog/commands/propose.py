@@ -1,6 +1,7 @@
 """`propose()` and `apropose()` propose commands from any process and return their results.
 
-A call returns once the command has been applied to this host's database, or raises an error from raftlog.exceptions.
+A call returns once the command has been applied to this host's database and its hooks have ended (rule: waiting for
+hooks), or raises an error from raftlog.exceptions.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from raftlog.client.in_command import in_command
 from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, format_proposal_id, inline_proposer, limits
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.commands.failures import decode_failure
+from raftlog.commands.hooks import in_hook
 from raftlog.commands.idempotency_key import IdempotencyName, next_key
 from raftlog.commands.middleware.capturing import Captured, acapture
 from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, decode_result
@@ -38,8 +40,14 @@ def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: st
     A retry with a `proposal_id` that cannot be proposed raises OutcomeUnknown again, never NotProposed.
     """
     entry = _entry(command, arguments, **options)
-    with effects.proposing(), Wait(WaitEvent.COMMIT):
-        return value_of(entry.propose_again(proposal_id) if proposal_id else entry.propose())
+    with effects.proposing(), forks.using_node:
+        with Wait(WaitEvent.COMMIT):
+            outcome = entry.propose_again(proposal_id) if proposal_id else entry.propose()
+        if _waits_for_hooks(outcome):
+            ended, timeout = entry.watch_hooks(outcome)
+            with _hooks_wait(command):
+                ended.wait(timeout)
+        return value_of(outcome)
 
 
 async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
@@ -48,8 +56,23 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
     if inline_proposer() is not None:
         return await sync_to_async(propose)(command, arguments, proposal_id, **options)
     entry = _entry(command, arguments, captured=await acapture(command.middleware), **options)
-    with effects.proposing(), forks.using_node, Wait(WaitEvent.COMMIT):
-        return value_of(await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async()))
+    with effects.proposing(), forks.using_node:
+        with Wait(WaitEvent.COMMIT):
+            outcome = await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async())
+        if _waits_for_hooks(outcome):
+            ended, timeout = entry.watch_hooks(outcome)
+            with _hooks_wait(command):
+                await ended.wait_async(timeout)
+        return value_of(outcome)
+
+
+def _waits_for_hooks(outcome: Outcome) -> bool:
+    """A hook does not wait, because a chain of hooks that propose would occupy a thread for each link."""
+    return outcome.has_hooks and not in_hook.get()
+
+
+def _hooks_wait(command: CommandFunction) -> Wait:
+    return Wait(WaitEvent.HOOKS, holder=lambda: f"the on_commit() hooks of the command {command.name!r} are running")
 
 
 def _entry(

@@ -5,12 +5,10 @@ The worker (group.py) and a project's tests (testing/inline.py) both use this.
 
 from __future__ import annotations
 
-import decimal
 import os
 import traceback
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from contextvars import Context
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -29,6 +27,7 @@ from raftlog.commands.middleware.loading import has_project_middleware
 from raftlog.commands.middleware.wrapping import CallerContext, check_required
 from raftlog.commands.other_databases import other_databases_read_only
 from raftlog.commands.registry import CommandFunction, Registry
+from raftlog.commands.request_cycle import run_like_request
 from raftlog.commands.values import Mismatch
 from raftlog.exceptions import CommandNotSupported, NotMigrated
 from raftlog.raft.server.calls import Call
@@ -96,7 +95,7 @@ def run_call(
     try:
         with _atomic_call(alias, call):
             with _own_blocks_only(connection):
-                result, is_repeat = _new_context().run(_call, alias, command, body, context)
+                result, is_repeat = run_like_request(_call, alias, command, body, context)
             if connection.closed_in_transaction:
                 raise transaction.TransactionManagementError(_CLOSED)
             if is_rolled_back := _must_roll_back(alias):
@@ -146,16 +145,6 @@ def failed(command: CommandFunction, error: BaseException, *, is_scheduled: bool
         )
     result, log = failures.describe(command, reported, is_scheduled=is_scheduled)
     return Ended(FAILED, result, [Hook(command.name, log)] if log else [], error)
-
-
-def _new_context() -> Context:
-    """Return a context in which a call leaves no variable behind.
-
-    The context has the rounding that the settings have chosen.
-    """
-    context = Context()
-    context.run(decimal.setcontext, decimal.getcontext().copy())
-    return context
 
 
 @contextmanager

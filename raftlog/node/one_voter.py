@@ -27,6 +27,7 @@ from raftlog.raft.coordinator.reads import ReadDone
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.interest import Interest
 from raftlog.raft.log.markers import ALONE, SEVERAL_VOTERS, is_marked
+from raftlog.raft.server.hook_waiters import HookWaiters
 from raftlog.raft.server.lease_page import Lease
 from raftlog.raft.server.ports import NOT_PROPOSED, Outcome, Proposer, RequiredSpace
 from raftlog.raft.server.threads import STOP_TIMEOUT
@@ -83,6 +84,8 @@ class HostProposer:
         # held.
         self._changed = threading.Condition()
         self._node: Node | None = None  # the in-process node, while it accepts calls; set by the supervisor
+        # Those of the latest in-process node, whose hooks continue if it stops for another process.
+        self._hook_waiters: HookWaiters | None = None
         self._supervisor: threading.Thread | None = None  # the thread that runs _supervise(), if any
         self._queue: list[Queued] = []  # in arrival order
         self._outstanding = 0  # payloads and reads that the in-process node has not answered yet
@@ -132,6 +135,17 @@ class HostProposer:
         with self._changed:
             node = self._node
         return (node.service if node is not None else self._client).is_being_applied(key, timeout)
+
+    def watch_hooks(self, key: bytes, timeout: float, done: Callable[[], None]) -> None:
+        """See ports.Proposer."""
+        if self._hook_waiters is not None and self._client.may_block():
+            self._hook_waiters.add(key, done)
+        else:
+            self._client.watch_hooks(key, timeout, done)
+
+    def note_hooks_ended(self, key: bytes) -> None:
+        """See ports.Proposer. The worker of a node in this process tells that node directly."""
+        self._client.note_hooks_ended(key)
 
     def read(self, timeout: float, done: ReadDone, *, accepts_lease: bool = False) -> None:
         """See ports.Proposer. Raises NodeUnavailable."""
@@ -418,6 +432,7 @@ class HostProposer:
         came_at = clock.monotonic()
         wanted = Interest(self.settings.data_dir)
         with self._changed:
+            self._hook_waiters = node.service.state.hook_waiters
             self._node = node
             self._submit_queue()
         while not self._must_stop(node, clock.monotonic() - came_at, wanted.is_shown()):

@@ -196,6 +196,12 @@ class Inline:
             return Outcome(key, UNKNOWN, 0, msgspec.msgpack.encode((type(failure).__name__, str(text))))
         return self._results[key]
 
+    def watch_hooks(self, key: bytes, timeout: float, done: Callable[[], None]) -> None:
+        done()  # propose() has run them already
+
+    def note_hooks_ended(self, key: bytes) -> None:
+        """Do nothing, because no caller is waiting."""
+
     def read(self, timeout: float, done: Callable[[int, str], None], *, accepts_lease: bool = False) -> None:
         done(self._last_index, "")
 

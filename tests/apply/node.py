@@ -20,6 +20,7 @@ from raftlog.exceptions import NodeUnavailable
 from raftlog.raft.consensus.entries import COMMAND, KEY
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus
 from raftlog.raft.server.calls import CallBatch, CallQueue
+from raftlog.raft.server.hook_waiters import HookWaiters
 from raftlog.raft.server.ports import NOT_PROPOSED, UNKNOWN, Outcome
 from tests.apply.log import START, batch, configuration
 from tests.apply.machines import new_machine
@@ -32,6 +33,8 @@ class OneNode:
         self.machine = new_machine()  # only `_thread` calls it
         self.worker = Worker(self, commands)
         self._waiting: dict[bytes, list] = {}  # by key: the `done` of each proposal without an outcome
+        self._hook_waiters = HookWaiters()
+        self.watched: list[bytes] = []  # the keys of the calls whose callers have waited for hooks
         self.log_time = START  # of the next entries; tests move it on
         # What this node was asked: payloads, write locks as (key, is_schema_lock), and the keys of released ones.
         self.proposed: list[bytes] = []
@@ -81,6 +84,13 @@ class OneNode:
 
     def is_being_applied(self, key, timeout):
         return False
+
+    def watch_hooks(self, key, timeout, done):
+        self.watched.append(key)
+        self._hook_waiters.add(key, done)
+
+    def note_hooks_ended(self, key):
+        self._hook_waiters.release(key)
 
     def read_lease(self):
         return None

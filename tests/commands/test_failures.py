@@ -152,8 +152,11 @@ def test_an_undeclared_exception_shows_its_traceback_to_the_caller_and_in_the_lo
     assert raised.value.traceback.splitlines()[1].endswith("in price"), "it begins at the function"
     node.settle()
     (record,) = [record for record in caplog.records if record.levelname == "ERROR"]
-    assert "in look_up_discount" in record.getMessage()
-    assert "secret code" not in record.getMessage()
+    assert "in look_up_discount" in caplog.text
+    assert "secret code" not in caplog.text
+    _, error, frames = record.exc_info  # for error trackers
+    assert type(error) is KeyError
+    assert [frame.name for frame in traceback.extract_tb(frames)] == ["price", "look_up_discount"]
 
 
 def test_expected_failures_are_not_logged(nails, caplog):

@@ -1,15 +1,40 @@
-"""A command's `on_commit()` hooks run once, after its commit, and hold up nothing."""
+"""A command's `on_commit()` hooks run once, after its commit, and hold up only its caller."""
 
+import asyncio
 import sys
 import threading
 
 import pytest
 from django.db import transaction
 
+from raftlog import CommandFailed
+from raftlog.client import propose
 from raftlog.commands import hooks
 from raftlog.commands.hooks import Hook, HookThreads
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item
+from tests.waiting import wait_until
+
+
+@pytest.fixture
+def long_wait(monkeypatch):
+    """A caller that waits in vain makes its test time out."""
+    monkeypatch.setattr(propose, "HOOKS_TIMEOUT", 3600)
+
+
+@pytest.fixture(params=["propose", "apropose"])
+def call(request):
+    if request.param == "propose":
+        return lambda command: command.propose()
+    return lambda command: asyncio.run(command.apropose())
+
+
+@pytest.fixture
+def hanging(node, declare):
+    """A command that returns 7, and whose hook runs until the end of the test."""
+    released = threading.Event()
+    yield declare(lambda: transaction.on_commit(released.wait) or 7)
+    released.set()
 
 
 def test_only_the_hooks_of_calls_that_have_committed_run_and_they_see_the_rows(caller, declare):
@@ -70,3 +95,57 @@ def test_hooks_beyond_the_limit_of_threads_wait_and_are_not_lost(monkeypatch):
     assert (threads.wait(0.05), seen) == (False, [])
     released.set()
     assert (threads.wait(30), seen) == (True, [1])
+
+
+def test_the_caller_waits_for_all_its_hooks(leader, declare, long_wait, call):
+    seen = []
+
+    @declare
+    def notify():
+        transaction.on_commit(lambda: wait_until(lambda: leader.watched))
+        transaction.on_commit(lambda: 1 / 0)
+        transaction.on_commit(lambda: seen.append(Item.objects.create(name="written").name))
+        return 7
+
+    assert (call(notify), seen) == (7, ["written"])
+
+
+def test_the_caller_gets_its_result_if_the_workers_message_is_lost(node, declare, monkeypatch, call):
+    monkeypatch.setattr(propose, "HOOKS_TIMEOUT", 0.01)
+    node.note_hooks_ended = lambda key: None
+    assert call(declare(lambda: transaction.on_commit(int) or 7)) == 7
+    assert len(node.watched) == 1
+
+
+def test_the_callers_timeout_ends_the_wait_with_the_result(hanging, long_wait, call):
+    assert call(hanging.with_options(timeout=0.5)) == 7
+
+
+def test_the_caller_does_not_wait_if_no_thread_is_free(hanging, long_wait, monkeypatch):
+    monkeypatch.setattr(hooks, "MAX_THREADS", 1)
+    hanging.with_options(timeout=0.5).propose()
+    assert hanging.propose() == 7
+
+
+def test_a_hook_does_not_wait_for_the_hooks_of_what_it_proposes(hanging, declare, long_wait, call):
+    seen = []
+    declare(lambda: transaction.on_commit(lambda: seen.append(call(hanging)))).propose()
+    assert seen == [7]
+
+
+def test_a_failure_a_repeat_and_a_call_without_hooks_cause_no_message(leader, declare):
+    keyed = declare(lambda: transaction.on_commit(int)).with_options(idempotency_key="k")
+    keyed.propose()
+    leader.watched = messages = []
+    leader.note_hooks_ended = messages.append
+    keyed.propose()
+    declare(lambda: None).propose()
+    with pytest.raises(CommandFailed):
+        declare(lambda: transaction.on_commit(int) or 1 / 0).propose()
+    leader.settle()
+    assert messages == []
+
+
+def test_a_call_that_is_sent_again_has_no_hooks_to_wait_for(caller, declare):
+    payload = caller.call(declare(lambda: transaction.on_commit(int)))
+    assert [caller.outcomes(payload)[0].has_hooks for _ in range(2)] == [True, False]

@@ -131,6 +131,42 @@ def test_a_hook_that_hangs_delays_nothing_and_survives_another_calls_time_limit(
     wait_until(lambda: marks(cluster, "hook of hanging") == 1, "the hook has run")
 
 
+def start_waiting_for_hook(caller, name):
+    caller.application.send(f"waiting_for_hooks(add, 1, name={name!r}, hangs=True)")
+
+    def is_waiting():
+        waits = json.loads(caller.manage("raft", "activity", "--json"))["waiting"]
+        return any(each["event"] == "hooks" and each["node_id"] == caller.node_id for each in waits)
+
+    wait_until(is_waiting, "the caller waits for its hook")
+
+
+def test_callers_on_every_host_wait_for_their_hooks(cluster):
+    for caller in (cluster.leader, cluster.followers[0]):
+        name = f"awaited on {caller.node_id}"
+        try:
+            start_waiting_for_hook(caller, name)
+        finally:
+            release(cluster, name)
+        assert len(caller.application.answer()) == marks(cluster, f"hook of {name}") == 1
+
+
+def test_more_callers_may_wait_for_hooks_than_a_process_may_have_requests(cluster):
+    assert len(set(cluster.followers[0].application.run("waiting_for_hooks(add, 300, name='many')"))) == 300
+
+
+def test_a_caller_whose_node_dies_during_the_hooks_gets_its_result(cluster):
+    caller = cluster.followers[1]
+    try:
+        start_waiting_for_hook(caller, "orphaned")
+        caller.kill()
+        [key] = caller.application.answer()
+        assert isinstance(key, int)
+    finally:
+        release(cluster, "orphaned")
+        cluster.restart_stopped()
+
+
 def test_every_hook_runs_once_although_leadership_is_transferred(cluster):
     caller, stop = cluster["a"].application, "path_of('release transfers').exists()"
     caller.send(f"sum(bool(add.propose(name='transferred')) for _ in iter(lambda: {stop}, True))")

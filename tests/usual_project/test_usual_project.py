@@ -127,6 +127,13 @@ def run_tasks(project):
         assert shell(project, "a", TASKS).split() == ["5", "ZeroDivisionError"]
     assert "ZeroDivisionError" in str(project.recorded("events"))
 
+    def exceptions_of_worker():
+        events = [event for event in project.recorded("events") if event.get("logger") == "raftlog.commands"]
+        return [exception for event in events for exception in event["exception"]["values"]]
+
+    wait_until(exceptions_of_worker, "Sentry has the command's exception")
+    assert exceptions_of_worker()[0]["stacktrace"]["frames"][-1]["function"] == "share"
+
 
 def migrate_data(project):
     (project.project / "wallet/migrations/0002_cents.py").write_text(TO_CENTS)

@@ -55,6 +55,7 @@ from raftlog.raft.server.calls import Call, CallBatch
 from raftlog.raft.server.deferred import DeferredCalls, run
 from raftlog.raft.server.entry_watch import EntryWatch
 from raftlog.raft.server.files import FileProgress
+from raftlog.raft.server.hook_waiters import HookWaiters
 from raftlog.raft.server.lease_publisher import LeasePublisher
 from raftlog.raft.server.log_writer import Impairment, LogWriter
 from raftlog.raft.server.monitor import Monitor
@@ -108,6 +109,7 @@ class ConsensusState(LogWriter):
         # Raises InvalidEntry for a payload that must not be appended. node/node.py sets this before the threads start.
         self.check_entry: Callable[[bytes], object] = client_header
         self.apply_pace = ApplyPace()
+        self.hook_waiters = HookWaiters()  # it has a lock of its own
         self.entry_watch: EntryWatch | None = None  # that of the scheduler, if the node has a database
         self.lease = LeasePublisher(raft, monitor.monotonic)
         self._hard_state_store = hard_state_store
@@ -165,6 +167,8 @@ class ConsensusState(LogWriter):
                 if isinstance(message, ports.ForwardResponse):
                     deferred += self.proposals.resolve(message.outcomes, now, self.measures.total)
                     deferred += self.proposals.forward_answered(message, now)
+                elif isinstance(message, ports.HooksNotice):
+                    deferred.append((self.hook_waiters.release, message.key))
                 elif isinstance(message, CoordinatorResponse):
                     deferred += self.coordinator.receive_response(message, now)
                 elif isinstance(message, RaftMessage):
@@ -247,6 +251,13 @@ class ConsensusState(LogWriter):
             self.coordinator.allocate(key_request, now + timeout, done)
             deferred = self.coordinator.expire(inf) if self.stopping else self.process_ready(now)
         run(deferred)
+
+    def note_hooks_ended(self, key: bytes) -> None:
+        """Tell every node, because the queue has forgotten which one has the caller. Monitor: takes it."""
+        with self.monitor:
+            term, node_id = self.raft.current_term, self.raft.node_id
+            deferred = self._route(*(ports.HooksNotice(term, node_id, peer, key) for peer in self.peers))
+        run([(self.hook_waiters.release, key), *deferred])
 
     def connection_lost(self, peer: str, now: float) -> None:
         """Resend what may have been lost with the connection to `peer`. Monitor: held."""

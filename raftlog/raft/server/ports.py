@@ -43,6 +43,8 @@ class Outcome(msgspec.Struct, array_like=True, frozen=True):
     result: bytes
     # Whether PostgreSQL's primary is known to have applied the entry (rule: primary first).
     is_on_primary: bool = False
+    # Whether this is the first outcome of a call whose `on_commit()` hooks now run. See Proposer.watch_hooks().
+    has_hooks: bool = False
 
 
 def not_proposed(key: bytes, error: type[Exception], text: str) -> Outcome:
@@ -86,7 +88,13 @@ class ForwardResponse(Message, frozen=True, tag="fpr"):
     outcomes: list[Outcome] = []
 
 
-PeerMessage = RaftMessage | ForwardProposals | ForwardResponse | CoordinatorRequest | CoordinatorResponse
+class HooksNotice(Message, frozen=True, tag="hn"):
+    """The hooks of the call `key` have ended on the sender's host. Sent like a response, in any term, and only once."""
+
+    key: bytes
+
+
+PeerMessage = RaftMessage | ForwardProposals | ForwardResponse | HooksNotice | CoordinatorRequest | CoordinatorResponse
 
 
 class StateMachine(Protocol):
@@ -255,6 +263,16 @@ class Proposer(Protocol):
 
         For LONG_ENTRY, return whether the node is applying an entry that takes long, or has just finished one.
         """
+
+    def watch_hooks(self, key: bytes, timeout: float, done: Callable[[], None]) -> None:
+        """Ask to be told when the hooks of the committed call `key` have ended. Neither connects nor waits.
+
+        `done` is called at most once, from any thread, and also if the node has gone. The worker's message may be lost,
+        so the caller must stop waiting by itself after `timeout` seconds.
+        """
+
+    def note_hooks_ended(self, key: bytes) -> None:
+        """For the worker: tell the caller of the call `key`, on any host, to stop waiting. Does not wait or raise."""
 
     def read(self, timeout: float, done: Callable[[int, str], None], *, accepts_lease: bool = False) -> None:
         """Ask for an index that is safe to read at. Does not wait.

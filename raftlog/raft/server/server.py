@@ -400,6 +400,14 @@ class RaftServer:
                 is_committed = state.proposals.is_committed(key)
         return is_committed and self.is_applying()
 
+    def watch_hooks(self, key: bytes, timeout: float, done: Callable[[], None]) -> None:
+        """See ports.Proposer. Monitor: not needed."""
+        self.state.hook_waiters.add(key, done)
+
+    def note_hooks_ended(self, key: bytes) -> None:
+        """See ports.Proposer. Monitor: takes it."""
+        self.state.note_hooks_ended(key)
+
     def read(self, timeout: float, done: ReadDone, *, accepts_lease: bool = False) -> None:
         self._refuse_if_stopping()
         deadline = self.state.monitor.monotonic() + timeout

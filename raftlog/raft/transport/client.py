@@ -47,11 +47,13 @@ from raftlog.raft.transport.client_messages import (
     CLIENT_CODEC,
     MAX_WAITING_PROPOSALS,
     ClientMessage,
+    HooksEnded,
     Outcomes,
     Propose,
     Request,
     RequestAnswer,
     RequestFailed,
+    WatchHooks,
 )
 from raftlog.raft.transport.close_codes import BAD_FRAME
 from raftlog.raft.transport.connection import ClientTls, Connection
@@ -206,6 +208,16 @@ class NodeClient:
         except (NodeUnavailable, RequestFailed):
             return False
 
+    def watch_hooks(self, key: bytes, timeout: float, done: Callable[[], None]) -> None:
+        """See ports.Proposer."""
+        caller = PendingRequest(lambda answer: done(), clock.monotonic() + timeout)
+        if not self._send_if_connected(WatchHooks(next(self._ids), key), caller):
+            done()
+
+    def note_hooks_ended(self, key: bytes) -> None:
+        """See ports.Proposer."""
+        self._send_if_connected(HooksEnded(next(self._ids), key))
+
     def read(self, timeout: float, done: Callable[[int, str], None], *, accepts_lease: bool = False) -> None:
         """See ports.Proposer. Raises NodeUnavailable."""
         self._read(timeout, done, {"timeout": timeout, "accepts_lease": accepts_lease})
@@ -233,12 +245,7 @@ class NodeClient:
 
     def tell(self, name: str, arguments: dict[str, Any]) -> None:
         """Send a request without waiting for its answer. Without a connection the request is dropped."""
-        with self._lock:
-            if self._connection is None or self._closed:
-                return
-            sends_itself = self._enqueue(Request(next(self._ids), name, arguments))
-        if sends_itself:
-            self._send_waiting()
+        self._send_if_connected(Request(next(self._ids), name, arguments))
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         """See ports.Proposer. Raises RequestFailed too."""
@@ -312,6 +319,23 @@ class NodeClient:
             if sends_itself:
                 self._send_waiting()
             return
+
+    def _send_if_connected(self, message: ClientMessage, caller: PendingRequest | None = None) -> bool:
+        """Send `message` over the current connection. Returns False if there is none."""
+        try:
+            with self._lock:
+                if self._connection is None or self._closed:
+                    return False
+                if caller is not None:
+                    self._requests[message.request_id] = caller
+                sends_itself = self._enqueue(message)
+            if sends_itself:
+                self._send_waiting()
+        except BaseException:  # as in _submit()
+            if self._sending == threading.get_ident():
+                self._stop_sending(self._connection)
+            raise
+        return True
 
     def _enqueue(self, message: ClientMessage) -> bool:
         """Queue `message`, and return whether the caller must call _send_waiting(). Lock: held."""
@@ -480,6 +504,8 @@ class NodeClient:
                 request = self._requests.pop(message.request_id, None)
             if request is not None:
                 call(request.done, message)
+        elif type(message) is HooksEnded:
+            self._dispatch(RequestAnswer(message.request_id, b""))
         else:
             raise FrameRefused(f"{type(message).__name__} must not be sent by a node", BAD_FRAME)
 

@@ -1,7 +1,7 @@
 """The messages between a client and a node.
 
-Proposals have their own message types because they are frequent. Everything else is a named Request, so adding a
-request does not require a new type.
+Proposals and their hooks have their own message types, because they are frequent and thousands may be pending.
+Everything else is a named Request, so adding a request does not require a new type.
 """
 
 from __future__ import annotations
@@ -47,6 +47,20 @@ class RequestAnswer(msgspec.Struct, array_like=True, frozen=True, tag="a"):
     text: str = ""
 
 
+class WatchHooks(msgspec.Struct, array_like=True, frozen=True, tag="w"):
+    """Ask for a HooksEnded once the hooks of the call `key` have ended. There may be no answer."""
+
+    request_id: int
+    key: bytes
+
+
+class HooksEnded(msgspec.Struct, array_like=True, frozen=True, tag="h"):
+    """The hooks of the call `key` have ended. A worker tells its node, and a node answers a WatchHooks."""
+
+    request_id: int
+    key: bytes
+
+
 class RequestFailed(RaftlogError):
     """The node could not answer the request `name`. `error` is the class name of the node's exception."""
 
@@ -59,7 +73,7 @@ class RequestFailed(RaftlogError):
 
 
 # One union for both directions. The receiver checks that the sender may send such a message.
-ClientMessage = Propose | Request | Outcomes | RequestAnswer
+ClientMessage = Propose | Request | Outcomes | RequestAnswer | WatchHooks | HooksEnded
 
 CLIENT_CODEC: Final[Codec[ClientMessage]] = Codec(ClientMessage)
 MAX_WAITING_PROPOSALS: Final = 65_536  # a node or client with this many pending proposals raises Overloaded

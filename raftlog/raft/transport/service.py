@@ -25,10 +25,12 @@ from raftlog.raft.transport.client_messages import (
     CLIENT_CODEC,
     MAX_WAITING_PROPOSALS,
     ClientMessage,
+    HooksEnded,
     Outcomes,
     Propose,
     Request,
     RequestAnswer,
+    WatchHooks,
 )
 from raftlog.raft.transport.close_codes import BAD_FRAME, OVERLOADED
 from raftlog.raft.transport.frames import PEER_CODEC, Codec
@@ -153,7 +155,7 @@ class ClientService(Outbox):
     def __init__(
         self, inbound: Inbound, name: str, flush: Callable[[], None], refuse: Callable[[Refusal], None]
     ) -> None:
-        # Every reply ends a proposal or a request, and the numbers of both are limited.
+        # Every reply belongs to a proposal or a request, and the numbers of both are limited.
         super().__init__(2 * (inbound.max_waiting_proposals + MAX_REQUESTS), flush, refuse)
         self.inbound = inbound
         self._name = name
@@ -169,6 +171,11 @@ class ClientService(Outbox):
                 proposals += self._admit(message)
             elif type(message) is Request:
                 self._request(message)
+            elif type(message) is WatchHooks:
+                answer = HooksEnded(message.request_id, message.key)
+                self.inbound.service.state.hook_waiters.add(message.key, partial(self.put, answer))
+            elif type(message) is HooksEnded:
+                self.inbound.service.note_hooks_ended(message.key)
             else:
                 raise FrameRefused(f"a client must not send {type(message).__name__}", BAD_FRAME)
         if proposals:
@@ -179,7 +186,7 @@ class ClientService(Outbox):
         for message in messages:
             if type(message) is Outcomes:
                 self._proposals_ended += len(message.outcomes)
-            else:
+            elif type(message) is RequestAnswer:
                 self._requests_ended += 1
         return messages
 

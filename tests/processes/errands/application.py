@@ -1,8 +1,10 @@
 """An application process. Each line of standard input is a Python expression, and each response is a line of JSON."""
 
+import asyncio
 import json
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from unittest import mock
 
 import django
 from django.db import close_old_connections, connection, transaction
@@ -30,12 +32,22 @@ def at_once(*calls):
     return [type(future.exception()).__name__ if future.exception() else future.result() for future in futures]
 
 
+def waiting_for_hooks(command, count, **arguments):
+    """Make `count` calls at once, which wait for their hooks for as long as those take. Return the results."""
+
+    async def propose_all():
+        return await asyncio.gather(*(command.apropose(**arguments) for _ in range(count)))
+
+    with mock.patch("raftlog.client.propose.HOOKS_TIMEOUT", 3600):
+        return asyncio.run(propose_all())
+
+
 if __name__ == "__main__":
     django.setup()
     from tests.processes.errands import commands
 
     names = {**vars(commands), "raftlog": raftlog, "propose_twice": propose_twice}
-    names |= {"atomic": transaction.atomic(), "at_once": at_once}
+    names |= {"atomic": transaction.atomic(), "at_once": at_once, "waiting_for_hooks": waiting_for_hooks}
     for line in sys.stdin:
         if not connection.in_atomic_block:
             close_old_connections()  # each line is a new request

@@ -58,7 +58,7 @@ class Hooks:
     def __init__(self) -> None:
         self.runs: Counter[bytes] = Counter()  # the key of a call -> how often its hook has run
 
-    def submit(self, hooks: list[Hook]) -> None:
+    def submit(self, hooks: list[Hook], key: bytes | None = None) -> None:
         for hook in hooks:
             hook.function()
 

@@ -1,0 +1,106 @@
+"""The worker starts and ends a call, and its hooks, as Django does a request."""
+
+import decimal
+from contextvars import ContextVar
+from unittest import mock
+
+import pytest
+from django.core.cache import caches
+from django.core.cache.backends.locmem import LocMemCache
+from django.db import connections, transaction
+from django.urls import get_script_prefix
+
+from raftlog.commands.request_cycle import run_like_request
+from tests.apply.warehouse.models import Item
+
+
+@pytest.fixture(params=["function", "hook"])
+def in_worker(request, node, declare):
+    """Return what a function returns in a command, or in a command's hook."""
+
+    def run(function):
+        results = []
+
+        def record():
+            results.append(function())
+
+        declare(record if request.param == "function" else lambda: transaction.on_commit(record)).propose()
+        node.settle()
+        return results[0]
+
+    return run
+
+
+@pytest.fixture
+def other(leader, tmp_path):
+    """The settings of a second database."""
+    options = {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "other.sqlite3"}
+    connections.settings["other"] = connections.configure_settings({"default": options})["default"]
+    yield connections.settings["other"]
+    leader.worker.call(lambda: connections["other"].close())
+    del connections.settings["other"]
+
+
+def connect():
+    connections["other"].cursor().close()
+    return connections["other"].connection
+
+
+def test_the_script_prefix_is_that_of_the_settings(settings):
+    settings.FORCE_SCRIPT_NAME = "/shop"
+    assert run_like_request(get_script_prefix) == "/shop/"
+
+
+def test_the_rounding_is_that_of_the_worker(node, in_worker):
+    node.worker.call(lambda: decimal.setcontext(decimal.Context(rounding=decimal.ROUND_UP)))
+    in_worker(lambda: setattr(decimal.getcontext(), "rounding", decimal.ROUND_DOWN))
+    assert in_worker(lambda: decimal.getcontext().rounding) == decimal.ROUND_UP
+
+
+def test_a_cache_backend_is_closed_and_reused_until_the_settings_change(in_worker, settings):
+    with mock.patch.object(LocMemCache, "close") as close:
+        first = in_worker(lambda: caches["default"])
+    assert close.called
+    assert in_worker(lambda: caches["default"]) is first
+    settings.CACHES = dict(settings.CACHES)
+    assert in_worker(lambda: caches["default"]) is not first
+
+
+def test_a_cache_backend_that_cannot_be_closed_is_replaced(in_worker):
+    with mock.patch.object(LocMemCache, "close", side_effect=OSError):
+        first = in_worker(lambda: caches["default"])
+    assert in_worker(lambda: caches["default"]) is not first
+
+
+def test_a_cache_backend_has_one_user_at_a_time():
+    run_like_request(lambda: caches["default"])
+    assert run_like_request(lambda: caches["default"] is not run_like_request(lambda: caches["default"]))
+
+
+def test_no_context_variable_reaches_the_next_call(in_worker):
+    variable = ContextVar("variable", default="unset")
+    in_worker(lambda: variable.set("set"))
+    assert in_worker(variable.get) == "unset"
+
+
+@pytest.mark.parametrize(("max_age", "expected"), [(0, 2), (None, 1)])
+def test_conn_max_age_applies_to_each_call_of_a_group(caller, declare, other, max_age, expected):
+    other["CONN_MAX_AGE"], used = max_age, set()
+    command = declare(lambda: used.add(connect()))
+    assert caller.together(caller.call(command), caller.call(command)) == [None, None]
+    assert len(used) == expected
+
+
+def test_a_connection_that_has_expired_since_the_last_call_is_replaced(leader, declare, other):
+    other["CONN_MAX_AGE"], used = 3600, set()
+    command = declare(lambda: used.add(connect()))
+    command.propose()
+    leader.worker.call(lambda: setattr(connections["other"], "close_at", 0))
+    command.propose()
+    assert len(used) == 2
+
+
+def test_the_log_of_queries_does_not_grow(leader, declare, settings):
+    settings.DEBUG = True
+    command = declare(lambda: Item.objects.count() + len(connections["default"].queries))
+    assert command.propose() == command.propose() > 0
