@@ -6,7 +6,6 @@ The functions take no lock and may be called from any thread.
 from __future__ import annotations
 
 import inspect
-import logging
 import traceback
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -19,6 +18,7 @@ from msgspec.structs import replace
 
 from raftlog.apply.failures import Failure, describe_failure, read_failure, storable, type_name
 from raftlog.commands.exception_state import encode_state, rebuild
+from raftlog.commands.reporting import report_exception
 from raftlog.conf import load_settings
 from raftlog.exceptions import (
     CommandBlocked,
@@ -31,8 +31,6 @@ from raftlog.exceptions import (
 )
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.program import migrate_command, reword
-
-logger = logging.getLogger("raftlog.commands")
 
 MAX_TRACEBACK: Final = 8_000  # characters that are kept from the end of a traceback
 _FIX_OR_DECLARE: Final = "Fix it, or list the exception in raises=[…]"
@@ -88,38 +86,25 @@ def describe(
         return msgspec.msgpack.encode(failure), None
     fix = "Run or cancel the scheduled call in the admin" if is_scheduled else _FIX_OR_DECLARE
     what = f"raised {failure.name} and was rolled back. {fix}"
-    return msgspec.msgpack.encode(failure), partial(_log_exception, command.name, failure.name, what, error, frames)
+    return msgspec.msgpack.encode(failure), partial(_report, command.name, failure.name, what, error, frames)
 
 
 def report_stopped(name: str, kind: type[CommandFailed], what: str, stack: str) -> bytes:
     """Log that the worker has ended during a call of the command `name`, and return the call's result."""
-    fields = log_fields("command_failed", about=name, reason=type_name(kind))
-    logger.error("the command %r %s\n%s", name, what, stack.rstrip(), extra=fields)
-    return msgspec.msgpack.encode(Failure(type_name(kind), f"the command {name!r} {what}", stack[-MAX_TRACEBACK:]))
+    failure = Failure(type_name(kind), f"the command {name!r} {what}", stack[-MAX_TRACEBACK:])
+    error = _exception_for(failure)
+    error.add_note(stack)  # the frames were in another process
+    fields = log_fields("command_failed", about=name, reason=failure.name)
+    report_exception(failure.text, error, None, fields, shown=stack.rstrip())
+    return msgspec.msgpack.encode(failure)
 
 
-def _log_exception(name: str, reason: str, what: str, error: BaseException, frames: TracebackType | None) -> None:
-    """Log with `exc_info`, from which error trackers such as Sentry take the exception, as they do for a view.
-
-    The record's text leaves out the exception's message, which may quote an argument or a row (rule: secrets).
-    """
-    if not logger.isEnabledFor(logging.ERROR):
-        return
+def _report(name: str, reason: str, what: str, error: BaseException, frames: TracebackType | None) -> None:
+    """The log's text leaves out the exception's message, which may quote an argument or a row (rule: secrets)."""
     frames = frames or error.__traceback__
-    path, line, function, _ = logger.findCaller()
-    record = logger.makeRecord(
-        logger.name,
-        logging.ERROR,
-        path,
-        line,
-        msg="the command %r %s",
-        args=(name, what),
-        exc_info=(type(error), error, frames),
-        func=function,
-        extra=log_fields("command_failed", about=name, reason=reason),
-    )
-    record.exc_text = "".join(["Traceback (most recent call last):\n", *traceback.format_tb(frames), reason])
-    logger.handle(record)
+    shown = "".join(["Traceback (most recent call last):\n", *traceback.format_tb(frames), reason])
+    fields = log_fields("command_failed", about=name, reason=reason)
+    report_exception(f"the command {name!r} {what}", error, frames, fields, shown)
 
 
 def _frames_from(function: Callable[..., Any], frames: TracebackType | None) -> TracebackType | None:

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from django.db import Error, connections
 
 from raftlog.client.propose import current_session
+from raftlog.commands.reporting import report_exception
 from raftlog.commands.request_cycle import run_like_request
 from raftlog.utils import forks
 from raftlog.utils.log_fields import log_fields
@@ -42,21 +43,18 @@ class _Job(NamedTuple):
 
 def run_hooks(hooks: list[Hook]) -> None:
     """Run one call's hooks in order. Exceptions are only logged, because the call has committed."""
-    if hooks:
-        run_like_request(_run_in_order, hooks)
-
-
-def _run_in_order(hooks: list[Hook]) -> None:
-    in_hook.set(True)
     for hook in hooks:
-        try:
-            hook.function()
-        except BaseException:  # even SystemExit, which would end the thread
-            logger.exception(
-                "an on_commit() hook of the command %r failed, and will not be run again. Fix that code",
-                hook.command,
-                extra=log_fields("receiver_failed", about=f"a hook of {hook.command}"),
-            )
+        run_like_request(_run_hook, hook)
+
+
+def _run_hook(hook: Hook) -> None:
+    in_hook.set(True)
+    try:
+        hook.function()
+    except BaseException as error:  # noqa: BLE001  (even SystemExit, which would end the thread)
+        text = f"an on_commit() hook of the command {hook.command!r} failed, and will not be run again. Fix that code"
+        fields = log_fields("receiver_failed", about=f"a hook of {hook.command}")
+        report_exception(text, error, error.__traceback__, fields)
 
 
 class HookThreads:

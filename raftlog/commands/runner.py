@@ -94,7 +94,7 @@ def run_call(
     hooks = []
     try:
         with _atomic_call(alias, call):
-            with _own_blocks_only(connection):
+            with _own_blocks_only(connection), _closing_cursors(connection):
                 result, is_repeat = run_like_request(_call, alias, command, body, context)
             if connection.closed_in_transaction:
                 raise transaction.TransactionManagementError(_CLOSED)
@@ -166,6 +166,32 @@ def _own_blocks_only(connection: Any) -> Iterator[None]:
         raise
     if connection.atomic_blocks != blocks:
         raise UnbalancedAtomic(_UNBALANCED)
+
+
+@contextmanager
+def _closing_cursors(connection: Any) -> Iterator[None]:
+    """Close the server-side cursors of a function that raises, before the rollback removes them from the server.
+
+    The traceback may keep an iterator() alive. Its CLOSE would otherwise fail later, and abort some other call.
+    """
+    cursors = []
+
+    def collect(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: dict[str, Any]) -> Any:
+        cursor = context["cursor"].cursor
+        if getattr(cursor, "name", None):
+            cursors.append(cursor)
+        return execute(sql, params, many, context)
+
+    try:
+        with connection.execute_wrapper(collect):
+            yield
+    except Exception:
+        for cursor in cursors:
+            try:
+                cursor.close()
+            except connection.Database.Error:  # the function has rolled back the cursor's savepoint
+                cursor.close()  # in the failed transaction, this only marks the cursor as closed
+        raise
 
 
 def _call(alias: str, command: CommandFunction, body: CommandBody, context: CommandContext) -> tuple[bytes, bool]:

@@ -1,6 +1,7 @@
 """The worker starts and ends a call, and its hooks, as Django does a request."""
 
 import decimal
+import sys
 from contextvars import ContextVar
 from unittest import mock
 
@@ -10,7 +11,10 @@ from django.core.cache.backends.locmem import LocMemCache
 from django.db import connections, transaction
 from django.urls import get_script_prefix
 
+from raftlog import CommandFailed
+from raftlog.commands.failures import report_stopped
 from raftlog.commands.request_cycle import run_like_request
+from raftlog.exceptions import CommandTimedOut
 from tests.apply.warehouse.models import Item
 
 
@@ -104,3 +108,40 @@ def test_the_log_of_queries_does_not_grow(leader, declare, settings):
     settings.DEBUG = True
     command = declare(lambda: Item.objects.count() + len(connections["default"].queries))
     assert command.propose() == command.propose() > 0
+
+
+def test_unexpected_exceptions_reach_sentry_and_the_log_even_if_sentry_fails(node, declare, monkeypatch, caplog):
+    capture = mock.Mock(side_effect=OSError)
+    monkeypatch.setitem(sys.modules, "sentry_sdk", mock.Mock(capture_exception=capture))
+    with pytest.raises(IndexError):
+        declare(lambda: [].pop(), raises=[IndexError]).propose()
+    with pytest.raises(CommandFailed):
+        declare(lambda: 1 / 0).propose()
+    node.settle()
+    declare(lambda: transaction.on_commit({}.popitem)).propose()
+    node.settle()
+    report_stopped("slow", CommandTimedOut, "was stopped", "its stack")
+    captured = [call.args[0] for call in capture.call_args_list]
+    assert [kind for kind, _, _ in captured] == [ZeroDivisionError, KeyError, CommandTimedOut]
+    assert [record.exc_info for record in caplog.records if record.levelname == "ERROR"] == captured
+    assert "its stack" in caplog.text
+
+
+@pytest.mark.parametrize("has_savepoint", [False, True])
+def test_an_iterator_that_outlives_its_failed_call_does_not_abort_another(caller, declare, has_savepoint):
+    Item.objects.bulk_create(Item(name=name) for name in "abc")
+    iterators = []  # like the variables of a traceback
+
+    @declare
+    def fail():
+        with transaction.atomic(savepoint=has_savepoint):
+            iterators.append(Item.objects.iterator(chunk_size=1))
+            raise LookupError(next(iterators[0]).name)
+
+    @declare
+    def restock():
+        iterators.clear()
+        return Item.objects.update(stock=1)
+
+    assert caller.together(caller.call(fail)) == ["LookupError"]
+    assert restock.propose() == 3

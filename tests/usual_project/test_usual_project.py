@@ -127,12 +127,11 @@ def run_tasks(project):
         assert shell(project, "a", TASKS).split() == ["5", "ZeroDivisionError"]
     assert "ZeroDivisionError" in str(project.recorded("events"))
 
-    def exceptions_of_worker():
-        events = [event for event in project.recorded("events") if event.get("logger") == "raftlog.commands"]
-        return [exception for event in events for exception in event["exception"]["values"]]
+    def modules_in_tracebacks():
+        errors = [each for event in project.recorded("events") for each in event.get("exception", {}).get("values", [])]
+        return {frame.get("module") for error in errors for frame in error.get("stacktrace", {}).get("frames", [])}
 
-    wait_until(exceptions_of_worker, "Sentry has the command's exception")
-    assert exceptions_of_worker()[0]["stacktrace"]["frames"][-1]["function"] == "share"
+    wait_until(lambda: "wallet.commands" in modules_in_tracebacks(), "Sentry has the worker's own exception")
 
 
 def migrate_data(project):
