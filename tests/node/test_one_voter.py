@@ -282,3 +282,15 @@ def test_a_read_without_a_node_and_with_several_voters_says_how_to_start_one(set
     several = conf.load_settings({**raw, "MEMBERS": {"node1": "ws://127.0.0.1:1", "b": "ws://127.0.0.1:2"}})
     with pytest.raises(NodeUnavailable, match=r"manage\.py raft run"):
         read(HostProposer(several))
+
+
+def test_a_caller_hears_of_hooks_that_end_after_the_node_has_stopped(make):
+    proposer, told = make(), []
+    proposer.claim_write_lock(WriteLockClaim(KEY, "first", 20.0, 20.0))  # the node stays meanwhile
+    server = proposer._node.service
+    proposer.release_write_lock(KEY)
+    proposer.leave()
+    proposer.watch_hooks(KEY, 20.0, lambda: told.append(KEY))
+    assert told == []
+    server.note_hooks_ended(KEY)
+    assert told == [KEY]

@@ -258,6 +258,12 @@ class AttachedNode:
     def confirm_primary(self, timeout: float, done: Callable[[int, str], None]) -> None:
         self._nodes.client(self._nodes.pinned).confirm_primary(timeout, done)
 
+    def watch_hooks(self, key: bytes, timeout: float, done: Callable[[], None]) -> None:
+        self._nodes.client(self._nodes.pinned).watch_hooks(key, timeout, done)
+
+    def note_hooks_ended(self, key: bytes) -> None:
+        self._nodes.client(self._nodes.pinned).note_hooks_ended(key)
+
     def read_lease(self) -> Lease | None:
         return self._nodes.client(self._nodes.pinned).read_lease()
 

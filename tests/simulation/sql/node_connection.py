@@ -87,6 +87,12 @@ class NodeConnection:
     def is_being_applied(self, key: bytes, timeout: float) -> bool:
         return False
 
+    def watch_hooks(self, key: bytes, timeout: float, done: Callable[[], None]) -> None:
+        done()  # simulated hooks take no time
+
+    def note_hooks_ended(self, key: bytes) -> None:
+        """No simulated caller waits."""
+
     def read_lease(self) -> Lease | None:
         return self._page.read() if self._page is not None else None
 
