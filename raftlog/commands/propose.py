@@ -72,7 +72,10 @@ def _waits_for_hooks(outcome: Outcome) -> bool:
 
 
 def _hooks_wait(command: CommandFunction) -> Wait:
-    return Wait(WaitEvent.HOOKS, holder=lambda: f"the on_commit() hooks of the command {command.name!r} are running")
+    reason = f"the on_commit() hooks of the command {command.name!r} are not known to have ended"
+    wait = Wait(WaitEvent.HOOKS, holder=lambda: reason)
+    wait.cause = WaitEvent.HOOKS, reason  # without `raft run`, no node would explain it
+    return wait
 
 
 def _entry(

@@ -239,7 +239,8 @@ class HostProposer:
         try:
             return msgspec.convert(self._client.request(REPORT_REQUEST, {"report": report}, REPORT_TIMEOUT), Causes)
         except (NodeUnavailable, RequestFailed):
-            waits = [each for each in report.activities if each.event not in (None, WaitEvent.PRIMARY)]
+            unrelated = (None, WaitEvent.PRIMARY, WaitEvent.HOOKS)
+            waits = [each for each in report.activities if each.event not in unrelated]
             is_down = self._client.may_block()
             return {each.id: (WaitEvent.NODE if is_down else each.event, NOT_ANSWERING) for each in waits if each.event}
 
