@@ -9,13 +9,16 @@ import pytest
 from django.core.cache import caches
 from django.core.cache.backends.locmem import LocMemCache
 from django.db import connections, transaction
-from django.urls import get_script_prefix
+from django.test.utils import override_script_prefix
+from django.urls import get_script_prefix, get_urlconf, path, reverse, set_urlconf
 
 from raftlog import CommandFailed
 from raftlog.commands.failures import report_stopped
 from raftlog.commands.request_cycle import run_like_request
 from raftlog.exceptions import CommandTimedOut
 from tests.apply.warehouse.models import Item
+
+urlpatterns = [path("receipt/", print, name="receipt")]
 
 
 @pytest.fixture(params=["function", "hook"])
@@ -53,6 +56,17 @@ def connect():
 def test_the_script_prefix_is_that_of_the_settings(settings):
     settings.FORCE_SCRIPT_NAME = "/shop"
     assert run_like_request(get_script_prefix) == "/shop/"
+
+
+@pytest.mark.parametrize("urlconf", [__name__, sys.modules[__name__]], ids=["name", "module"])
+def test_reverse_has_the_script_prefix_and_the_urlconf_of_the_caller(in_worker, urlconf):
+    set_urlconf(urlconf)
+    try:
+        with override_script_prefix("/shop"):
+            assert in_worker(lambda: reverse("receipt")) == "/shop/receipt/"
+    finally:
+        set_urlconf(None)
+    assert in_worker(lambda: (get_script_prefix(), get_urlconf())) == ("/", None)
 
 
 def test_the_rounding_is_that_of_the_worker(node, in_worker):

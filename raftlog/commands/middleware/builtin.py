@@ -1,4 +1,4 @@
-"""The middleware that every project has, for the caller's language, time zone and actor.
+"""The middleware that every project has, for the caller's language, time zone, URLs and actor.
 
 It only sets context variables. Each call and each hook has a contextvars.Context of its own, so nothing is restored.
 """
@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import datetime
 from contextlib import AbstractContextManager, nullcontext
+from types import ModuleType
 
 from django.conf import settings
+from django.urls import get_script_prefix, get_urlconf, set_script_prefix, set_urlconf
 from django.utils import timezone, translation
 
 from raftlog.client import actor
@@ -50,6 +52,25 @@ class CallerTimeZone(CommandMiddleware):
             timezone.activate(datetime.timezone(datetime.timedelta(seconds=value)))
         elif value != settings.TIME_ZONE:
             timezone.activate(value)
+        return nullcontext()
+
+
+class CallerUrls(CommandMiddleware):
+    """The value is what reverse() depends on: the script prefix, and the name of the request's own URLconf or ""."""
+
+    name = "urls"
+
+    def capture(self) -> list[str] | None:
+        prefix, urlconf = get_script_prefix(), get_urlconf()
+        name = urlconf.__name__ if isinstance(urlconf, ModuleType) else urlconf
+        if not isinstance(name, str) or name == getattr(settings, "ROOT_URLCONF", None):
+            name = ""
+        return [prefix, name] if prefix != "/" or name else None
+
+    def wrap(self, value: list[str], context: CommandContext) -> AbstractContextManager[None]:
+        prefix, urlconf = value
+        set_script_prefix(prefix)
+        set_urlconf(urlconf)
         return nullcontext()
 
 

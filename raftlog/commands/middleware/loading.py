@@ -11,7 +11,7 @@ from django.dispatch import receiver
 from django.utils.module_loading import import_string
 
 from raftlog.commands.middleware.base import CommandMiddleware
-from raftlog.commands.middleware.builtin import CallerActor, CallerLanguage, CallerTimeZone
+from raftlog.commands.middleware.builtin import CallerActor, CallerLanguage, CallerTimeZone, CallerUrls
 from raftlog.conf import load_settings
 
 Chain = tuple[CommandMiddleware, ...]  # outermost first
@@ -19,7 +19,7 @@ Chain = tuple[CommandMiddleware, ...]  # outermost first
 # For raftlog's own commands. A lock must be renewed whatever the project's middleware does, but the log still has to
 # say who has released one by force.
 ACTOR_ONLY: Final[Chain] = (CallerActor(),)
-BUILT_IN: Final[Chain] = (CallerLanguage(), CallerTimeZone(), *ACTOR_ONLY)
+BUILT_IN: Final[Chain] = (CallerLanguage(), CallerTimeZone(), CallerUrls(), *ACTOR_ONLY)
 
 
 @functools.cache
