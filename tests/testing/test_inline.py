@@ -88,8 +88,7 @@ def test_a_failure_is_the_apply_result_and_undoes_the_commands_changes(inline, n
         add_item.propose(name="tea")
     with pytest.raises(IntegrityError):
         order.propose(item_id=77, quantity=1)  # SQLite alone would check this foreign key only at the end
-    with pytest.raises(raftlog.CommandFailed, match="TransactionManagementError"):
-        swallow.propose(name="tea")
+    assert swallow.propose(name="tea") == "swallowed"  # as in atomic()
 
     def half() -> None:
         Item.objects.create(name="half")
