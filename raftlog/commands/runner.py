@@ -16,7 +16,7 @@ import msgspec
 from django.db import DatabaseError, connections, transaction
 
 from raftlog.apply.failures import lacks_schema
-from raftlog.apply.port import BackendPort
+from raftlog.apply.port import BackendPort, Blocked
 from raftlog.client.in_command import in_command
 from raftlog.commands import codec, failures, idempotency, scheduled
 from raftlog.commands.codec import CommandBody
@@ -185,7 +185,7 @@ def _closing_cursors(connection: Any) -> Iterator[None]:
     try:
         with connection.execute_wrapper(collect):
             yield
-    except Exception:
+    except (Exception, Blocked):
         for cursor in cursors:
             try:
                 cursor.close()

@@ -74,12 +74,26 @@ def iterate():
     list(Item.objects.select_for_update().iterator())
 
 
+def write_while_iterating():
+    items = Item.objects.order_by("pk").iterator(chunk_size=1)
+    restock(next(items).name)
+
+
 def check_foreign_key():
     commands.order(item_id=1, quantity=1)
 
 
 @pytest.mark.parametrize(
-    "wait", [catch_in_python, catch_without_savepoint, catch_in_plpgsql, retry_forever, iterate, check_foreign_key]
+    "wait",
+    [
+        catch_in_python,
+        catch_without_savepoint,
+        catch_in_plpgsql,
+        retry_forever,
+        iterate,
+        write_while_iterating,
+        check_foreign_key,
+    ],
 )
 def test_a_blocked_call_is_rolled_back_whatever_it_does_with_the_error(leader, caller, declare, wait):
     hooks = []
