@@ -76,6 +76,7 @@ class InlineTestDatabases(BaseDatabaseCreation):
         set_proposer_factory(refuse_node)
         inline = import_string("raftlog.testing.inline.DefaultInline")(alias)
         stack.enter_context(proposing_to(inline, inline=inline))
+        stack.enter_context(inline.worker)
         real = {key: value for key, value in absorb_environment().items() if key not in _CLUSTER_SETTINGS}
         settings.RAFTLOG = real | {
             "ADDRESS": "ws://127.0.0.1:1",  # nothing listens on this port

@@ -42,10 +42,14 @@ def other_databases_read_only(alias: str) -> Iterator[None]:
         yield
 
 
+def is_read(sql: object) -> bool:
+    return isinstance(sql, str) and _READS.match(sql) is not None
+
+
 def _refuse_write(
     replicated: str, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]
 ) -> Any:
-    if not (isinstance(sql, str) and _READS.match(sql)):
+    if not is_read(sql):
         raise NotSupportedError(
             f"a command can only write to the replicated database {replicated!r}, because it may be run again, but "
             f"this one writes to {context['connection'].alias!r}. Route that model to {replicated!r}, or write in "

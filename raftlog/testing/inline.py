@@ -1,6 +1,6 @@
-"""Runs commands immediately, in the test's own transaction, without nodes or threads.
+"""Runs commands immediately, in the test's own transaction, without nodes.
 
-Inside an `Inline` block, each proposed command runs in a savepoint on the calling thread's connection. The caller of
+Inside an `Inline` block, each proposed command runs in another thread while its caller waits. The caller of
 propose() gets the same results and errors as with a real log. There is no time limit, and `on_commit()` hooks run
 before propose() returns.
 
@@ -41,6 +41,7 @@ from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, OPEN_SESS
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.raft.server.calls import Call
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
+from raftlog.testing.worker_thread import WorkerThread
 from raftlog.utils import clock
 
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
@@ -82,6 +83,7 @@ class Inline:
         # Failures for upcoming proposals: the exception, and whether the command is applied anyway.
         self._failures: list[tuple[Exception, bool]] = []
         self._commits = CommitWatch(self.alias)
+        self.worker = WorkerThread()
         self._lock = threading.Lock()  # held while commands are applied
         self._entered = ExitStack()
 
@@ -91,6 +93,7 @@ class Inline:
             self._entered.enter_context(log_replaced(self.alias, InlineLog()))
         self._entered.enter_context(proposing_to(self, inline=self))
         self._entered.enter_context(self._commits)
+        self._entered.enter_context(self.worker)
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -170,7 +173,7 @@ class Inline:
         hooks: list[Hook] = []
         with self._running_calls():
             outcomes = [self._outcome(payload, hooks) for payload in payloads]
-        run_hooks(hooks)  # without the lock, because they may propose
+        self._run_hooks(hooks)  # without the lock, because they may propose
         done(outcomes)
 
     @contextmanager
@@ -190,7 +193,7 @@ class Inline:
         if isinstance(failure, NotProposed):
             raise failure
         if is_applied:
-            self._results[key] = self._run(payload, hooks)
+            self._results[key] = self.worker.run(lambda: self._run(payload, hooks))
         if failure is not None:
             text = failure.args[0] if failure.args else ""
             return Outcome(key, UNKNOWN, 0, msgspec.msgpack.encode((type(failure).__name__, str(text))))
@@ -236,12 +239,16 @@ class Inline:
         hooks: list[Hook] = []
         with self._lock:
             try:
-                outcome = self._run(call.payload, hooks)
+                outcome = self.worker.run(lambda: self._run(call.payload, hooks))
             except CommandNotSupported as error:
                 outcome = Outcome(call.key, FAILED, self._last_index, encode_failure(error))
             if outcome.status == FAILED:
                 scheduled.record_failure(self.alias, call, outcome.result, self.log_time)
-        run_hooks(hooks)
+        self._run_hooks(hooks)
+
+    def _run_hooks(self, hooks: list[Hook]) -> None:
+        if hooks:
+            self.worker.run(lambda: run_hooks(hooks))
 
     def _run(self, payload: bytes, hooks: list[Hook]) -> Outcome:
         """Run a call, and add its hooks, which Django would drop with the test's transaction."""

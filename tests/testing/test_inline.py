@@ -2,11 +2,13 @@
 
 import contextlib
 import datetime
+import decimal
+import threading
 
 import pytest
 from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
-from django.db import IntegrityError, connection, transaction
+from django.db import IntegrityError, connection, connections, transaction
 from django.test import TestCase
 
 import raftlog
@@ -22,6 +24,7 @@ from tests.apply.conftest import default_database, make_tables, project_database
 from tests.apply.warehouse.commands import OutOfStock, add_item, order, swallow, take
 from tests.apply.warehouse.models import Item, Order
 from tests.backends import postgresql
+from tests.processes.postgresql_databases import node_databases
 
 pytestmark = pytest.mark.usefixtures("project_database")
 
@@ -160,6 +163,96 @@ def test_hooks_may_write_and_propose_and_one_that_fails_is_only_logged(inline, n
     new_command(restock).propose()
     assert sorted(Item.objects.values_list("name", flat=True)) == ["milk", "tea"]
     assert [type(record.exc_info[1]) for record in caplog.records if record.exc_info] == [ZeroDivisionError]
+
+
+def test_a_command_and_its_hooks_see_nothing_of_the_callers_thread(inline, new_command):
+    request, seen, wrapped = threading.local(), [], []
+
+    def note() -> None:
+        seen.append((getattr(request, "user", None), decimal.getcontext().prec, Item.objects.count()))
+        request.user = "left behind"
+
+    def note_twice() -> None:
+        note()
+        transaction.on_commit(note)
+
+    def wrapper(execute, sql, *arguments):
+        wrapped.append(sql)
+        return execute(sql, *arguments)
+
+    Item.objects.create(name="tea")
+    request.user = "ann"
+    with decimal.localcontext(prec=3), connection.execute_wrapper(wrapper):
+        new_command(note_twice).propose()
+        Item.objects.count()
+    assert seen == [(None, 28, 1)] * 2
+    assert (request.user, len(wrapped)) == ("ann", 1)
+
+
+def on_other(sql: str) -> list | None:
+    with connections["other"].cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchall() if cursor.description else None
+
+
+@pytest.fixture
+def other(inline, tmp_path):
+    """A stock database beside the replicated one, of the same vendor."""
+    with contextlib.ExitStack() as stack:
+        options = {"ENGINE": "django.db.backends.sqlite3", "NAME": tmp_path / "other.sqlite3"}
+        if connection.vendor == "postgresql":
+            server, prefix = stack.enter_context(node_databases())
+            options = server | {"ENGINE": "django.db.backends.postgresql", "NAME": f"{prefix}_a"}
+        connections.settings["other"] = connections.configure_settings({"default": options})["default"]
+        on_other("CREATE TABLE customer (id integer PRIMARY KEY)")
+        on_other("CREATE TABLE customer_plan (id integer)")
+        on_other("CREATE VIEW everyone AS SELECT id FROM customer")
+        yield
+        connections["other"].close()
+        del connections["other"], connections.settings["other"]
+
+
+@pytest.fixture
+def other_in_a_test(other):
+    atomic = transaction.atomic("other")
+    atomic._from_testcase = True
+    with atomic:
+        yield
+
+
+def test_a_command_with_its_own_connection_misses_uncommitted_rows(other, new_command):
+    on_other("INSERT INTO customer VALUES (1)")
+    with transaction.atomic("other"):
+        on_other("INSERT INTO customer VALUES (2)")
+        assert new_command(on_other).propose("SELECT id FROM customer") == [(1,)]
+
+
+def test_a_command_on_the_tests_connection_fails_if_it_could_see_uncommitted_rows(other_in_a_test, new_command):
+    def read(table: str) -> list | None:
+        with contextlib.suppress(Exception), transaction.atomic("other"):
+            return on_other(f"SELECT count(*) FROM {table}")
+
+    @transaction.atomic("other")
+    def view(committed):
+        assert read.propose("customer") == [(committed,)]
+        on_other(f"INSERT INTO customer VALUES ({committed})")
+        assert read.propose("customer_plan") == [(0,)]
+        for table in ("customer", "everyone"):
+            with pytest.raises(raftlog.CommandFailed, match=r"'other'.* uncommitted changes to customer\."):
+                read.propose(table)
+
+    read = new_command(read)
+    on_other("INSERT INTO customer VALUES (0)")
+    view(1)
+    view(2)
+
+
+def test_uncommitted_changes_of_a_cascade_are_not_read_either(other_in_a_test, new_command):
+    on_other("CREATE TABLE address (owner integer REFERENCES customer ON DELETE CASCADE)")
+    with transaction.atomic("other"):
+        on_other("DELETE FROM customer")
+        with pytest.raises(raftlog.CommandFailed, match="uncommitted changes"):
+            new_command(on_other).propose("SELECT * FROM address")
 
 
 def test_an_unknown_outcome_may_be_asked_for_and_repeated(inline):
