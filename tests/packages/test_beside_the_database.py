@@ -234,3 +234,46 @@ def test_a_backend_works_under_wrapped_settings_on_postgresql(project, requireme
         assert host.shell(USE).endswith("['x'] ['x']")
         entries = map(json.loads, host.manage("raft", "log", "--json").splitlines())
         assert any(entry["kind"] == "transaction" and "shop_tag" in str(entry) for entry in entries)
+
+
+# In a project's own tests
+
+COMMANDS = """
+from django.db import connection
+from raftlog import command
+from shop.models import Price
+
+@command
+def add_price() -> tuple:
+    count = Price.objects.count()
+    Price.objects.create(cents=1)
+    return count, connection.schema_name
+"""
+TESTS = """
+from django.test import TestCase
+from shop.commands import *
+
+class Test(TestCase):
+    def test_the_query_cache_is_that_of_the_transaction(self):
+        for count in (0, 2):
+            self.assertEqual(Price.objects.count(), count)
+            self.assertEqual(add_price.propose()[0], count)
+            self.assertEqual(Price.objects.count(), count + 1)
+            Price.objects.create(cents=2)
+
+    def test_the_tenant_stays_with_the_caller(self):
+        connection.set_schema("acme")
+        self.assertEqual((add_price.propose()[1], connection.schema_name), ("public", "acme"))
+"""
+
+
+def test_a_command_in_a_test_shares_the_query_cache_but_not_the_tenant_on_postgresql(project, tmp_path):
+    with node_databases() as (server, prefix):
+        database = server | {"ENGINE": "django_tenants.postgresql_backend", "NAME": f"{prefix}_a", "OPTIONS": {}}
+        settings = f"DATABASES = {{'default': {database}}}\nORIGINAL_BACKEND = 'raftlog.backends.postgresql'\n"
+        settings += TENANTS + FILE_CACHE
+        host = project("django-tenants==4.0.1 django-cachalot==2.9.1", ["cachalot"], PRICE, settings, hosts=1)["a"]
+        host.manage("makemigrations", "shop")
+        (tmp_path / "lib/shop/commands.py").write_text(COMMANDS)
+        (tmp_path / "lib/shop/tests.py").write_text(TESTS)
+        assert "Ran 2 tests" in host.manage("test", "shop", "--noinput")

@@ -1,0 +1,106 @@
+"""Plays rounds in `manage.py shell`: as commands on raftlog, and in atomic() on Django's own backend."""
+
+import asyncio
+import json
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from django.conf import settings
+from django.db import connection, transaction
+
+from raftlog import CommandFailed
+from tests.differential.commands.boxoffice.commands import PAUSED, Refused, Steps, pause, perform
+from tests.differential.commands.boxoffice.models import Event, Ticket
+from tests.differential.commands.programs import EVENTS
+
+PAUSE = 0.25  # seconds for which the worker is kept busy, so that calls queue up
+
+
+def main(directory):
+    found = {}
+    for round_ in json.loads(Path(directory, "rounds.json").read_text()):
+        found |= play(round_)
+    Path(directory, "found.json").write_text(json.dumps(found))
+
+
+def play(round_):
+    """Return the outcome of each call and of the transaction, and the rows afterwards."""
+    with transaction.atomic():
+        Event.objects.all().delete()
+        Event.objects.bulk_create(Event(pk=event, stock=3) for event in EVENTS)
+    found, futures, name = {}, [], round_["name"]
+
+    def start_calls():
+        found.update(callers.submit(one_by_one, round_["alone"]).result())
+        futures.append(callers.submit(together, round_))
+
+    @transaction.atomic
+    def ordinary_transaction(before, seconds, after):
+        steps = Steps(f"{name}, transaction", 1)
+        steps.run(before)
+        start_calls()
+        time.sleep(seconds)
+        return steps.run(after)
+
+    with ThreadPoolExecutor(1) as callers:
+        if round_["transaction"]:
+            found[f"{name}, transaction"] = attempt(ordinary_transaction, **round_["transaction"])
+        else:
+            start_calls()
+        found |= futures[0].result()
+        callers.submit(lambda: connection.close()).result()
+    return found | {f"{name}, rows of {table}": rows for table, rows in contents().items()}
+
+
+def one_by_one(calls):
+    function = perform.propose if settings.IS_REPLICATED else transaction.atomic(perform.function)
+    return {call[0]: attempt(function, *call) for call in calls}
+
+
+async def at_once(calls):
+    results = await asyncio.gather(*(perform.apropose(*call) for call in calls), return_exceptions=True)
+    return {call[0]: describe(result) for call, result in zip(calls, results, strict=True)}
+
+
+async def behind_a_pause(calls):
+    pausing = asyncio.create_task(pause.apropose())
+    while not (PAUSED.exists() or pausing.done()):
+        await asyncio.wait([pausing], timeout=0.01)
+    asyncio.get_running_loop().call_later(PAUSE, PAUSED.unlink)
+    found = await at_once(calls)
+    await pausing
+    return found
+
+
+def together(round_):
+    if not settings.IS_REPLICATED:
+        return one_by_one(round_["together"])
+    return asyncio.run((at_once if round_["transaction"] else behind_a_pause)(round_["together"]))
+
+
+def attempt(function, *arguments, **options):
+    try:
+        return function(*arguments, **options)
+    except Exception as error:  # noqa: BLE001  (the other side must raise the same)
+        return describe(error)
+
+
+def describe(result):
+    if isinstance(result, Refused):
+        return f"Refused after {result}"
+    if isinstance(result, CommandFailed):
+        return result.type_name.rpartition(".")[2]
+    return type(result).__name__ if isinstance(result, Exception) else result
+
+
+def contents():
+    """Generated keys are left out, because a call that is retried skips some. Of other tables, the rows are counted."""
+    columns = {Event._meta.db_table: "id, stock", Ticket._meta.db_table: "event_id, seat"}
+    rows = {}
+    with connection.cursor() as cursor:
+        for table in connection.introspection.django_table_names(only_existing=True):
+            if not table.startswith("raftlog"):
+                cursor.execute(f'SELECT {columns.get(table, "count(*)")} FROM "{table}"')
+                rows[table] = sorted(cursor.fetchall())
+    return rows

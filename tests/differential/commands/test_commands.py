@@ -1,0 +1,18 @@
+"""A few seeds on each engine. `.ci/long new-seeds` runs more."""
+
+import pytest
+
+from tests.differential.commands.programs import generate
+from tests.differential.commands.run import ENGINES, Project, compare
+from tests.seeds import seeds
+
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_call_does_what_its_function_does_in_atomic(engine, tmp_path):
+    rounds = [each for seed in seeds(2) for each in generate(seed, engine)]
+    differences, ours = compare(Project(engine, tmp_path), rounds)
+    assert not differences, "\n".join(differences)
+    assert any(map(ours.shares_transaction, ours.transactions))
+    assert any(name.endswith(", hooks") for name in ours.found)
