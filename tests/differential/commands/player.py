@@ -53,8 +53,18 @@ def play(round_):
     return found | {f"{name}, rows of {table}": rows for table, rows in contents().items()}
 
 
+@transaction.atomic
+def in_atomic(*call):
+    result = perform.function(*call)
+    # The one intended difference. After a caught error of raw SQL, PostgreSQL turns COMMIT into a rollback. Django does
+    # not notice, and would run the hooks of changes that were never committed. A call must not run them.
+    if connection.vendor == "postgresql" and connection.connection.info.transaction_status.name == "INERROR":
+        transaction.set_rollback(True)
+    return result
+
+
 def one_by_one(calls):
-    function = perform.propose if settings.IS_REPLICATED else transaction.atomic(perform.function)
+    function = perform.propose if settings.IS_REPLICATED else in_atomic
     return {call[0]: attempt(function, *call) for call in calls}
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.differential.commands.programs import generate
+from tests.differential.commands.programs import generate, make_round
 from tests.differential.commands.run import ENGINES, Project, compare
 from tests.seeds import seeds
 
@@ -12,6 +12,8 @@ pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]
 @pytest.mark.parametrize("engine", ENGINES)
 def test_a_call_does_what_its_function_does_in_atomic(engine, tmp_path):
     rounds = [each for seed in seeds(2) for each in generate(seed, engine)]
+    caught = [["hook", 1], ["insert", 0], ["catch", "bare", [["insert", 0]]]]
+    rounds.append(make_round("a caught error of raw SQL", together=[(1, caught), (1, [["count"]])]))
     differences, ours = compare(Project(engine, tmp_path), rounds)
     assert not differences, "\n".join(differences)
     assert any(map(ours.shares_transaction, ours.transactions))
