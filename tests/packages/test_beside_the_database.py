@@ -271,7 +271,7 @@ def test_a_command_in_a_test_shares_the_query_cache_but_not_the_tenant_on_postgr
     with node_databases() as (server, prefix):
         database = server | {"ENGINE": "django_tenants.postgresql_backend", "NAME": f"{prefix}_a", "OPTIONS": {}}
         settings = f"DATABASES = {{'default': {database}}}\nORIGINAL_BACKEND = 'raftlog.backends.postgresql'\n"
-        settings += TENANTS + FILE_CACHE
+        settings += TENANTS + FILE_CACHE + "SILENCED_SYSTEM_CHECKS = ['raftlog.E027']\n"
         host = project("django-tenants==4.0.1 django-cachalot==2.9.1", ["cachalot"], PRICE, settings, hosts=1)["a"]
         host.manage("makemigrations", "shop")
         (tmp_path / "lib/shop/commands.py").write_text(COMMANDS)

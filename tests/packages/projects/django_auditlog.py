@@ -17,5 +17,6 @@ def use():
     account = Account.objects.create(name="a")
     account.balance = 5
     account.save()
+    description = str(account)  # has the primary key, which delete() clears
     account.delete()
-    assert LogEntry.objects.filter(content_type__model="account", object_repr=str(account)).exists()
+    assert LogEntry.objects.filter(content_type__model="account", object_repr=description).exists()
