@@ -1,7 +1,9 @@
 """A call is a real atomic() block, whether it is proposed or made directly."""
 
+from contextlib import suppress
+
 import pytest
-from django.db import transaction
+from django.db import DatabaseError, connection, transaction
 
 from raftlog import CommandContext
 from raftlog.exceptions import InsideTransaction
@@ -52,3 +54,20 @@ def test_a_direct_call_is_atomic(leader, declare, takes_context):
 def test_a_proposal_inside_a_transaction_is_told_of_the_direct_call(leader):
     with transaction.atomic(), pytest.raises(InsideTransaction, match=r"admin's forms.*directly.*select_for_update"):
         add_item.propose(name="nail")
+
+
+def test_hooks_run_after_the_caught_error_of_a_raw_statement(leader, declare, request):
+    hooks = []
+
+    @declare
+    def catch():
+        transaction.on_commit(lambda: hooks.append(1))
+        with suppress(DatabaseError), connection.cursor() as cursor:
+            cursor.execute("SELECT no_such_function()")
+
+    if connection.vendor == "postgresql":
+        reason = "Django runs the hooks although PostgreSQL has rolled back, which a call deliberately does not"
+        request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
+    catch.propose()
+    leader.settle()
+    assert hooks == [1]
