@@ -30,7 +30,7 @@ def _attempt(way: str, reference: str) -> int:
     if way == "command":
         return take_number.propose(reference)
     if way == "transaction":
-        return take_number(reference)
+        return raftlog.retry_on_conflict(take_number)(reference)
     if way == "lock":
         with raftlog.lock("numbers", ttl=5, wait=1) as lease, transaction.atomic():
             lease.guard("numbers")

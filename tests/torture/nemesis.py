@@ -357,10 +357,13 @@ class Nemesis:
             if node.is_running or node.node_id in self._down:
                 continue
             code = node.process.returncode if node.process else None
-            if self._has(node.node_id, "disk_full") and "is not running: DiskFull" in node.output(6):
-                self._down.add(node.node_id)  # the node cannot start on a full disk: start it again when there is room
+            if self._could_not_start(node, "disk_full", "DiskFull"):
+                if self._has(node.node_id, "disk_full"):
+                    self._down.add(node.node_id)  # it is started again when there is room
+                else:
+                    self._restart(node.node_id)
                 continue
-            if self._started_without_server(node):
+            if self._could_not_start(node, "server_killed", "OperationalError"):
                 if not self._has(node.node_id, "server_killed"):
                     self._restart(node.node_id)  # as its supervisor would
                 continue
@@ -371,15 +374,15 @@ class Nemesis:
             self._restart(node.node_id)
         self.found.extend(self._clients.find_dead_processes())
 
-    def _started_without_server(self, node: NodeProcess) -> bool:
-        """A node refuses to start while its database is down, and a slow start can last into the next round."""
-        has_lost_server = any(
-            self._family(strike.kind) == "server_killed"
+    def _could_not_start(self, node: NodeProcess, family: str, error: str) -> bool:
+        """A node refuses to start during some faults, and its exit may be seen only after the fault has ended."""
+        was_struck = any(
+            self._family(strike.kind) == family
             and node.node_id in strike.victims
             and (not strike.ended_at or clock.monotonic() < strike.ended_at + EXITS_WITHIN)
             for strike in self.strikes
         )
-        return has_lost_server and "is not running: OperationalError" in node.output(6)
+        return was_struck and f"is not running: {error}" in node.output(6)
 
     def await_stops(self, proceed: Callable[[], None], is_progress_since: Callable[[float], bool]) -> None:
         """A node whose fsync fails must stop at its next write. Wait for that, and start it again."""
