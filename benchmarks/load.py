@@ -20,7 +20,7 @@ import msgspec
 from websockets.sync.client import ClientConnection, connect
 
 from raftlog.exceptions import RaftlogError
-from raftlog.raft.consensus.entries import COMMAND, client_payload
+from raftlog.raft.consensus.entries import PLAIN, client_payload
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.server.ports import APPLIED, Outcome, Proposer
 from raftlog.testing.processes import free_ports
@@ -71,14 +71,14 @@ def quantile(values: list[float], share: float) -> float:
 
 
 def payload_maker(value_bytes: int) -> Callable[[], bytes]:
-    """A function that makes the next payload of a new session, for one thread. No command can read the payload."""
+    """A function that makes the next payload of a new session, for one thread. A node with a database refuses it."""
     session, body = os.urandom(16), b"x" * value_bytes
     sequence = 0
 
     def make() -> bytes:
         nonlocal sequence
         sequence += 1
-        return client_payload(COMMAND, session, sequence, 0, body)
+        return client_payload(PLAIN, session, sequence, 0, body)
 
     return make
 

@@ -34,6 +34,7 @@ from raftlog.raft.consensus.entries import (
     KEY,
     NO_OP,
     OPEN_SESSION,
+    PLAIN,
     SCHEMA,
     TIME_SET_BACK,
     WRITE_SET_KINDS,
@@ -84,6 +85,8 @@ class Dispatcher:
             self._run_write_set(entry)
         elif kind == COMMAND:  # no leader appends one
             effects.outcomes.append(Outcome(entry.payload[KEY], *refused("a call is in the log without its result")))
+        elif kind == PLAIN:  # nor this, if it has a database
+            effects.outcomes.append(Outcome(entry.payload[KEY], *refused("a database cannot apply a plain entry")))
         elif kind == OPEN_SESSION:
             effects.outcomes.append(Outcome(entry.payload[KEY], *self._open_session(entry)))
         elif kind == CONFIGURATION:

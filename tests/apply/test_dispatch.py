@@ -8,7 +8,7 @@ from raftlog.apply.metadata.sessions import SESSION_TTL
 from raftlog.apply.transactions.results import ApplyStatus, decode_apply_result
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord
 from raftlog.commands import codec
-from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY
+from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, PLAIN
 from raftlog.raft.server.ports import APPLIED, FAILED, REFUSED
 from tests.apply.log import START, LogWriter, apply_all, batch, inserting, opened
 from tests.apply.machines import new_machine
@@ -105,4 +105,9 @@ def test_a_call_whose_session_has_expired_takes_no_effect(host):
 
 def test_a_call_that_is_in_the_log_by_itself_is_refused(host):
     (outcome,) = host.apply(host.caller.payload(COMMAND, codec.encode_command("warehouse.add_item", {})))
+    assert outcome.status == REFUSED
+
+
+def test_a_plain_entry_that_is_in_the_log_is_refused(host):
+    (outcome,) = host.apply(host.caller.payload(PLAIN, b"text"))
     assert outcome.status == REFUSED

@@ -4,14 +4,14 @@ import pytest
 
 from benchmarks.log_only import state_machine
 from benchmarks.log_only.state_machine import NONE_RESULT, LogOnlyStateMachine
-from raftlog.raft.consensus.entries import COMMAND, KEY, NO_OP_PAYLOAD, OPEN_SESSION, EntryBatch, Run, client_payload
+from raftlog.raft.consensus.entries import KEY, NO_OP_PAYLOAD, OPEN_SESSION, PLAIN, EntryBatch, Run, client_payload
 from raftlog.raft.server.ports import APPLIED, Outcome
 
 SESSION = bytes(16)
 
 
 def payload(sequence: int) -> bytes:
-    return client_payload(COMMAND if sequence else OPEN_SESSION, SESSION, sequence, 0, b"body")
+    return client_payload(PLAIN if sequence else OPEN_SESSION, SESSION, sequence, 0, b"body")
 
 
 def batch(first_index: int, payloads: list[bytes]) -> EntryBatch:

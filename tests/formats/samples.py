@@ -207,6 +207,7 @@ def payloads():
         writes(kinds.FRAGMENT, write_set.Fragment(b"stream", 1, 2, b"data")),
         proposed(kinds.FILE, encode_change(FileChange("save", b"a/b.txt", 6, 4, b"data", file_mode=0o644))),
         features.encode(2),
+        proposed(kinds.PLAIN, b"text"),
     ]
 
 

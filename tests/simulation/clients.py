@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Any, Final
 
-from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, TRANSACTION, client_payload
+from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, PLAIN, TRANSACTION, client_payload
 from raftlog.raft.server.ports import APPLIED, REFUSED, Outcome
 from raftlog.raft.server.table_marks import mark_of
 from tests.checkers.history import Operation
@@ -114,11 +114,16 @@ class SimulatedClient:
         largest = self.simulation.profile.largest_padding
         body = command_body(key, action, argument, self.rng.randrange(largest + 1))
         # The client makes one proposal at a time, so that all lower sequence numbers have their answers.
-        kind = TRANSACTION if self.simulation.profile.has_leases and self.rng.random() < 0.9 else COMMAND
-        self.payload = client_payload(kind, self.session, self.sequence, self.sequence, body)
+        self.payload = client_payload(self._draw_kind(), self.session, self.sequence, self.sequence, body)
         self.operation = self.simulation.history.invoke(
             self.label, action, argument, key=key, at=self.simulation.moment()
         )
+
+    def _draw_kind(self) -> int:
+        """A worker has one entry under way at a time, so calls alone would leave few entries uncommitted."""
+        if self.simulation.profile.has_leases:  # the entry of a call marks all tables, which stops reads by lease
+            return TRANSACTION if self.rng.random() < 0.9 else COMMAND
+        return PLAIN if self.rng.random() < 0.7 else COMMAND
 
     def _attempt(self) -> None:
         number, rng, simulation = self.number, self.rng, self.simulation
@@ -145,7 +150,7 @@ class SimulatedClient:
         if outcome.status == REFUSED:
             raise Violation("exactly once", f"{self.label} was told that its session is unknown, which it had opened")
         if outcome.status != APPLIED:
-            return  # not proposed, or unknown: the client repeats the proposal later
+            return  # not proposed (as with Overloaded), or unknown: the client repeats the proposal later
         self._finish(decode_answer(outcome.result))
 
     def _finish(self, answer: Any) -> None:

@@ -31,7 +31,7 @@ from typing import Final, NamedTuple, TextIO
 
 from raftlog.exceptions import DiskFull, LogDamaged, StorageError
 from raftlog.raft.consensus.configuration import Configuration, encode_configuration
-from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run
+from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, PLAIN, EntryBatch, Run
 from raftlog.raft.consensus.log_base import NO_BASE, LogBase
 from raftlog.raft.consensus.state import HardState
 from raftlog.raft.log import Storage, open_storage
@@ -334,7 +334,7 @@ class Workload:
             if self.rng.random() < 0.05:
                 payload = encode_configuration(Configuration(f"c{first_index + number}"))
             else:
-                payload = bytes([COMMAND]) + self.rng.randbytes(self.rng.randrange(max_bytes))
+                payload = bytes([PLAIN]) + self.rng.randbytes(self.rng.randrange(max_bytes))
             runs.append(Run(1, self.term, self.log_time))
             payloads.append(payload)
         return EntryBatch(first_index, runs, payloads)

@@ -17,30 +17,40 @@ import msgspec
 
 from raftlog.raft.consensus.entries import (
     CLIENT_KINDS,
+    COMMAND,
     HEADER_BYTES,
     KEY,
     OPEN_SESSION,
+    PLAIN,
     ClientHeader,
     EntryBatch,
     client_header,
+    client_payload,
 )
+from raftlog.raft.server.calls import CallQueue
 from raftlog.raft.server.ports import APPLIED, REFUSED, Outcome
 from raftlog.raft.server.table_marks import ANY_ROWS, mark_of
 from tests.checkers.models import map_step
 
 CHECKPOINT_EVERY: Final = 16  # transactions
+WORKER_SESSION: Final = b"w" * 16  # in the header of an entry that lists calls
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode
 
 
 def command_body(key: str, action: str, argument: Any, padding: int = 0) -> bytes:
-    """The body of a COMMAND entry. `padding` has no meaning, and makes the entry larger."""
+    """The body of a call or an entry. `padding` has no meaning, and makes the entry larger."""
     return _encode((key, action, argument, b"\x55" * padding))
 
 
+def group_payload(sequence: int, calls: list[bytes]) -> bytes:
+    """The entry that a worker proposes for a batch of calls."""
+    return client_payload(PLAIN, WORKER_SESSION, sequence, 0, _encode(calls))
+
+
 def marks_of_transaction(payload: bytes) -> int:
-    """Each key counts as a table. A TRANSACTION entry has the same body as a COMMAND entry, which marks all of them."""
+    """Each key counts as a table. A TRANSACTION entry has the same body as a PLAIN entry, which marks all of them."""
     return ANY_ROWS | mark_of(_decode(payload[HEADER_BYTES:])[0])
 
 
@@ -56,7 +66,8 @@ def _frozen(value: Any) -> Any:
 class KeyValueMachine:
     """Implements StateMachine (raft/server/ports.py); survives the crashes of its node."""
 
-    def __init__(self) -> None:
+    def __init__(self, dispatch_calls: Callable[[], None] = lambda: None) -> None:
+        self.dispatch_calls = dispatch_calls
         self.values: dict[str, Any] = {}
         # session -> (answers by sequence, every sequence below this one has been forgotten)
         self.sessions: dict[bytes, tuple[dict[int, bytes], int]] = {}
@@ -80,7 +91,7 @@ class KeyValueMachine:
                 payload = batch.payloads[index - batch.first_index]
                 self.on_entry(index, run.term, payload)
                 if payload[0] in CLIENT_KINDS:
-                    outcomes.append(self._apply_client(index, payload))
+                    outcomes += self._apply_entry(index, payload)
                 index += 1
         self.last_applied = batch.last_index
         self.last_applied_term = batch.last_term
@@ -89,6 +100,14 @@ class KeyValueMachine:
             self._checkpoint = self._copy()
             self._backups = [*self._backups[-2:], self._checkpoint]
         return outcomes
+
+    def _apply_entry(self, index: int, payload: bytes) -> list[Outcome]:
+        if payload[0] == COMMAND:
+            raise AssertionError(f"entry {index} is a call, which the leader should have queued")
+        if client_header(payload).session != WORKER_SESSION:
+            return [self._apply_client(index, payload)]
+        outcomes = [self._apply_client(index, call) for call in _decode(payload[HEADER_BYTES:])]
+        return [Outcome(payload[KEY], APPLIED, index, b"\xc0"), *outcomes]
 
     def _apply_client(self, index: int, payload: bytes) -> Outcome:
         header = client_header(payload)
@@ -181,11 +200,8 @@ class KeyValueMachine:
     def start(self) -> None:
         """Does nothing, because the data was never away."""
 
-    def new_call_queue(self) -> None:
-        """This machine has no worker. Its commands are entries."""
-
-    def dispatch_calls(self) -> None:
-        raise AssertionError("there is no queue")
+    def new_call_queue(self) -> CallQueue:
+        return CallQueue()
 
     def kill(self) -> None:
         """Does nothing: applied entries survive the end of the process."""

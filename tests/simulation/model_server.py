@@ -19,7 +19,7 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
-from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run, client_payload
+from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, PLAIN, EntryBatch, Run, client_payload
 from raftlog.raft.consensus.log import RaftLog
 from raftlog.raft.consensus.log_base import NO_BASE, LogBase
 from raftlog.raft.consensus.messages import (
@@ -162,7 +162,7 @@ def _act(raft: Raft, action: str, message: ModelMessage | None) -> None:
     elif action in ("timeout", "quorum"):
         raft.tick(LATER)
     elif action == "propose":
-        raft.propose([client_payload(COMMAND, b"s" * 16, raft.log.last_index, 1, b"")], 0, 0.0)
+        raft.propose([client_payload(PLAIN, b"s" * 16, raft.log.last_index, 1, b"")], 0, 0.0)
     elif action == "sync":
         work = raft.take_unstable()
         if work is not None and work.last_id is not None:

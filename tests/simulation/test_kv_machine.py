@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, OPEN_SESSION, EntryBatch, Run, client_payload
+from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, OPEN_SESSION, PLAIN, EntryBatch, Run, client_payload
 from raftlog.raft.server.ports import APPLIED, REFUSED
 from tests.simulation.kv_machine import CHECKPOINT_EVERY, KeyValueMachine, command_body, decode_answer
 
@@ -22,7 +22,7 @@ def opened():
 
 
 def append(sequence, item, below=0):
-    return client_payload(COMMAND, SESSION, sequence, below, command_body("k", "append", item))
+    return client_payload(PLAIN, SESSION, sequence, below, command_body("k", "append", item))
 
 
 def test_a_repeat_gets_the_recorded_answer_and_changes_nothing():
@@ -36,7 +36,7 @@ def test_a_repeat_gets_the_recorded_answer_and_changes_nothing():
 
 def test_an_unknown_session_and_a_forgotten_sequence_are_refused():
     machine = opened()
-    unknown_session = client_payload(COMMAND, b"t" * 16, 1, 0, command_body("k", "append", "y"))
+    unknown_session = client_payload(PLAIN, b"t" * 16, 1, 0, command_body("k", "append", "y"))
     outcomes = machine.apply(batch(3, unknown_session, append(1, "x"), append(2, "z", below=2), append(1, "x")))
     assert [outcome.status for outcome in outcomes] == [REFUSED, APPLIED, APPLIED, REFUSED]
     assert machine.read("k") == ("x", "z")

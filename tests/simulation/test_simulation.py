@@ -105,7 +105,7 @@ def test_clusters_work_while_they_are_attacked():
     faults = ("LogTruncated", "SteppedDown", "power failures", "kills", "fetched from disk", "given up")
     members = ("changes begun", "changes refused", "RemovedFromCluster", "MemberLeft")
     disks = ("compactions", "snapshots installed", "fault: lose-database", "repairs", "repaired nodes that vote again")
-    for what in (*faults, *members, *disks):
+    for what in (*faults, *members, *disks, "batches of calls"):
         assert counters[what] > 0, what
 
 

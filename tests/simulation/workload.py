@@ -14,6 +14,7 @@ from tests.checkers.linearizability import check
 from tests.checkers.models import KeyValueMap
 from tests.simulation.clients import SimulatedClient
 from tests.simulation.kv_machine import KeyValueMachine, marks_of_transaction
+from tests.simulation.kv_worker import KeyValueWorker
 from tests.simulation.safety import Violation
 
 if TYPE_CHECKING:
@@ -45,8 +46,8 @@ class Machine(Protocol):
 
     def apply(self, batch: EntryBatch) -> list[Outcome]: ...
 
-    def new_call_queue(self) -> CallQueue | None:
-        """Return the queue for a new process of the node, or None if commands are entries, as without a database."""
+    def new_call_queue(self) -> CallQueue:
+        """Return the queue for a new process of the node."""
         ...
 
     def dispatch_calls(self) -> None:
@@ -104,7 +105,7 @@ class KeyValueWorkload:
         self.history = History()
 
     def machine(self, node: SimulatedNode) -> Machine:
-        return KeyValueMachine()
+        return KeyValueMachine(KeyValueWorker(node).dispatch)
 
     def clients(self) -> list[Client]:
         simulation, profile = self.simulation, self.simulation.profile

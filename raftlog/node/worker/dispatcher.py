@@ -10,7 +10,7 @@ from raftlog.commands import codec
 from raftlog.commands.registry import MAX_TIME_LIMIT
 from raftlog.node.worker.interface import Worker
 from raftlog.raft.consensus.entries import HEADER_BYTES
-from raftlog.raft.server.calls import Call, CallBatch, CallQueue
+from raftlog.raft.server.calls import Call, CallBatch
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus
@@ -34,7 +34,7 @@ class CommandDispatcher(Component):
         self._server = server
         self._state = server.state
         self._worker = worker
-        self._queue = server.state.proposals.calls = CallQueue()
+        self._queue = server.state.proposals.calls
         self._batch: CallBatch | None = None  # the one that the worker has. Any thread may read this
         self._blocked: tuple[Call, float] | None = None  # the latest blocked call, and when it was. Likewise
         self.add_thread("commands", self._main, step_timeout=2 * MAX_TIME_LIMIT)

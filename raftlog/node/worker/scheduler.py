@@ -87,7 +87,7 @@ class Scheduler(Component):
             runs_calls = state.raft.role is Role.LEADER and not is_drill(state.raft.configuration.cluster_id)
             term = state.raft.current_term if runs_calls else 0
             log_time = state.log_time(now) if term else 0
-            if term and state.proposals.calls is not None and state.proposals.calls.has_scheduled:
+            if term and state.proposals.calls.has_scheduled:
                 return QUEUE_INTERVAL
             is_outdated = self._has_changed or term != self._term or now > self._read_at + REFRESH_INTERVAL
             must_read = is_outdated and now >= self._read_at + READ_INTERVAL
@@ -111,7 +111,7 @@ class Scheduler(Component):
     def _queue_due_calls(self, term: int, log_time: int) -> float:
         with self._state.monitor:
             queue = self._state.proposals.calls
-            blocked = [call for call in queue.blocked() if call.is_scheduled] if queue else []
+            blocked = [call for call in queue.blocked() if call.is_scheduled]
         if len(blocked) >= MAX_BLOCKED:
             return QUEUE_INTERVAL
         if not (calls := scheduled.due_calls(self._alias, log_time, MAX_QUEUED, excluded=blocked)):

@@ -66,6 +66,7 @@ KIND_NAMES: Final = {
     kinds.FILE: "file",
     kinds.TIME_SET_BACK: "time set back",
     kinds.FEATURE_VERSION: "feature version",
+    kinds.PLAIN: "plain",
 }
 # The outcomes of calls and transactions. Only a database knows the last three (read_log.py).
 SUCCEEDED: Final = "succeeded"

@@ -30,8 +30,7 @@ from raftlog.exceptions import InvalidEntry, MalformedEntry
 NO_OP: Final = 0
 CONFIGURATION: Final = 1
 OPEN_SESSION: Final = 2
-# A call of a command. A leader with a database passes the call to its worker instead of appending the call
-# (raft/server/calls.py).
+# A call of a command. The leader passes it to its worker instead of appending it (raft/server/calls.py).
 COMMAND: Final = 3
 TRANSACTION: Final = 4
 SCHEMA: Final = 5
@@ -46,10 +45,13 @@ FRAGMENT: Final = 8
 FILE: Final = 9
 # Raises the cluster's feature version (apply/features.py). Only a leader makes this entry.
 FEATURE_VERSION: Final = 10
+# Opaque bytes for a state machine other than the database, as in tests and benchmarks of the log. A node with a
+# database refuses them.
+PLAIN: Final = 11
 
 # Kinds that go to a database as a write set.
 WRITE_SET_KINDS: Final = frozenset({TRANSACTION, SCHEMA, RESERVE, FRAGMENT})
-CLIENT_KINDS: Final = WRITE_SET_KINDS | {OPEN_SESSION, COMMAND, FILE}
+CLIENT_KINDS: Final = WRITE_SET_KINDS | {OPEN_SESSION, COMMAND, FILE, PLAIN}
 KINDS: Final = CLIENT_KINDS | {NO_OP, CONFIGURATION, TIME_SET_BACK, FEATURE_VERSION}
 
 NO_OP_PAYLOAD: Final = bytes([NO_OP])

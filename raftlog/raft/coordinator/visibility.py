@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.raft.consensus.entries import COMMAND, SCHEMA, TRANSACTION
+from raftlog.raft.consensus.entries import COMMAND, PLAIN, SCHEMA, TRANSACTION
 from raftlog.raft.consensus.log import RaftLog
 
-CHANGE_ROWS: Final = frozenset({COMMAND, TRANSACTION, SCHEMA})
+CHANGE_ROWS: Final = frozenset({COMMAND, TRANSACTION, SCHEMA, PLAIN})
 _SLICE_BYTES: Final = 4096
 
 

@@ -420,7 +420,7 @@ class ConsensusState(LogWriter):
     def queue_scheduled_calls(self, term: int, calls: list[Call]) -> None:
         """Add calls behind the ones that are waiting, unless this server no longer leads in `term`. Monitor: held."""
         queue = self.proposals.calls
-        if queue is not None and self.raft.role is Role.LEADER and self.raft.current_term == term:
+        if self.raft.role is Role.LEADER and self.raft.current_term == term:
             for call in calls:
                 queue.add(call.payload, call.deadline, sender="", now=self.monitor.monotonic())
             self.command_work.notify()

@@ -87,8 +87,7 @@ class Proposals:
         self._waiting_until: dict[float, int] = {}
         # The message of the current leader's last LeaderBusy, for callers that time out, or "".
         self._leader_busy = ""
-        # The calls for this leader's worker. The node sets this once. Without a database, a call is an entry.
-        self.calls: CallQueue | None = None
+        self.calls = CallQueue()  # for this leader's worker
         # Whether committed proposals outlive their deadlines. node/node.py sets this once, if there is a database.
         self.keeps_committed = False
         # Whether the caller of a payload needs only the primary to apply the entry. node/node.py sets this once, on
@@ -110,7 +109,7 @@ class Proposals:
         return key in self.waiters or key in self.responses
 
     def _is_call(self, payload: bytes) -> bool:
-        return payload[0] == COMMAND and self.calls is not None
+        return payload[0] == COMMAND
 
     # From callers
 
@@ -218,7 +217,7 @@ class Proposals:
         if entries:
             first_index = self._raft.propose(entries, self._log_time(now), now).index
             self._appended(entries)
-        if self.calls is not None and len(entries) < len(payloads):
+        if len(entries) < len(payloads):
             if not entries:
                 self._raft.must_accept_proposals(now)
             for payload in filter(self._is_call, payloads):
@@ -346,8 +345,7 @@ class Proposals:
         self._forwarded.clear()
         self.responses.clear()
         self._unplaced.clear()
-        if self.calls is not None:
-            self.calls.clear()
+        self.calls.clear()
         self._place([key for key, waiter in self.waiters.items() if waiter.placed_with != place], now)
 
     def take_forward(self, peer: str, now: float) -> ForwardProposals | None:
@@ -495,7 +493,7 @@ class Proposals:
         """Append the proposals that the write lock does not hold back. Returns False if all must wait."""
         passing, held_back = self._partition([self.waiters[key].payload for key in keys])
         if passing:
-            deadlines = {key: self.waiters[key].deadline for key in keys} if self.calls is not None else {}
+            deadlines = {key: self.waiters[key].deadline for key in keys}
             try:
                 first_index = self._append(passing, "", deadlines, now)
             except (NotLeader, Overloaded) as error:

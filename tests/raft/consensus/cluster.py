@@ -13,7 +13,7 @@ from dataclasses import replace
 import msgspec
 
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
-from raftlog.raft.consensus.entries import COMMAND, EntryBatch, EntryId, Run, client_payload
+from raftlog.raft.consensus.entries import PLAIN, EntryBatch, EntryId, Run, client_payload
 from raftlog.raft.consensus.events import Event
 from raftlog.raft.consensus.log import FetchEntries, RaftLog, UnstableEntries
 from raftlog.raft.consensus.log_base import NO_BASE, LogBase
@@ -27,7 +27,7 @@ SETTINGS = RaftSettings()
 
 
 def command(text: str = "x") -> bytes:
-    return client_payload(kind=COMMAND, session=b"s" * 16, sequence=1, acknowledged_below=0, body=text.encode())
+    return client_payload(kind=PLAIN, session=b"s" * 16, sequence=1, acknowledged_below=0, body=text.encode())
 
 
 def members(*node_ids: str, learners: Iterable[str] = (), incarnations: bool = False) -> Configuration:

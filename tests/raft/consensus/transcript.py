@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftlog.raft.consensus.entries import COMMAND, CONFIGURATION, HEADER_BYTES
+from raftlog.raft.consensus.entries import CONFIGURATION, HEADER_BYTES, PLAIN
 from tests.raft.consensus.cluster import ConsensusCluster
 
 
@@ -104,7 +104,7 @@ class Transcript:
         entries = []
         for index, payload in enumerate(self.cluster.disks[node_id].payloads(), 1):
             name = "configuration" if payload[0] == CONFIGURATION else "no-op"
-            if payload[0] == COMMAND:
+            if payload[0] == PLAIN:
                 name = payload[HEADER_BYTES:].decode()
             entries.append(f"{raft.log.term_at(index)}:{index} {name}")
         return f"{node_id}: {'  '.join(entries)}   commit_index={raft.commit_index}"

@@ -7,7 +7,7 @@ from concurrent.futures import Future
 
 from benchmarks.log_only.state_machine import LogOnlyStateMachine
 from raftlog.raft.consensus.configuration import Configuration, Server
-from raftlog.raft.consensus.entries import COMMAND, client_payload
+from raftlog.raft.consensus.entries import PLAIN, client_payload
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.settings import RaftSettings
 from raftlog.raft.consensus.state import Role
@@ -130,7 +130,7 @@ class ServerCluster:
     def payloads(self, count=1):
         self.sequence += count
         numbers = range(self.sequence - count + 1, self.sequence + 1)
-        return [client_payload(COMMAND, SESSION, number, 0, b"x") for number in numbers]
+        return [client_payload(PLAIN, SESSION, number, 0, b"x") for number in numbers]
 
     def read_index(self, node_id, timeout):
         """Wait for an index that is safe to read at: (applied index, ""), or (0, reason)."""

@@ -4,9 +4,8 @@ import msgspec
 import pytest
 
 from raftlog.exceptions import LeaderBusy, NodeUnavailable, Overloaded
-from raftlog.raft.consensus.entries import COMMAND, KEY, TRANSACTION, client_payload
+from raftlog.raft.consensus.entries import COMMAND, KEY, PLAIN, TRANSACTION, client_payload
 from raftlog.raft.coordinator.lock_table import LockTable
-from raftlog.raft.server.calls import CallQueue
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, UNKNOWN, ForwardProposals, ForwardResponse, Outcome
 from raftlog.raft.server.proposals import RETRY_INTERVAL, Proposals
 from tests.raft.server.fake_raft import FakeRaft
@@ -24,8 +23,8 @@ def proposals(raft):
     return Proposals(raft, LockTable(), lambda now: 0, max_waiting=3)
 
 
-def payload(sequence):
-    return client_payload(COMMAND, SESSION, sequence, 0, b"x")
+def payload(sequence, kind=PLAIN):
+    return client_payload(kind, SESSION, sequence, 0, b"x")
 
 
 def ended(answered):
@@ -247,21 +246,20 @@ def test_deadlines_of_answered_callers_are_forgotten(proposals, raft):
 
 @pytest.fixture
 def calls(proposals):
-    proposals.calls = CallQueue()
     return proposals.calls
 
 
 def test_a_leader_queues_a_call_and_appends_only_entries(proposals, raft, calls):
     raft.lead()
     entry = client_payload(TRANSACTION, SESSION, 2, 0, b"x")
-    proposals.submit([([payload(1), entry], 10.0, done)], 0.0)
+    proposals.submit([([payload(1, COMMAND), entry], 10.0, done)], 0.0)
     assert raft.appended == [entry]
-    assert [(call.payload, call.deadline) for call in calls.take(0.0)] == [(payload(1), 10.0)]
+    assert [(call.payload, call.deadline) for call in calls.take(0.0)] == [(payload(1, COMMAND), 10.0)]
 
 
 def test_a_forwarded_call_keeps_the_time_that_it_has_left(proposals, raft, calls):
     raft.follow("a", 2)
-    proposals.submit([([payload(1)], 10.0, done)], 0.0)
+    proposals.submit([([payload(1, COMMAND)], 10.0, done)], 0.0)
     message = proposals.take_forward("a", 4.0)
     raft.lead(term=2)
     assert not proposals.propose_forwarded(message, 100.0).reason
@@ -270,9 +268,9 @@ def test_a_forwarded_call_keeps_the_time_that_it_has_left(proposals, raft, calls
 
 def test_a_call_that_a_leader_has_queued_is_never_reported_as_not_proposed(proposals, raft, calls):
     raft.lead()
-    proposals.submit([([payload(1)], 1.0, done)], 0.0)
+    proposals.submit([([payload(1, COMMAND)], 1.0, done)], 0.0)
     raft.follow("a", 2)
     proposals.leadership_changed(now=0.1)
     assert not calls
     assert refuse(proposals, proposals.take_forward("a", 0.1), "overloaded") == []
-    assert ended(proposals.expire(now=1.0)) == [(payload(1)[KEY], UNKNOWN)]
+    assert ended(proposals.expire(now=1.0)) == [(payload(1, COMMAND)[KEY], UNKNOWN)]

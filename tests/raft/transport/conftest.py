@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from raftlog.exceptions import TransportError
-from raftlog.raft.consensus.entries import COMMAND, client_payload
+from raftlog.raft.consensus.entries import PLAIN, client_payload
 from raftlog.raft.consensus.messages import RequestVote
 from raftlog.raft.server.ports import PeerChannel, PeerMessage
 from raftlog.raft.transport.handshake import Identity
@@ -148,7 +148,7 @@ def vote(term: int, last_log_index: int = 0, sender: str = "a", recipient: str =
 
 
 def proposal(sequence: int, body: bytes = b"x") -> bytes:
-    return client_payload(COMMAND, b"s" * 16, sequence, 1, body)
+    return client_payload(PLAIN, b"s" * 16, sequence, 1, body)
 
 
 @pytest.fixture(scope="session")

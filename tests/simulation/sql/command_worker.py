@@ -114,7 +114,7 @@ class CommandWorker(SqlClient):
 
     def _report(self, to: ConsensusState, report: Report) -> None:
         def receive(state: ConsensusState) -> None:
-            if state is to and state.proposals.calls is not None:
+            if state is to:
                 self._awaited_by = None
                 state.proposals.calls.update(report.calls, self.node.local_now())
                 state.command_work.notify()
