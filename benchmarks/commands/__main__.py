@@ -81,6 +81,12 @@ class Shop:
         self._send(host, *request)
         return self._receive(host)
 
+    def ask_all(self, *request: Any) -> list[Any]:
+        """Call a function on all hosts at once."""
+        for host in HOSTS:
+            self._send(host, *request)
+        return list(map(self._receive, HOSTS))
+
     def measure(self, load: str, seconds: float) -> Turn:
         counts, items = LOADS[load]
         callers = {host: count for host, count in zip(HOSTS, counts, strict=True) if count}

@@ -1,10 +1,13 @@
 """An application process on one host. It reads a JSON request from each line, and prints one response."""
 
+import asyncio
 import datetime
 import json
+import os
 import random
 import sys
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 
 import django
@@ -38,14 +41,14 @@ def totals():
     return [Order.objects.count(), sum(STOCK - item.stock for item in Item.objects.all())]
 
 
-def call(callers, items, begin, end):
-    """Call `buy` until `end`. Returns the number of all calls, and that between `begin` and `end`.
+def call(callers, items, begin, end, command="buy"):
+    """Call the command until `end`. Returns the number of all calls, and that between `begin` and `end`.
 
     A call across either edge counts in part, so that long calls do not distort a short turn.
     """
     from benchmarks.commands.shop import commands
 
-    buy = commands.buy.propose if apps.is_installed("raftlog") else commands.buy_in_transaction
+    buy = getattr(commands, command).propose if apps.is_installed("raftlog") else commands.buy_in_transaction
 
     def caller(_):
         total, counted = 0, 0.0
@@ -57,6 +60,38 @@ def call(callers, items, begin, end):
         return total, counted
 
     return [sum(column) for column in zip(*_pool.map(caller, range(callers)), strict=True)]
+
+
+def offer(command, rate, seconds):
+    """Start `rate` calls each second, however many are waiting, while holding a lock. Returns a count of each end."""
+    import raftlog
+    from benchmarks.commands.shop import commands
+    from raftlog.contrib.locks import LockLost
+
+    ends = Counter()
+
+    async def buy(end):
+        try:
+            await getattr(commands, command).apropose(item_id=random.randint(1, ITEMS), quantity=1)
+            ends["completed" if time.monotonic() < end else "completed later"] += 1
+        except raftlog.RaftlogError as error:
+            ends[type(error).__name__] += 1
+
+    async def start_calls():
+        begin = time.monotonic()
+        async with asyncio.TaskGroup() as tasks:
+            while (elapsed := time.monotonic() - begin) < seconds:
+                while ends["offered"] < elapsed * rate:
+                    ends["offered"] += 1
+                    tasks.create_task(buy(begin + seconds))
+                await asyncio.sleep(0.02)
+
+    try:
+        with raftlog.lock(f"process {os.getpid()}", ttl=5):
+            asyncio.run(start_calls())
+    except LockLost:
+        ends["LockLost"] += 1
+    return ends
 
 
 def schedule_for_next_year(count):
@@ -87,7 +122,7 @@ def delays_of_scheduled_calls(count):
     return [(placed_at - due).total_seconds() for placed_at, due in zip(began, sorted(times), strict=True)]
 
 
-REQUESTS = (fill, totals, call, schedule_for_next_year, delays_of_scheduled_calls)
+REQUESTS = (fill, totals, call, offer, schedule_for_next_year, delays_of_scheduled_calls)
 
 if __name__ == "__main__":
     django.setup()

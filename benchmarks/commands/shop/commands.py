@@ -1,5 +1,7 @@
 """README's `buy`, in the form that the system under test requires."""
 
+import time
+
 from django.db import transaction
 from django.utils import timezone
 
@@ -30,4 +32,10 @@ else:
 
     @raftlog.command(raises=[ValueError])
     def buy(item_id: int, quantity: int) -> int:
-        return place_order(Item.objects.get(pk=item_id), quantity, placed_at=timezone.now())
+        return place_order(Item.objects.select_for_update().get(pk=item_id), quantity, placed_at=timezone.now())
+
+    @raftlog.command(raises=[ValueError])
+    def buy_slowly(item_id: int, quantity: int) -> int:
+        """Occupies the worker, but leaves the processor to the callers, as if they had machines of their own."""
+        time.sleep(0.02)
+        return buy.function(item_id, quantity)
