@@ -41,6 +41,7 @@ BY_CONDITION: Final = {
 # A node reports its warnings as text, so they share one condition.
 BY_WARNING: Final = {
     r"scheduled calls? ha(s|ve) failed": FAILED_CALLS,
+    r"^the command ": ACTIVITY,
     r"MEDIA_ROOT": MEMBERS,  # the Consistency page compares rows, not files
     r"\bdiffer|diverged|outside the log": CONSISTENCY,
     r"^entry \d|writes may be lost": LOG,

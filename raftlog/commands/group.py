@@ -1,7 +1,7 @@
 """Runs a batch of calls in one transaction, whose entry lists each call with its result (rule: commands run once).
 
 This is all that a command worker does. The worker makes one attempt at each batch and keeps no state. The leader's
-queue (raft/server/calls.py) hands out every call again that has no outcome yet, so a call that was left out of the
+queue (raft/server/call_queue.py) hands out every call again that has no outcome yet, so a call that was left out of the
 group, or whose group was rolled back, needs no handling here.
 """
 
@@ -12,7 +12,6 @@ from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-import msgspec
 from django.db import DatabaseError, Error, connections, transaction
 from msgspec.structs import replace
 
@@ -31,29 +30,18 @@ from raftlog.commands.runner import Ended, UnbalancedAtomic, failed, find_comman
 from raftlog.exceptions import CommandBlocked, CommandNotSupported, RaftlogError
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.raft.consensus.entries import HEADER_BYTES, client_header
-from raftlog.raft.server.calls import Call, CallBatch
+from raftlog.raft.server.calls import GROUP_TIME, Call, CallBatch, Report
 from raftlog.raft.server.ports import FAILED
 from raftlog.utils import clock
 from raftlog.utils.redaction import error_without_values
 
-# Seconds after which no further call joins a group. The group's first callers, and on SQLite all writers, wait that
-# long.
-GROUP_TIME: Final = 0.05
-MAX_RESULT_BYTES: Final = 1 << 20  # likewise, of the results so far
+MAX_GROUP_TIME: Final = 1.0  # seconds, for a group that has had to wait long for the write lock
+MAX_RESULT_BYTES: Final = 1 << 20  # after which no further call joins a group
 MAX_ATTEMPTS: Final = 20  # after which a deadlock or a serialization failure is the call's result
 
 # Wraps the project's code of one call, to enforce the call's time limit. The function gets the call, its command and
 # the transaction.
 Watch = Callable[[Call, CommandFunction, GroupPort], AbstractContextManager[None]]
-
-
-class Report(msgspec.Struct, array_like=True):
-    """What a worker tells its node after an attempt at a batch."""
-
-    calls: list[Call] = []  # the calls whose `attempts`, `blocker`, `failure` or `deadline` have changed
-    problem: str = ""  # why no call can commit at the moment, or ""
-    # Whether the process must run no more calls, because an atomic() block that a call has left open may end in any.
-    is_last: bool = False
 
 
 class _Started(NamedTuple):
@@ -91,11 +79,16 @@ class Group:
         self._result_bytes = 0
         self._started: list[_Started] = []  # the calls whose functions have run
         self._hooks: list[tuple[list[Hook], bytes | None]] = []  # the arguments of hook_threads.submit()
-        self._obsolete: list[Call] = []  # scheduled calls that are no longer due
+        self._obsolete: list[bytes] = []  # the keys of scheduled calls that are no longer due
         self._blocked: list[Call] = []  # the call that has ended the group by waiting for a lock, if any
         self._needs_new_connection = False
+        self._durations: dict[bytes, float] = {}  # as in Report
+        self._received_at = clock.monotonic()
 
     def run(self) -> Report:
+        return replace(self._attempt(), durations=self._durations)
+
+    def _attempt(self) -> Report:
         try:
             with hook_threads.expecting():
                 with transaction.atomic(using=self._connection.alias):
@@ -110,14 +103,16 @@ class Group:
             return self._after_transaction_has_failed(error)
         finally:
             self._close_if_unusable()
-        return Report([replace(call, deadline=0.0, blocker="") for call in self._obsolete] + self._blocked)
+        return Report(self._blocked, obsolete=self._obsolete)
 
     # In the transaction
 
     def _run_calls(self) -> None:
         self._connection.clean_savepoints()  # with the same names as in the last group, their statements are cached
         port = port_of(self._connection).begin_group(self._batch.term)
-        ends_at = clock.monotonic() + GROUP_TIME
+        began_at = clock.monotonic()
+        # On SQLite, the worker is one of many writers. It may keep the write lock for as long as it has waited.
+        ends_at = began_at + max(GROUP_TIME, min(began_at - self._received_at, MAX_GROUP_TIME))
         log_time, wait_until = self._batch.log_time, self._batch.wait_until
         with read_sessions(self._connection) as sessions:
             for call in self._batch.calls:
@@ -142,7 +137,7 @@ class Group:
     def _handle(self, call: Call, port: GroupPort) -> None:
         """Run a call, unless it has ended already. Raises _RollBack, and Blocked after rolling back a savepoint."""
         if call.is_scheduled and not scheduled.lock_if_due(self._connection.alias, call, self._batch.log_time):
-            self._obsolete.append(call)
+            self._obsolete.append(call.key)
         elif call.failure:
             self._record(call, FAILED, call.failure, port)
         elif call.must_give_up(clock.monotonic()):
@@ -160,8 +155,10 @@ class Group:
         self._started.append(_Started(call, command))
         context = CommandContext(command=command.name, term=self._batch.term, log_time=self._batch.log_time)
         end_call = partial(port.end_call, len(self._records))
+        began_at = clock.monotonic()
         with self._watch(call, command, port), closing_old_connections(exempt=self._connection):
             ended = run_call(self._connection.alias, call, command, body, context, end_call)
+        self._durations[call.key] = clock.monotonic() - began_at
         self._needs_new_connection |= port.has_changed_session()
         self._check_transaction(call, ended, port)
         if port.blocker:

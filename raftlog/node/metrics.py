@@ -64,12 +64,14 @@ def exposition(
     status: NodeStatus,
     report: ClusterReport,
     stages: Data,
+    calls: Data,
     counts: Mapping[str, int],
     refusals: Refused,
     activity: ActivityMonitor,
 ) -> str:
     """Return the text that Prometheus scrapes. `report` covers the whole cluster. Thread-safe."""
     collected = [*_of_node(status), _of_stages(stages), *_counters(status, counts, refusals), *of_cluster(report)]
+    collected += _of_calls(status, calls)
     collected += _of_applications(activity)
     return generate_latest(cast(CollectorRegistry, SimpleNamespace(collect=lambda: collected))).decode()
 
@@ -162,6 +164,18 @@ def _histograms(name: str, text: str, label: str, histograms: Data) -> Metric:
 def _of_stages(stages: Data) -> Metric:
     text = "; ".join(f"{stage}: {description}" for stage, description in _STAGES.items())
     return _histograms("raftlog_stage_seconds", f"Time of each stage ({text}).", "stage", stages)
+
+
+def _of_calls(status: NodeStatus, calls: Data) -> Iterator[Metric]:
+    if (queue := status.call_queue) is None:
+        return
+    yield GaugeMetricFamily("raftlog_call_queue_length", "Calls in the leader's queue.", sum(queue["lengths"].values()))
+    yield GaugeMetricFamily("raftlog_call_queue_wait_seconds", "Age of the oldest waiting call.", queue["wait"])
+    yield _counts("raftlog_calls", "Calls that have ended at this leader.", ["command", "outcome"], calls["outcomes"])
+    yield _histograms(
+        "raftlog_call_wait_seconds", "Time from a call's arrival to its batch.", "command", calls["waits"]
+    )
+    yield _histograms("raftlog_call_duration_seconds", "Time of each run of a function.", "command", calls["durations"])
 
 
 def _of_applications(activity: ActivityMonitor) -> Iterator[Metric]:

@@ -71,8 +71,12 @@ class NodeRequests:
     @request("metrics")
     def metrics(self, arguments: dict[str, Any]) -> str:
         stages = self._state.measures.as_data()
+        with self._state.monitor:
+            calls = self._state.proposals.calls.measures.as_data()
         node = self._node
-        return exposition(self.status(), self.report(), stages, node.counts(), node.refusals.as_data(), node.activity)
+        return exposition(
+            self.status(), self.report(), stages, calls, node.counts(), node.refusals.as_data(), node.activity
+        )
 
     def report(self) -> ClusterReport:
         """Report on all members. Takes up to twice PEER_TIMEOUT if one does not respond."""

@@ -19,7 +19,8 @@ from raftlog.conf import load_settings
 from raftlog.exceptions import NodeUnavailable
 from raftlog.raft.consensus.entries import COMMAND, KEY
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus
-from raftlog.raft.server.calls import CallBatch, CallQueue
+from raftlog.raft.server.call_queue import CallQueue
+from raftlog.raft.server.calls import CallBatch
 from raftlog.raft.server.hook_waiters import HookWaiters
 from raftlog.raft.server.ports import NOT_PROPOSED, UNKNOWN, Outcome
 from tests.apply.log import START, batch, configuration
@@ -261,11 +262,11 @@ class Worker:
                 wait_until = self._calls.wait_until()
                 if not self._calls:
                     return
-            if not calls:  # all are blocked
+            if not calls:  # all are blocked, or slow
                 time.sleep(0.01)
                 continue
             report = self.run(calls, wait_until=wait_until)
             with self._lock:
-                self._calls.update(report.calls, time.monotonic())
+                self._calls.update(report, time.monotonic())
             if report.problem:
                 time.sleep(0.01)

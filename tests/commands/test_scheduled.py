@@ -4,7 +4,6 @@ import asyncio
 import datetime
 import logging
 import threading
-from math import inf
 
 import pytest
 from django.db import connection, connections, transaction
@@ -16,8 +15,6 @@ from raftlog.commands import codec, scheduled
 from raftlog.commands.context import EPOCH
 from raftlog.exceptions import InsideTransaction, InvalidArguments
 from raftlog.models import ScheduledCall
-from raftlog.raft.consensus.entries import COMMAND, NO_SESSION, client_payload
-from raftlog.raft.server.calls import CallQueue
 from tests.apply.warehouse.commands import add_item, take
 from tests.apply.warehouse.models import Item
 from tests.waiting import wait_until
@@ -218,18 +215,6 @@ def test_the_projects_receivers_do_not_hear_of_a_calls_row(leader, now):
     finally:
         pre_delete.disconnect(fails)
     assert names() == ["b"]
-
-
-def test_a_caller_waits_for_one_batch_of_scheduled_calls_at_most_and_the_other_way_round():
-    queue = CallQueue()
-    for session in (NO_SESSION, b"c" * 16):
-        for sequence in range(1, 4):
-            queue.add(client_payload(COMMAND, session, sequence, 0, b""), inf, "", 0.0)
-    taken = []
-    while batch := queue.take(0.0):
-        taken.append([call.is_scheduled for call in batch])
-        queue.answered([batch[0].key])  # as if that call had used up the group's time
-    assert taken == [[kind] * count for count in (3, 2, 1) for kind in (True, False)]
 
 
 def test_a_call_has_the_language_and_time_zone_of_its_scheduler(leader, now, declare):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from raftlog.raft.server.calls import Report
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.ports import Outcome
 from tests.simulation.kv_machine import group_payload
@@ -37,12 +38,15 @@ class KeyValueWorker:
         self._awaited_by = state
         node.simulation.count("batches of calls")
         payload = group_payload(node.rng.getrandbits(63), [call.payload for call in batch.calls])
-        node.simulation.after(node.rng.random() * node.rng.choice(DURATIONS), lambda: self._commit(state, payload))
+        seconds = node.rng.random() * node.rng.choice(DURATIONS)
+        report = Report(durations={call.key: seconds / len(batch.calls) for call in batch.calls})
+        node.simulation.after(seconds, lambda: self._commit(state, payload, report))
 
-    def _commit(self, state: ConsensusState, payload: bytes) -> None:
+    def _commit(self, state: ConsensusState, payload: bytes, report: Report) -> None:
         def ended(outcomes: list[Outcome]) -> None:
             if self._awaited_by is state:
                 self._awaited_by = None
+                state.proposals.calls.update(report, self._node.local_now())
                 state.command_work.notify()
 
         if self._node.is_up:

@@ -157,13 +157,17 @@ class Renewer:
             self._changed.notify_all()
 
     def _propose(self, command: Any, timeout: float, **arguments: Any) -> Any:
-        """Return the command's result. If the proposal fails, return None and delay the next by RETRY_INTERVAL."""
+        """Return the command's result. If the proposal fails, return None and delay the next by RETRY_INTERVAL.
+
+        The delay counts from the start, so that a renewal is always in the queue when a slow command ends.
+        """
+        sent_at = clock.monotonic()
         try:
             return command.with_options(timeout=max(timeout, SHORTEST_WAIT)).propose(**arguments)
         except RaftlogError as error:
             logger.info("%s failed and will be retried: %s", command.name, error)
             with self._changed:
-                self._retry_at = clock.monotonic() + RETRY_INTERVAL
+                self._retry_at = sent_at + RETRY_INTERVAL
             return None
 
     def _wait(self) -> None:

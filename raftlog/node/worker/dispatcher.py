@@ -10,6 +10,7 @@ from raftlog.commands import codec
 from raftlog.commands.registry import MAX_TIME_LIMIT
 from raftlog.node.worker.interface import Worker
 from raftlog.raft.consensus.entries import HEADER_BYTES
+from raftlog.raft.server.call_measures import LONG_WAIT, RECENT
 from raftlog.raft.server.calls import Call, CallBatch
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.server import RaftServer
@@ -23,7 +24,6 @@ IDLE_INTERVAL: Final = 1.0  # seconds between calls of Worker.tidy_up() while no
 FIRST_RETRY: Final = 0.01  # seconds until the next batch if none can commit; doubles up to LAST_RETRY
 LAST_RETRY: Final = 0.5
 BLOCKED_AFTER: Final = 0.5  # seconds after its arrival from which the status reports a blocked call
-BLOCKED_SHOWN: Final = 10.0  # seconds for which it does so
 
 
 class CommandDispatcher(Component):
@@ -35,19 +35,47 @@ class CommandDispatcher(Component):
         self._state = server.state
         self._worker = worker
         self._queue = server.state.proposals.calls
+        self._queue.command_of = lambda payload: codec.name_of_command(memoryview(payload)[HEADER_BYTES:])
+        self._queue.is_running_call = lambda: worker.progress.running is not None
         self._batch: CallBatch | None = None  # the one that the worker has. Any thread may read this
         self._blocked: tuple[Call, float] | None = None  # the latest blocked call, and when it was. Likewise
         self.add_thread("commands", self._main, step_timeout=2 * MAX_TIME_LIMIT)
 
     def status(self) -> dict[str, Any]:
+        with self._state.monitor:
+            now = self._state.monitor.monotonic()
+            lengths, wait = self._queue.lengths(), self._queue.longest_wait(now)
+            is_congested = wait >= LONG_WAIT or self._queue.measures.was_congested(now)
+            seconds = self._queue.measures.recent_seconds(now) if is_congested else None
+        warnings = [
+            self._describe_congestion(seconds, lengths) if seconds is not None else "",
+            self._describe_blocked(now),
+        ]
+        return {"call_queue": {"lengths": lengths, "wait": round(wait, 3)}, "warnings": list(filter(None, warnings))}
+
+    def _describe_congestion(self, seconds: dict[str, float], lengths: dict[str, int]) -> str:
+        """Name the command that has had most of the worker's time, unless the calls have waited for something else."""
+        for running in self.running():
+            seconds[running.owner] = seconds.get(running.owner, 0.0) + running.seconds
+        if sum(seconds.values()) < LONG_WAIT / 2:
+            return ""
+        name = max(seconds, key=seconds.__getitem__)
+        return (
+            f"the command {name!r} fills the queue of calls: it has run for {min(seconds[name], RECENT):.0f} of the "
+            f"last {RECENT:.0f} s, and has {lengths.get(name, 0):,} of the {sum(lengths.values()):,} queued calls. "
+            "Make it faster, or call it less often"
+        )
+
+    def _describe_blocked(self, now: float) -> str:
         if self._blocked is None:
-            return {}
+            return ""
         call, blocked_at = self._blocked
-        if (age := self._state.monitor.monotonic() - blocked_at) > BLOCKED_SHOWN:
-            return {}
-        name = codec.name_of_command(call.payload[HEADER_BYTES:])
-        fix = "If this continues, find that transaction with `manage.py raft activity`, and end it"
-        return {"warnings": [f"the command {name!r} was blocked by {call.blocker} {age:.0f} s ago. {fix}"]}
+        if (age := now - blocked_at) > RECENT:
+            return ""
+        return (
+            f"the command {self._queue.command_of(call.payload)!r} was blocked by {call.blocker} {age:.0f} s ago. If "
+            "this continues, find that transaction with `manage.py raft activity`, and end it"
+        )
 
     def running(self) -> list[Activity]:
         """Return the call that the worker is running, if any. Thread-safe."""
@@ -56,7 +84,7 @@ class CommandDispatcher(Component):
             return []
         seconds = clock.monotonic() - running.began_at
         began_at = clock.wall_microseconds() / 1e6 - seconds
-        names = [codec.name_of_command(call.payload[HEADER_BYTES:]) for call in batch.calls if call.key == running.key]
+        names = [self._queue.command_of(call.payload) for call in batch.calls if call.key == running.key]
         limit = f"its time limit is {running.time_limit:g} s"
         return [Activity(None, name, seconds, reason=limit, node_id=self._node_id, began_at=began_at) for name in names]
 
@@ -99,7 +127,7 @@ class CommandDispatcher(Component):
         with state.monitor:
             batch = state.take_calls(now := state.monitor.monotonic())
             if batch is None and not self.stopping.is_set():
-                state.command_work.wait_until(min(now + IDLE_INTERVAL, self._queue.next_retry()))
+                state.command_work.wait_until(min(now + IDLE_INTERVAL, self._queue.next_retry(now)))
         return batch
 
     def _run(self, batch: CallBatch) -> str:
@@ -107,10 +135,9 @@ class CommandDispatcher(Component):
         self._batch = batch
         report = self._worker.run(batch)
         self._batch = None
-        if report.calls:
-            with self._state.monitor:
-                self._queue.update(report.calls, now := self._state.monitor.monotonic())
-            self._note_blocked(report.calls, now)
+        with self._state.monitor:
+            self._queue.update(report, now := self._state.monitor.monotonic())
+        self._note_blocked(report.calls, now)
         return report.problem
 
     def _note_blocked(self, calls: list[Call], now: float) -> None:

@@ -11,12 +11,12 @@ from django.db import connections
 
 from raftlog.apply.port import GroupPort
 from raftlog.client.propose import proposing_directly
-from raftlog.commands.group import Report, run_group
+from raftlog.commands.group import run_group
 from raftlog.commands.registry import CommandFunction
 from raftlog.node.worker.interface import Worker
 from raftlog.node.worker.progress import Progress, RunningCall
 from raftlog.raft.coordinator.messages import ClaimAnswer, ClaimStatus, WriteLockClaim
-from raftlog.raft.server.calls import Call, CallBatch
+from raftlog.raft.server.calls import Call, CallBatch, Report
 from raftlog.raft.server.server import RaftServer
 from raftlog.utils import clock
 

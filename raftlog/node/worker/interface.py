@@ -5,9 +5,8 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from contextlib import AbstractContextManager
 
-from raftlog.commands.group import Report
 from raftlog.node.worker.progress import Progress
-from raftlog.raft.server.calls import CallBatch
+from raftlog.raft.server.calls import CallBatch, Report
 
 
 class Worker(ABC):

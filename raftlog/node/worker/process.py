@@ -19,7 +19,6 @@ from msgspec.structs import replace
 
 from raftlog.commands import codec, runner
 from raftlog.commands.failures import report_stopped
-from raftlog.commands.group import Report
 from raftlog.conf import Settings
 from raftlog.exceptions import CommandCrashed, CommandFailed, CommandTimedOut
 from raftlog.node.worker import child
@@ -27,7 +26,7 @@ from raftlog.node.worker.fork_server import ForkServer
 from raftlog.node.worker.interface import Worker
 from raftlog.node.worker.progress import Progress, RunningCall
 from raftlog.raft.consensus.entries import HEADER_BYTES
-from raftlog.raft.server.calls import CallBatch
+from raftlog.raft.server.calls import CallBatch, Report
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -180,7 +179,10 @@ class ProcessWorker(Worker):
         failure = report_stopped(codec.name_of_command(call.payload[HEADER_BYTES:]), kind, what, stack)
         # The failure is committed even if the call's caller has given up, so that outcome() finds the result.
         deadline = max(call.deadline, clock.monotonic() + self._proposal_timeout)
-        return Report([replace(call, failure=failure, deadline=deadline, blocker="")])
+        return Report(
+            [replace(call, failure=failure, deadline=deadline, blocker="")],
+            durations={call.key: clock.monotonic() - running.began_at},
+        )
 
     def _replace_child(self) -> None:
         """Let the current process finish its hooks. The next batch starts another."""

@@ -102,6 +102,7 @@ class NodeStatus(Struct, kw_only=True):
     drained: bool = False
     feature_version: int | None = None
     supported_feature_version: int | None = None
+    call_queue: Section | None = None  # "lengths" by command, and the seconds of the longest "wait"
     primary: Section | None = None
     commit_failure: CommitFailure | None = None
     # Why the node has handed over the role of the primary, and may not have that role again yet.

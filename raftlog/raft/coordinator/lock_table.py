@@ -49,6 +49,13 @@ class LockRequest:
         return f"{self.claim.owner} (node {self.node_id}) has held the write lock{purpose} for {now - self.since:.1f} s"
 
 
+class Caller(NamedTuple):
+    """What the leader knows about the caller of a command."""
+
+    deadline: float
+    has_resent: bool = False  # whether a leader may have accepted the call before
+
+
 class HeldBack(NamedTuple):
     """Payloads that came together: from callers of this node (`peer` is ""), or forwarded by `peer` in a request."""
 
@@ -56,7 +63,7 @@ class HeldBack(NamedTuple):
     peer: str
     request_id: int
     since: float
-    deadlines: Mapping[bytes, float]  # of the forwarded calls among them, by key
+    callers: Mapping[bytes, Caller]  # of the forwarded calls among them, by key
 
 
 class LockTable:
@@ -186,9 +193,9 @@ class LockTable:
         peer: str,
         request_id: int,
         now: float,
-        deadlines: Mapping[bytes, float] | None = None,
+        callers: Mapping[bytes, Caller] | None = None,
     ) -> None:
-        self.held_back.append(HeldBack(payloads, peer, request_id, now, deadlines or {}))
+        self.held_back.append(HeldBack(payloads, peer, request_id, now, callers or {}))
         self._count(payloads, 1)
 
     def appended(self, payloads: Collection[bytes]) -> None:

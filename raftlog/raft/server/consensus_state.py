@@ -422,7 +422,7 @@ class ConsensusState(LogWriter):
         queue = self.proposals.calls
         if self.raft.role is Role.LEADER and self.raft.current_term == term:
             for call in calls:
-                queue.add(call.payload, call.deadline, sender="", now=self.monitor.monotonic())
+                queue.add_scheduled(call, self.monitor.monotonic())
             self.command_work.notify()
 
     def log_time(self, now: float) -> int:
@@ -449,7 +449,8 @@ class ConsensusState(LogWriter):
         """Pass outcomes of the entries up to `index` to their callers, here and on followers. Monitor: held."""
         proposals = self.proposals
         if proposals.calls:
-            proposals.calls.answered(outcome.key for outcome in outcomes)
+            failed = {outcome.key for outcome in outcomes if outcome.status != ports.APPLIED}
+            proposals.calls.answered((outcome.key for outcome in outcomes), failed)
         if self.entry_watch is not None:
             self.entry_watch.advance(self.raft, index)
         if self.raft.leader_epoch:

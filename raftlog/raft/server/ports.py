@@ -68,6 +68,14 @@ class ForwardProposals(Message, frozen=True, tag="fp"):
     payloads: list[bytes]
     # The key of each call of a command -> the seconds for which the call's caller still waits.
     timeouts: dict[bytes, float] = {}  # msgspec copies it
+    resent: list[bytes] = []  # the keys of the calls that a leader may have accepted before
+
+
+class CallRefusal(msgspec.Struct, array_like=True, frozen=True):
+    """Why the leader has not added a call to its queue (rule: overload)."""
+
+    text: str
+    is_final: bool  # False while the leader does not know yet how long the command's calls take
 
 
 class ForwardResponse(Message, frozen=True, tag="fpr"):
@@ -86,6 +94,7 @@ class ForwardResponse(Message, frozen=True, tag="fpr"):
     text: str = ""
     # If the leader has waited for them (pending_responses.py).
     outcomes: list[Outcome] = []
+    refusals: dict[bytes, CallRefusal] = {}  # of single calls, by key, if there is no `reason`
 
 
 class HooksNotice(Message, frozen=True, tag="hn"):

@@ -33,12 +33,21 @@ from raftlog.exceptions import (
 from raftlog.raft.consensus.entries import COMMAND, FILE, KEY, SCHEMA, TRANSACTION
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.state import Role
-from raftlog.raft.coordinator.lock_table import HOLD_LIMIT, LockTable
-from raftlog.raft.server.calls import CallQueue
+from raftlog.raft.coordinator.lock_table import HOLD_LIMIT, Caller, LockTable
+from raftlog.raft.server.call_queue import CallQueue
 from raftlog.raft.server.deferred import DeferredCalls
 from raftlog.raft.server.measures import Histogram
 from raftlog.raft.server.pending_responses import PendingResponses
-from raftlog.raft.server.ports import UNKNOWN, Done, ForwardProposals, ForwardResponse, Outcome, Proposal, not_proposed
+from raftlog.raft.server.ports import (
+    UNKNOWN,
+    CallRefusal,
+    Done,
+    ForwardProposals,
+    ForwardResponse,
+    Outcome,
+    Proposal,
+    not_proposed,
+)
 
 MAX_FORWARD_BYTES: Final = 1 << 20  # payload bytes in one ForwardProposals. A larger payload is sent on its own
 RETRY_INTERVAL: Final = 0.05  # seconds until a refused proposal is placed again with the same leader
@@ -79,6 +88,8 @@ class Proposals:
         # Keys that expire() places again at `retry_at` (inf: there are none, or no leader).
         self._unplaced: list[bytes] = []
         self.retry_at = inf
+        # This node's calls that its own queue has refused. expire() handles them at once.
+        self._refusals: dict[bytes, CallRefusal] = {}
         # Keys that take_forward() sends to the leader next; and request id -> (peer, keys) without an answer.
         self.to_forward: list[bytes] = []
         self._forwarded: dict[int, tuple[str, list[bytes]]] = {}
@@ -160,42 +171,51 @@ class Proposals:
         if malformed:
             text = next(iter(malformed.values()))
             return self._forward_response(message.sender, message.request_id, 0, "unsupported", malformed, text)
-        deadlines = {key: now + timeout for key, timeout in message.timeouts.items()}
+        resent = set(message.resent)
+        callers = {key: Caller(now + timeout, key in resent) for key, timeout in message.timeouts.items()}
         passing, held_back = self._partition(message.payloads)
         if held_back and not self._locks.has_room(held_back):
             return self._forward_response(message.sender, message.request_id, 0, "overloaded")
         sends_outcomes = bool(self._raft.leader_epoch) and all(map(self.needs_only_primary, message.payloads))
         response = self._append_forwarded(
-            message.sender, message.request_id, passing, deadlines, now, expects_commit=not sends_outcomes
+            message.sender, message.request_id, passing, callers, now, expects_commit=not sends_outcomes
         )
         if sends_outcomes and response.first_index and not held_back:
             self.responses.add(response, [payload[KEY] for payload in passing])
             return None
         if not held_back or response.reason:
             return response
-        self._locks.hold(held_back, message.sender, message.request_id, now, deadlines)
+        self._locks.hold(held_back, message.sender, message.request_id, now, callers)
         return None
 
     def _partition(self, payloads: list[bytes]) -> tuple[list[bytes], list[bytes]]:
         """Returns the payloads that may be appended now, and the ones that the write lock holds back."""
         if not self._locks.is_closed or self._raft.role is not Role.LEADER:
             return payloads, []
-        held_back = [payload for payload in payloads if self._locks.holds_back(payload)]
-        return [payload for payload in payloads if not self._locks.holds_back(payload)], held_back
+        passing: list[bytes] = []
+        held_back: list[bytes] = []
+        # A call can still be refused while it waits for another writer. Behind other calls, its place is the queue.
+        is_workers_lock = self.calls.is_running_call()
+        for payload in payloads:
+            must_wait = self._locks.holds_back(payload) and not (is_workers_lock and self._is_call(payload))
+            (held_back if must_wait else passing).append(payload)
+        return passing, held_back
 
     def _append_forwarded(
         self,
         peer: str,
         request_id: int,
         payloads: list[bytes],
-        deadlines: Mapping[bytes, float],
+        callers: Mapping[bytes, Caller],
         now: float,
         *,
         expects_commit: bool = True,
     ) -> ForwardResponse:
         first_index, reason, text = 0, "", ""
+        refusals = {}
         try:
-            first_index = self._append(payloads, peer, deadlines, now)
+            first_index = self._append_entries(payloads, now)
+            refusals = self._queue_calls(payloads, peer, callers, now)
             if first_index and expects_commit:
                 self._raft.expect_commit(peer, self._raft.log.last_index)
         except NotLeader:
@@ -204,25 +224,37 @@ class Proposals:
             reason, text = "leader_busy", str(error)
         except Overloaded:
             reason = "overloaded"
-        return self._forward_response(peer, request_id, first_index, reason, text=text)
+        response = self._forward_response(peer, request_id, first_index, reason, text=text)
+        return msgspec.structs.replace(response, refusals=refusals)
 
-    def _append(self, payloads: list[bytes], peer: str, deadlines: Mapping[bytes, float], now: float) -> int:
-        """Append the entries and queue the calls of `peer`, or of this node if that is "".
+    def _append_entries(self, payloads: list[bytes], now: float) -> int:
+        """Append the payloads that are not calls, and return the index of the first, or 0 if there is none.
 
-        Returns the index of the first entry, or 0 if there is none. Raises NotLeader or Overloaded, having done
-        nothing.
+        Raises NotLeader or Overloaded, having done nothing. The calls must then not be queued either.
         """
         entries = [payload for payload in payloads if not self._is_call(payload)]
-        first_index = 0
-        if entries:
-            first_index = self._raft.propose(entries, self._log_time(now), now).index
-            self._appended(entries)
-        if len(entries) < len(payloads):
-            if not entries:
+        if not entries:
+            if payloads:
                 self._raft.must_accept_proposals(now)
-            for payload in filter(self._is_call, payloads):
-                self.calls.add(payload, deadlines.get(payload[KEY], now), peer, now)
+            return 0
+        first_index = self._raft.propose(entries, self._log_time(now), now).index
+        self._appended(entries)
+        if not self._raft.leader_epoch and any(entry[0] == TRANSACTION for entry in entries):
+            self.calls.note_write(now)
         return first_index
+
+    def _queue_calls(
+        self, payloads: list[bytes], peer: str, callers: Mapping[bytes, Caller], now: float
+    ) -> dict[bytes, CallRefusal]:
+        """Queue the calls of `peer`, or of this node if that is "". Returns the refused ones (rule: overload)."""
+        refusals = {}
+        for payload in filter(self._is_call, payloads):
+            deadline, has_resent = callers.get(payload[KEY], Caller(now))
+            if not has_resent and (refusal := self.calls.refusal_of(payload, deadline, now)):
+                refusals[payload[KEY]] = refusal
+            else:
+                self.calls.add(payload, deadline, peer, now)
+        return refusals
 
     def _appended(self, payloads: list[bytes]) -> None:
         self._locks.appended(payloads)
@@ -259,7 +291,7 @@ class Proposals:
             keys = [payload[KEY] for payload in held_back.payloads]
             if held_back.peer:
                 response = self._append_forwarded(
-                    held_back.peer, held_back.request_id, held_back.payloads, held_back.deadlines, now
+                    held_back.peer, held_back.request_id, held_back.payloads, held_back.callers, now
                 )
                 responses.append(msgspec.structs.replace(response, keys=keys))
             else:
@@ -345,20 +377,27 @@ class Proposals:
         self._forwarded.clear()
         self.responses.clear()
         self._unplaced.clear()
+        self._refusals.clear()
         self.calls.clear()
         self._place([key for key, waiter in self.waiters.items() if waiter.placed_with != place], now)
 
     def take_forward(self, peer: str, now: float) -> ForwardProposals | None:
-        """The proposals to send to `peer` now, if that peer leads."""
+        """The proposals to send to `peer` now, if that peer leads.
+
+        Calls and entries have separate messages, because the write lock may delay the response only for the entries.
+        """
         raft = self._raft
         if not self.to_forward or raft.leader_id != peer:
             return None
         keys: list[bytes] = []
         payloads: list[bytes] = []
+        skipped: list[bytes] = []
         size = taken = 0
         for key in self.to_forward:
             waiter = self.waiters.get(key)
-            if waiter is not None:
+            if waiter is not None and payloads and self._is_call(waiter.payload) != self._is_call(payloads[0]):
+                skipped.append(key)
+            elif waiter is not None:
                 size += len(waiter.payload)
                 if payloads and size > MAX_FORWARD_BYTES:
                     break
@@ -366,14 +405,15 @@ class Proposals:
                 keys.append(key)
                 payloads.append(waiter.payload)
             taken += 1
-        del self.to_forward[:taken]
+        self.to_forward[:taken] = skipped
         if not payloads:
             return None
         request_id = self._next_request_id
         self._next_request_id += 1
         self._forwarded[request_id] = (peer, keys)
         timeouts = {key: self.waiters[key].deadline - now for key in keys if self._is_call(self.waiters[key].payload)}
-        return ForwardProposals(raft.current_term, raft.node_id, peer, request_id, payloads, timeouts)
+        resent = [key for key in timeouts if self.waiters[key].placements > 1]
+        return ForwardProposals(raft.current_term, raft.node_id, peer, request_id, payloads, timeouts, resent)
 
     def forward_answered(self, response: ForwardResponse, now: float) -> DeferredCalls:
         """Handle the leader's response to forwarded proposals."""
@@ -384,7 +424,8 @@ class Proposals:
                 self._note_appended([key], response.first_index, response.term)
             self._note_appended(response.keys or keys, response.first_index, response.term)
             self._leader_busy = ""
-            return []
+            refused = self._unplace([key for key in keys if key in response.refusals], were_refused=True)
+            return self._handle_refusals({key: response.refusals[key] for key in refused}, now)
         untouched: list[bytes] = []
         if response.keys:
             untouched = [key for key in keys if key not in response.keys]
@@ -404,6 +445,19 @@ class Proposals:
         self._park(refused, now)
         return []
 
+    def _handle_refusals(self, refusals: Mapping[bytes, CallRefusal], now: float) -> DeferredCalls:
+        """Fail the calls that the queue has refused, or place them again if the refusal is not the last word."""
+        outcomes = []
+        for key, refusal in refusals.items():
+            if (waiter := self.waiters.get(key)) is None:
+                continue
+            has_time = now < (waiter.came_at + waiter.deadline) / 2
+            if waiter.placements or (has_time and not refusal.is_final):
+                self._park([key], now)
+            else:
+                outcomes.append(not_proposed(key, Overloaded, refusal.text))
+        return self.resolve(outcomes)
+
     def peer_lost(self, peer: str, now: float) -> None:
         """Place the proposals that were forwarded over the lost connection to `peer` again."""
         lost = [request_id for request_id, (to, _) in self._forwarded.items() if to == peer]
@@ -415,7 +469,7 @@ class Proposals:
     @property
     def next_deadline(self) -> float:
         """When expire() has something to do."""
-        return min([self.retry_at, *self._waiting_until])
+        return 0.0 if self._refusals else min([self.retry_at, *self._waiting_until])
 
     def expire(self, now: float) -> DeferredCalls:
         """Retry rejected proposals, and fail the expired ones."""
@@ -423,6 +477,8 @@ class Proposals:
             self.retry_at = inf
             unplaced, self._unplaced = self._unplaced, []
             self._place(unplaced, now)
+        refusals, self._refusals = self._refusals, {}
+        answered = self._handle_refusals(refusals, now)
         ended: list[bytes] = []
         text = "no answer within the time limit" + (self._leader_busy and f"; {self._leader_busy}")
         if min(self._waiting_until, default=inf) <= now:
@@ -438,7 +494,7 @@ class Proposals:
                 f"no leader: no majority of {voters} can be reached from {self._raft.node_id}; run "
                 "`manage.py raft status` for advice"
             )
-        return self._end(ended, NoLeader, text)
+        return answered + self._end(ended, NoLeader, text)
 
     def end_all(self, error: type[NotProposed], text: str) -> DeferredCalls:
         """Fail every pending proposal, because the node is shutting down or has stopped serving."""
@@ -487,22 +543,25 @@ class Proposals:
             self._unplaced.extend(keys)
             return
         for key in keys:
-            self.waiters[key].placed_with = raft.leader_id, raft.current_term
+            self.waiters[key].placed_with = None if key in self._refusals else (raft.leader_id, raft.current_term)
 
     def _append_own(self, keys: list[bytes], now: float) -> bool:
         """Append the proposals that the write lock does not hold back. Returns False if all must wait."""
         passing, held_back = self._partition([self.waiters[key].payload for key in keys])
         if passing:
-            deadlines = {key: self.waiters[key].deadline for key in keys}
             try:
-                first_index = self._append(passing, "", deadlines, now)
+                first_index = self._append_entries(passing, now)
             except (NotLeader, Overloaded) as error:
                 self._leader_busy = str(error) if isinstance(error, LeaderBusy) else ""
                 return False
             self._leader_busy = ""
             self._note_appended([payload[KEY] for payload in passing], first_index, self._raft.current_term)
+        calls = {payload[KEY]: self.waiters[payload[KEY]] for payload in filter(self._is_call, passing)}
+        callers = {key: Caller(waiter.deadline, waiter.placements > 0) for key, waiter in calls.items()}
+        refusals = self._queue_calls(passing, "", callers, now)
+        self._refusals |= refusals
         for payload in passing:
-            self.waiters[payload[KEY]].placements += 1
+            self.waiters[payload[KEY]].placements += payload[KEY] not in refusals
         if held_back:  # the limit for waiting callers covers these too
             self._locks.hold(held_back, "", 0, now)
         return True

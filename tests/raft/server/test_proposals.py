@@ -6,7 +6,15 @@ import pytest
 from raftlog.exceptions import LeaderBusy, NodeUnavailable, Overloaded
 from raftlog.raft.consensus.entries import COMMAND, KEY, PLAIN, TRANSACTION, client_payload
 from raftlog.raft.coordinator.lock_table import LockTable
-from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, UNKNOWN, ForwardProposals, ForwardResponse, Outcome
+from raftlog.raft.server.ports import (
+    APPLIED,
+    NOT_PROPOSED,
+    UNKNOWN,
+    CallRefusal,
+    ForwardProposals,
+    ForwardResponse,
+    Outcome,
+)
 from raftlog.raft.server.proposals import RETRY_INTERVAL, Proposals
 from tests.raft.server.fake_raft import FakeRaft
 
@@ -274,3 +282,44 @@ def test_a_call_that_a_leader_has_queued_is_never_reported_as_not_proposed(propo
     assert not calls
     assert refuse(proposals, proposals.take_forward("a", 0.1), "overloaded") == []
     assert ended(proposals.expire(now=1.0)) == [(payload(1, COMMAND)[KEY], UNKNOWN)]
+
+
+def with_full_queue(proposals, *, is_final=True):
+    proposals.calls.refusal_of = lambda *arguments: CallRefusal("full", is_final)
+    return proposals
+
+
+def forward_to_full_queue(proposals):
+    """Return the ends of the callers, and the length of the leader's queue."""
+    raft = FakeRaft()
+    raft.lead(term=2)
+    leader = with_full_queue(Proposals(raft, LockTable(), lambda now: 0, max_waiting=3))
+    response = leader.propose_forwarded(proposals.take_forward("a", 0.0), 0.0)
+    return ended(proposals.forward_answered(response, 0.0)), len(leader.calls)
+
+
+def test_a_full_queue_refuses_a_followers_call_but_not_its_entry(proposals, raft):
+    raft.follow("a", 2)
+    proposals.submit([([payload(1, COMMAND), payload(2)], 10.0, done)], 0.0)
+    assert forward_to_full_queue(proposals) == ([(payload(1)[KEY], NOT_PROPOSED)], 0)
+    assert forward_to_full_queue(proposals) == ([], 0)
+
+
+def test_a_full_queue_accepts_a_call_that_a_leader_may_have_accepted_before(proposals, raft):
+    raft.lead()
+    proposals.submit([([payload(1, COMMAND)], 10.0, done)], 0.0)
+    raft.follow("a", 2)
+    proposals.leadership_changed(now=0.0)
+    assert forward_to_full_queue(proposals) == ([], 1)
+    raft.lead(term=3)
+    with_full_queue(proposals).leadership_changed(now=0.0)
+    assert (proposals.expire(0.0), len(proposals.calls)) == ([], 1)
+
+
+@pytest.mark.parametrize(("is_final", "ends_at"), [(True, 0), (False, 5)])
+def test_the_leaders_own_call_is_refused_at_once_or_after_half_of_its_timeout(proposals, raft, is_final, ends_at):
+    raft.lead()
+    with_full_queue(proposals, is_final=is_final).submit([([payload(1, COMMAND)], 10.0, done)], 0.0)
+    assert proposals.next_deadline == 0.0
+    ends = {now: found for now in range(11) if (found := ended(proposals.expire(now)))}
+    assert ends == {ends_at: [(payload(1)[KEY], NOT_PROPOSED)]}

@@ -18,12 +18,13 @@ from msgspec.structs import replace
 
 from raftlog.apply.port import GroupPort
 from raftlog.commands.failures import encode_failure
-from raftlog.commands.group import Report, run_group
+from raftlog.commands.group import run_group
 from raftlog.commands.hooks import Hook
 from raftlog.commands.registry import CommandFunction
 from raftlog.node.worker.dispatcher import LAST_RETRY
 from raftlog.raft.consensus.entries import KEY
-from raftlog.raft.server.calls import Call, CallBatch, CallQueue
+from raftlog.raft.server.call_queue import CallQueue
+from raftlog.raft.server.calls import Call, CallBatch, Report
 from raftlog.raft.server.consensus_state import ConsensusState
 from tests.simulation.safety import Violation
 from tests.simulation.sql import commands
@@ -116,7 +117,7 @@ class CommandWorker(SqlClient):
         def receive(state: ConsensusState) -> None:
             if state is to:
                 self._awaited_by = None
-                state.proposals.calls.update(report.calls, self.node.local_now())
+                state.proposals.calls.update(report, self.node.local_now())
                 state.command_work.notify()
 
         self.simulation.after(0.0, lambda: self.node.serve(receive) if self.node.is_up else None)

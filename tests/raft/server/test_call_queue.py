@@ -4,8 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from raftlog.raft.consensus.entries import COMMAND, KEY, client_payload
-from raftlog.raft.server import calls
-from raftlog.raft.server.calls import CallQueue
+from raftlog.raft.server import call_queue, calls
+from raftlog.raft.server.call_queue import CallQueue
+from raftlog.raft.server.calls import Report
 
 
 def payload(sequence, size=0):
@@ -49,7 +50,7 @@ def test_a_call_that_is_resent_while_it_runs_is_answered_again(queue):
 
 
 def test_a_call_that_has_rolled_back_a_group_runs_alone_in_its_place(queue):
-    queue.update([replace(queue.take(0.0)[1], attempts=1)], now=0.0)
+    queue.update(Report([replace(queue.take(0.0)[1], attempts=1)]), now=0.0)
     for sequence in (1, 2, 3):
         assert take(queue) == [sequence]
         queue.answered([payload(sequence)[KEY]])
@@ -58,21 +59,21 @@ def test_a_call_that_has_rolled_back_a_group_runs_alone_in_its_place(queue):
 def test_a_report_does_not_bring_back_a_call_after_a_change_of_leader(queue):
     taken = queue.take(0.0)
     queue.clear()
-    queue.update(taken, now=0.0)
+    queue.update(Report(taken), now=0.0)
     assert take(queue) == []
 
 
 def test_a_batch_is_limited_in_calls_and_bytes(queue, monkeypatch):
-    monkeypatch.setattr(calls, "MAX_CALLS", 2)
+    monkeypatch.setattr(call_queue, "MAX_CALLS", 2)
     assert take(queue) == [1, 2]
     queue.clear()
     for sequence in (4, 5):
-        queue.add(payload(sequence, calls.MAX_BYTES), 10.0, "", now=0.0)
+        queue.add(payload(sequence, call_queue.MAX_BYTES), 10.0, "", now=0.0)
     assert take(queue) == [4]
 
 
 def block(queue, position, blocker="a migration", now=0.0):
-    queue.update([replace(queue.take(now)[position], blocker=blocker)], now)
+    queue.update(Report([replace(queue.take(now)[position], blocker=blocker)]), now)
 
 
 def test_a_call_that_was_not_allowed_to_wait_is_the_first_of_the_next_batch(queue):
@@ -84,18 +85,18 @@ def test_a_call_that_was_not_allowed_to_wait_is_the_first_of_the_next_batch(queu
 def test_after_a_wait_in_vain_the_other_calls_run_without_waiting(queue):
     block(queue, 0)
     assert (take(queue), queue.wait_until()) == ([2, 3], 0.0)
-    assert take(queue, queue.next_retry()) == [1, 2, 3]
+    assert take(queue, queue.next_retry(0.0)) == [1, 2, 3]
 
 
 def test_calls_with_different_blockers_take_turns_at_waiting(queue):
     block(queue, 1)
     block(queue, 2, "a short transaction")
     block(queue, 0)
-    assert take(queue, queue.next_retry())[0] == 3
+    assert take(queue, queue.next_retry(0.0))[0] == 3
 
 
 def test_a_blocked_call_gives_up_before_its_deadline_even_during_a_pause(queue):
     block(queue, 0, now=8.9)
-    assert queue.next_retry() == 9.0
+    assert queue.next_retry(8.9) == 9.0
     (call,) = queue.take(9.0)
     assert call.must_give_up(9.0)

@@ -1,0 +1,256 @@
+"""The leader's queue of calls, which wait for its command worker (rules: fair queue, overload, blocked calls).
+
+A call leaves the queue with its outcome, at its deadline, or when the leader changes, after which the caller's node
+sends the call to the new leader. A scheduled call has no caller, and the leader's scheduler adds such a call again for
+as long as the call is due.
+
+Monitor: held, in every method.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable
+from dataclasses import dataclass
+from itertools import takewhile
+from math import inf
+from typing import Final
+
+from msgspec.structs import replace
+
+from raftlog.raft.consensus.entries import KEY
+from raftlog.raft.server.call_measures import CallMeasures
+from raftlog.raft.server.calls import GROUP_TIME, Call, Report
+from raftlog.raft.server.lanes import Lane, Lanes
+from raftlog.raft.server.ports import CallRefusal
+
+MAX_CALLS: Final = 64  # in one batch
+MAX_BYTES: Final = 1 << 20  # of the payloads in one batch. A larger call has a batch of its own
+BLOCKED_PAUSE: Final = 0.25  # seconds for which the other calls have the worker, after one has waited in vain
+QUANTUM: Final = 0.02  # seconds by which a lane may be ahead of others before calls leave their order of arrival
+MAX_WAIT_SHARE: Final = 0.5  # of its timeout, for which a call may be expected to wait. The rest allows for errors
+MAX_UNMEASURED: Final = 8  # waiting calls of a command that has never run
+
+
+@dataclass(slots=True)
+class _Queued:
+    call: Call
+    command: str
+    lane: Lane
+    peer: str = ""  # the one that has forwarded the call, if any
+    was_rolled_back: bool = False  # after it had finished, because of a later call of its group
+
+
+class CallQueue:
+    """The calls that have no outcome yet, including the ones that the worker is running."""
+
+    def __init__(self) -> None:
+        # The dispatcher sets these two once: the name of a payload's command, and whether a function is running now.
+        self.command_of: Callable[[bytes], str] = lambda payload: ""
+        self.is_running_call: Callable[[], bool] = lambda: False
+        self.measures = CallMeasures()
+        self._lanes = Lanes()
+        self._calls: dict[bytes, _Queued] = {}  # by key, in order of arrival
+        self._batch: dict[bytes, _Queued] = {}  # likewise, from take() until update(), even if they have left
+        self._taken_at = 0.0
+        # Calls that were sent again while they ran. Their sender may have applied their entry before sending them
+        # again.
+        self._resent: set[bytes] = set()
+        self._paused_until = -inf  # until then, no call waits for a lock, and blocked calls are not tried again
+
+    def __len__(self) -> int:
+        return len(self._calls)
+
+    @property
+    def has_scheduled(self) -> bool:
+        """Whether a scheduled call is waiting for the worker, and not for a lock."""
+        return any(each.lane is self._lanes.scheduled and not each.call.blocker for each in self._calls.values())
+
+    def blocked(self) -> list[Call]:
+        return [each.call for each in self._calls.values() if each.call.blocker]
+
+    def lengths(self) -> dict[str, int]:
+        """Return the number of calls of each command."""
+        return dict(Counter(each.command for each in self._calls.values()))
+
+    def longest_wait(self, now: float) -> float:
+        """Return the seconds since the oldest call has arrived, apart from the running one and blocked ones."""
+        running = next(iter(self._batch.values()), None)
+        waiting = (each.call for each in self._calls.values() if each is not running and not each.call.blocker)
+        return now - min((call.arrived_at for call in waiting), default=now)
+
+    # Arrival
+
+    def refusal_of(self, payload: bytes, deadline: float, now: float) -> CallRefusal | None:
+        """Return why a call should not be added, if it would probably miss its deadline."""
+        command = self.command_of(payload)
+        lane = self._lanes.of_command(command)
+        if not lane.length or lane is self._lanes.locks or payload[KEY] in self._calls:
+            return None
+        wait, limit = self._lanes.expected_wait(lane), MAX_WAIT_SHARE * (deadline - now)
+        if wait <= limit and (lane.duration.value or lane.length < MAX_UNMEASURED):
+            return None
+        text = f"the queue of the command {command!r} has a length of {lane.length:,}"
+        if lane.duration.is_reliable:
+            self.measures.note_refusal(command, now)
+            text += f", and a wait of about {wait:.1f} s. The limit is {limit:.1f} s, half of the timeout"
+        return CallRefusal(f"{text}. Nothing was done; try again later", is_final=lane.duration.is_reliable)
+
+    def add(self, payload: bytes, deadline: float, sender: str, now: float) -> None:
+        """Add a caller's call. `sender` is the peer that has forwarded it, or "" for this node."""
+        key = payload[KEY]
+        if (known := self._calls.get(key)) is not None:
+            known.call, known.peer = replace(known.call, deadline=max(known.call.deadline, deadline)), sender
+            if key in self._batch:
+                self._resent.add(key)
+        else:
+            command = self.command_of(payload)
+            call = Call(payload, deadline, arrived_at=now)
+            self._insert(_Queued(call, command, self._lanes.of_command(command), sender))
+
+    def add_scheduled(self, call: Call, now: float) -> None:
+        if call.key not in self._calls:
+            self._insert(_Queued(replace(call, arrived_at=now), self.command_of(call.payload), self._lanes.scheduled))
+
+    def _insert(self, queued: _Queued) -> None:
+        self._calls[queued.call.key] = queued
+        queued.lane.length += 1
+
+    def note_write(self, now: float) -> None:
+        """On SQLite, a transaction was appended. It competes with the worker for the write lock."""
+        if not self._batch:
+            self._lanes.note_other_work(now)
+
+    # The next batch
+
+    def take(self, now: float) -> list[Call]:
+        """Return the calls for the worker's next batch, if any. They stay in the queue."""
+        for key in [key for key, each in self._calls.items() if each.call.deadline <= now]:
+            self._remove(key, "expired")
+        batch: list[Call] = []
+        size = 0
+        for call in self._candidates(now):
+            size += len(call.payload)
+            if batch and (len(batch) == MAX_CALLS or size > MAX_BYTES or call.attempts or batch[0].attempts):
+                break
+            batch.append(call)
+        self._batch, self._taken_at = {call.key: self._calls[call.key] for call in batch}, now
+        self._resent.clear()
+        return batch
+
+    def _candidates(self, now: float) -> list[Call]:
+        """Calls that are known to end quickly go first and by themselves, so that no other call rolls them back."""
+        ending: list[Call] = []
+        waiting: defaultdict[Lane, list[Call]] = defaultdict(list)
+        for each in self._calls.values():
+            if each.was_rolled_back or each.call.failure or each.call.must_give_up(now):
+                ending.append(each.call)
+            elif not each.call.blocker or now >= self._paused_until:
+                waiting[each.lane].append(each.call)
+        return ending or _interleave({lane: waiting[lane] for lane in self._lanes.choose(waiting, now)})
+
+    def wait_until(self) -> float:
+        """Return CallBatch.wait_until for the last batch. No call may miss its deadline because another waits."""
+        if not self._batch or self._taken_at < self._paused_until:
+            return 0.0
+        return min((each.call for each in self._calls.values()), key=lambda call: call.deadline).give_up_at
+
+    def next_retry(self, now: float) -> float:
+        """Return when take() may return the calls that it holds back at the moment, or inf."""
+        times = [self._paused_until, self._lanes.slow_lanes_from, *(call.give_up_at for call in self.blocked())]
+        return min((time for time in times if time > now), default=inf)
+
+    def waiting_peers(self) -> set[str]:
+        """Return the peers whose callers wait for the entry of the running batch."""
+        return {each.peer for key, each in self._batch.items() if key in self._calls} - {""}
+
+    # After an attempt
+
+    def update(self, report: Report, now: float) -> None:
+        """Keep what the attempt at the last batch has found out."""
+        if not self._batch:  # the leader has changed
+            return
+        self._charge(report, now)
+        for call in report.calls:
+            if call.key in self._calls:
+                self._update_call(call, now)
+        for key in self._calls.keys() & report.obsolete:
+            self._remove(key)
+        self._batch = {}
+
+    def _update_call(self, call: Call, now: float) -> None:
+        queued = self._calls[call.key]
+        queued.call = replace(call, deadline=max(call.deadline, queued.call.deadline))
+        queued.was_rolled_back = False
+        earlier = [self._batch[key] for key in takewhile(call.key.__ne__, self._batch)]
+        if not call.blocker:
+            for each in earlier:
+                each.was_rolled_back = True
+        elif not earlier and self._taken_at >= self._paused_until:
+            self._pause(call.blocker, now)
+
+    def _pause(self, blocker: str, now: float) -> None:
+        """After a wait in vain, let the free calls run, and then the ones that have another blocker."""
+        self._paused_until = now + BLOCKED_PAUSE
+        for call in self.blocked():
+            if call.blocker == blocker:
+                self._calls[call.key] = self._calls.pop(call.key)
+
+    def _charge(self, report: Report, now: float) -> None:
+        """Add the attempt's time to the accounts of its lanes."""
+        blocked = {call.key for call in report.calls if call.blocker}
+        samples: defaultdict[Lane, list[float]] = defaultdict(list)
+        for key, seconds in report.durations.items():
+            each = self._batch[key]
+            each.lane.used += seconds
+            if key not in blocked:
+                samples[each.lane].append(seconds)
+                self.measures.note_run(each.command, self._taken_at - each.call.arrived_at, seconds, now)
+        for lane, durations in samples.items():
+            lane.duration.add(sum(durations), len(durations))
+
+        busy = sum(report.durations.values())
+        overhead = max(now - self._taken_at - busy, 0.0)
+        first_lane = next(iter(self._batch.values())).lane
+        first_lane.used += min(overhead, GROUP_TIME)  # a longer wait is not the lane's fault
+        if samples and not report.problem:
+            self._lanes.overhead.add(overhead)
+        if first_lane.is_slow and samples:
+            self._lanes.note_slow_group(busy, now)
+        else:
+            self._lanes.note_other_work(now)
+
+    # Departure
+
+    def answered(self, keys: Iterable[bytes], failed: Collection[bytes] = ()) -> None:
+        """Remove the calls whose outcomes this node has applied. One that was resent is answered once more."""
+        for key in keys:
+            if key in self._calls and key not in self._resent:
+                self._remove(key, "failed" if key in failed else "applied")
+
+    def remove_scheduled(self) -> None:
+        for key in [key for key, each in self._calls.items() if each.lane is self._lanes.scheduled]:
+            self._remove(key)
+
+    def clear(self) -> None:
+        for key in list(self._calls):
+            self._remove(key)
+        self._batch = {}
+
+    def _remove(self, key: bytes, outcome: str = "") -> None:
+        queued = self._calls.pop(key)
+        queued.lane.length -= 1
+        self._resent.discard(key)
+        if outcome:
+            self.measures.outcomes[queued.command, outcome] += 1
+
+
+def _interleave(waiting: dict[Lane, list[Call]]) -> list[Call]:
+    """Order the calls by the virtual time at which each would start. A lane's blocked calls are its first."""
+    least_used = min((lane.used for lane in waiting), default=0.0)
+    ranked = []
+    for lane, calls in waiting.items():
+        for position, call in enumerate(sorted(calls, key=lambda call: not call.blocker)[:MAX_CALLS]):
+            start = lane.used - least_used + position * lane.duration.value
+            ranked.append(((start // QUANTUM, -inf if call.blocker else call.arrived_at), call))
+    return [call for _, call in sorted(ranked, key=lambda item: item[0])]
