@@ -60,12 +60,19 @@ class Limits(NamedTuple):
     timeout: float
     max_command_bytes: int
     max_staleness: float
+    idempotency_key_lifetime: float
 
 
 @functools.cache
 def limits() -> Limits:
     settings = load_settings()
-    return Limits(settings.database, settings.proposal_timeout, settings.max_command_bytes, settings.max_staleness)
+    return Limits(
+        settings.database,
+        settings.proposal_timeout,
+        settings.max_command_bytes,
+        settings.max_staleness,
+        settings.idempotency_key_lifetime,
+    )
 
 
 @receiver(setting_changed)

@@ -7,7 +7,8 @@ the key, or neither.
 
 Only successful operations are recorded. A failed one has changed nothing and may be retried under the same key.
 
-Keys expire by log time, and constants limit their number. One use of a key in 64 also removes old rows.
+A row has the log time at which it expires, so that a process with a shorter IDEMPOTENCY_KEY_LIFETIME cannot remove it
+early. One use of a key in 64 also removes expired rows.
 
 The functions use the calling thread's connection, inside its transaction.
 """
@@ -21,23 +22,26 @@ import msgspec
 from django.db import IntegrityError, connections
 
 from raftlog.apply.metadata.tables import IdempotencyKey
-from raftlog.client import effects
+from raftlog.client import effects, propose
 from raftlog.commands.codec import Keyed
 from raftlog.exceptions import IdempotencyKeyReused
 from raftlog.exceptions.database import TransactionConflict, UniqueConflict
 
-KEY_TTL: Final = 24 * 3600 * 1_000_000  # microseconds of log time after which a key may be reused
-MAX_KEYS: Final = 100_000  # beyond this, the oldest keys are removed
 FORGET_EVERY: Final = 64  # expired keys are removed once in this many uses of a key
-FORGOTTEN_AT_ONCE: Final = 1_000  # or slightly more, because keys with the same log time are removed together
+FORGOTTEN_AT_ONCE: Final = 1_000  # or slightly more, because keys that expire together are removed together
 
 
 class Recorded(NamedTuple):
     """The operation recorded under a key."""
 
     result: bytes
-    log_time: int
+    expires_at: int
     has_expired: bool
+
+
+def lifetime() -> int:
+    """Return the lifetime of a new key, in microseconds of log time."""
+    return round(propose.limits().idempotency_key_lifetime * 1_000_000)
 
 
 def row_id(scope: str, key: str, namespace: str = "") -> str:
@@ -49,18 +53,18 @@ def find(alias: str, keyed: Keyed, log_time: int) -> Recorded | None:
     """The operation that was recorded under the key. Raises IdempotencyKeyReused."""
     rows = IdempotencyKey.objects.using(alias).filter(pk=row_id(keyed.scope, keyed.key, keyed.namespace))
     # Filter by primary key only, so that certification counts a read of this row rather than the table.
-    found = list(rows.values_list("digest", "log_time", "result"))
+    found = list(rows.values_list("digest", "expires_at", "result"))
     if not found:
         return None
-    digest, recorded_at, result = found[0]
-    if log_time - recorded_at > KEY_TTL:
-        return Recorded(b"", recorded_at, has_expired=True)
+    digest, expires_at, result = found[0]
+    if log_time > expires_at:
+        return Recorded(b"", expires_at, has_expired=True)
     if bytes(digest) != keyed.digest:
         raise IdempotencyKeyReused(
             f"the idempotency key {keyed.key!r} was used before for a different operation or with different "
             "arguments. Nothing was done. Give each operation its own key"
         )
-    return Recorded(bytes(result), recorded_at, has_expired=False)
+    return Recorded(bytes(result), expires_at, has_expired=False)
 
 
 def record(alias: str, keyed: Keyed, before: Recorded | None, *, log_time: int, result: bytes) -> None:
@@ -70,8 +74,8 @@ def record(alias: str, keyed: Keyed, before: Recorded | None, *, log_time: int, 
     """
     pk = row_id(keyed.scope, keyed.key, keyed.namespace)
     if before is not None:
-        _delete(alias, "id = %s AND log_time = %s", pk, before.log_time)
-    row = IdempotencyKey(pk, keyed.scope, keyed.key, keyed.digest, log_time, result)
+        _delete(alias, "id = %s AND expires_at = %s", pk, before.expires_at)
+    row = IdempotencyKey(pk, keyed.scope, keyed.key, keyed.digest, log_time + lifetime(), result)
     try:
         IdempotencyKey.objects.using(alias).bulk_create([row])
     except TransactionConflict:
@@ -97,21 +101,8 @@ def is_expiry_due(keyed: Keyed) -> bool:
     return int(row_id(keyed.scope, keyed.key, keyed.namespace), 16) % FORGET_EVERY == 0
 
 
-def expired(alias: str, log_time: int) -> int | None:
-    """Return the log time up to which keys are due for removal, or None if none are.
-
-    Keys with a future time predate a `raft time` that set the log time back, and are ignored here.
-    """
-    keys = IdempotencyKey.objects.using(alias).filter(log_time__lte=log_time)
-    times = keys.order_by("log_time").values_list("log_time", flat=True)
-    surplus = times.order_by().count() - MAX_KEYS
-    oldest = enumerate(times[:FORGOTTEN_AT_ONCE])
-    due = [time for position, time in oldest if position < surplus or log_time - time > KEY_TTL]
-    return due[-1] if due else None
-
-
 def forget_expired(alias: str, log_time: int) -> None:
-    """Remove the oldest keys that are due."""
-    upto = expired(alias, log_time)
-    if upto is not None:
-        _delete(alias, "log_time <= %s", upto)
+    """Remove the keys that have expired first. Both statements read only their range of the index."""
+    expired = IdempotencyKey.objects.using(alias).filter(expires_at__lt=log_time).order_by("expires_at")
+    if times := list(expired.values_list("expires_at", flat=True)[:FORGOTTEN_AT_ONCE]):
+        _delete(alias, "expires_at <= %s", times[-1])

@@ -116,6 +116,8 @@ class Settings:
     election_timeout: float = _option(0.5, 0.05, 600, "seconds")
     # Time between two heartbeats; at most a third of election_timeout (default: a fifth, at most 0.1).
     heartbeat_interval: float = _option(0.1, 0.005, 200, "seconds")
+    # How long an idempotency key that this host records is kept.
+    idempotency_key_lifetime: float = _option(86_400.0, 1, 3_650 * 86_400, "seconds")
     # Largest encoded command.
     max_command_bytes: int = _option(MIB, KIB, 64 * MIB, "bytes")
     # Largest encoded transaction that this host proposes. The limit guards the disks; memory does not depend on the

@@ -32,7 +32,7 @@ class Migration(migrations.Migration):
                 ("scope", models.CharField(max_length=200)),
                 ("key", models.CharField(max_length=200)),
                 ("digest", models.BinaryField(max_length=16)),
-                ("log_time", models.BigIntegerField(db_index=True)),
+                ("expires_at", models.BigIntegerField(db_index=True)),
                 ("result", models.BinaryField()),
             ],
         ),

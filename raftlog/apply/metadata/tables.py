@@ -80,8 +80,8 @@ class IdempotencyKey(models.Model):
     key: models.CharField[str, str] = models.CharField(max_length=200)
     # Digest of the operation and its arguments. Another operation must not use the same key.
     digest: models.BinaryField[bytes, bytes] = models.BinaryField(max_length=16)
-    # Microseconds since the epoch: the command's log time, or for a transaction the later of log time and its clock.
-    log_time: models.BigIntegerField[int, int] = models.BigIntegerField(db_index=True)
+    # The log time after which the key may be reused, in microseconds since the epoch.
+    expires_at: models.BigIntegerField[int, int] = models.BigIntegerField(db_index=True)
     # The result of the operation, encoded.
     result: models.BinaryField[bytes, bytes] = models.BinaryField()
 

@@ -12,7 +12,7 @@ from django.db import IntegrityError, OperationalError, connections, models, tra
 
 from raftlog.backends.transaction import State
 from raftlog.commands import codec
-from raftlog.commands.idempotency import row_id
+from raftlog.commands.idempotency import lifetime, row_id
 from raftlog.commands.idempotent import once
 from raftlog.exceptions.database import (
     DatabaseLocked,
@@ -136,7 +136,7 @@ class Program:
                 request.result = attempt.who
                 self._note_base()
                 recorded_at = max(request._log_time, clock.wall_microseconds())
-                row = [row_id("", used.key), "", used.key, request._keyed.digest, recorded_at]
+                row = [row_id("", used.key), "", used.key, request._keyed.digest, recorded_at + lifetime()]
                 insert = Call(INSERT_KEY, (*row, codec.encode(attempt.who)), ("count", 1))
                 attempt.calls.append(insert)
         attempt.told = codec.encode(request.result)

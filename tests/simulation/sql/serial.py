@@ -19,7 +19,7 @@ from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, decode_
 from raftlog.apply.transactions.table_schema import is_replicated
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord, decode_write_set
 from raftlog.backends.sqlite3.sql.read_tables import ReadTables
-from raftlog.commands.idempotency import row_id
+from raftlog.commands.idempotency import lifetime, row_id
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.raft.consensus.entries import (
     CLIENT_KINDS,
@@ -318,7 +318,7 @@ class _Check:
 def key_row(attempt: Attempt, log_time: int, result: bytes) -> tuple[Any, ...]:
     """The stored outcome of a command under an idempotency key."""
     keyed = IdempotencyName("", attempt.key).asking("command", attempt.command, attempt.arguments)
-    return row_id("", attempt.key), "", attempt.key, keyed.digest, log_time, result
+    return row_id("", attempt.key), "", attempt.key, keyed.digest, log_time + lifetime(), result
 
 
 def _replicated(found: dict[str, Any]) -> dict[str, Any]:

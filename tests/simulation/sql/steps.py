@@ -29,7 +29,7 @@ SCHEMA: Final = (
 # The table of raftlog.models.IdempotencyKey, as its migration makes it.
 KEYS_TABLE: Final = (
     "CREATE TABLE raftlog_idempotencykey (id varchar(32) NOT NULL PRIMARY KEY, scope varchar(200) NOT NULL,"
-    " key varchar(200) NOT NULL, digest BLOB NOT NULL, log_time bigint NOT NULL,"
+    " key varchar(200) NOT NULL, digest BLOB NOT NULL, expires_at bigint NOT NULL,"
     " result BLOB NOT NULL)"
 )
 NAMES: Final = ("ada", "bob", "cyd", "dan", "eve")

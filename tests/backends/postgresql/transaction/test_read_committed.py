@@ -24,7 +24,7 @@ pytestmark = pytest.mark.parametrize("leader", ["postgresql"], indirect=True)
 
 
 KEYED = Keyed(scope="", key="k", digest=bytes(16))
-LATER = 2 * idempotency.KEY_TTL
+LATER = 2 * idempotency.lifetime()
 
 
 def create_table(model):
@@ -117,7 +117,7 @@ def test_expiry_keeps_a_key_that_is_being_recorded_again(renew_key):
 
     with connection.execute_wrapper(renew_first):
         idempotency.forget_expired("default", LATER)
-    assert IdempotencyKey.objects.get().log_time == LATER
+    assert IdempotencyKey.objects.get().expires_at > LATER
 
 
 def test_the_first_tokens_of_a_resource_are_compared(leader):
