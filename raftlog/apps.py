@@ -22,7 +22,7 @@ class RaftlogConfig(AppConfig):
         from raftlog.backends.data_migrations import track_data_migrations
         from raftlog.backends.migration_records import record_with_migrations
         from raftlog.backends.offline import let_checks_read_locally
-        from raftlog.checks import command_middleware, packages  # noqa: F401  (this registers the checks)
+        from raftlog.checks import command_middleware, commands, packages  # noqa: F401  (this registers the checks)
         from raftlog.client import in_flight, propose
         from raftlog.commands import discovery
         from raftlog.utils import forks, loggers, program

@@ -18,7 +18,7 @@ from django.utils.translation import ngettext
 
 from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import ScheduledCall
-from raftlog.commands import codec, scheduled
+from raftlog.commands import codec, named, scheduled
 from raftlog.commands.context import EPOCH
 from raftlog.commands.registry import registry
 from raftlog.conf import load_settings
@@ -218,7 +218,7 @@ def _formatted(log_time: int) -> str:
 def _arguments_of(call: ScheduledCall) -> list[str]:
     if (body := _body_of(call)) is None:
         return [str(_("(stored by a newer release)"))]
-    return _shown(call, body.arguments)
+    return _shown(call, named.plain(body.arguments))
 
 
 def _shown(call: ScheduledCall, values: dict[str, Any]) -> list[str]:

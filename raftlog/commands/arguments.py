@@ -9,15 +9,15 @@ from __future__ import annotations
 import difflib
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from asgiref.sync import iscoroutinefunction
 
-from raftlog.commands import codec
 from raftlog.commands.codec import CannotEncode
 from raftlog.commands.context import CommandContext
-from raftlog.commands.values import Mismatch, ValueType
+from raftlog.commands.named import Mismatch, is_same
+from raftlog.commands.values import ValueType
 from raftlog.exceptions import InvalidArguments
 
 
@@ -34,11 +34,14 @@ def annotated_type(function: Callable[..., Any], what: str, annotation: Any, *, 
     """Return the type of `what`, which is a parameter or the result. Raises TypeError if it is not supported."""
     if annotation is inspect.Parameter.empty:
         return ValueType()
-    try:
-        return ValueType(annotation, inspect.unwrap(function).__globals__, is_optional=is_optional)
-    except TypeError as error:
-        where = f"@command {function.__module__}.{function.__qualname__}"
-        raise TypeError(f"{where}: the annotation of {what} is not supported: {error}") from None
+    subject = f"{function.__module__}.{function.__qualname__}: the annotation of {what}"
+    namespace = getattr(inspect.unwrap(function), "__globals__", None)
+    return ValueType(annotation, namespace, is_optional=is_optional, subject=subject)
+
+
+def without_defaults(parameters: Mapping[str, inspect.Parameter], given: Mapping[str, Any]) -> dict[str, Any]:
+    """Leave out the arguments that equal their defaults, so that both ways to make a call have one digest."""
+    return {name: value for name, value in given.items() if not is_same(value, parameters[name].default)}
 
 
 class Arguments:
@@ -48,12 +51,12 @@ class Arguments:
         self._function = function
         parameters = list(signature_of(function).parameters.values())
         self._check_signature(parameters, takes_context=takes_context)
-        self._parameters = {parameter.name: parameter for parameter in parameters[takes_context:]}
-        self._required = [name for name, parameter in self._parameters.items() if parameter.default is parameter.empty]
-        self.names = frozenset(self._parameters)
-        self._types = {
+        self.parameters = {parameter.name: parameter for parameter in parameters[takes_context:]}
+        self._required = [name for name, parameter in self.parameters.items() if parameter.default is parameter.empty]
+        self.names = frozenset(self.parameters)
+        self.types = {
             name: annotated_type(function, repr(name), parameter.annotation, is_optional=parameter.default is None)
-            for name, parameter in self._parameters.items()
+            for name, parameter in self.parameters.items()
         }
 
     def _check_signature(self, parameters: list[inspect.Parameter], *, takes_context: bool) -> None:
@@ -74,7 +77,7 @@ class Arguments:
         if not args:
             return kwargs
         try:
-            return inspect.Signature(list(self._parameters.values())).bind_partial(*args, **kwargs).arguments
+            return inspect.Signature(list(self.parameters.values())).bind_partial(*args, **kwargs).arguments
         except TypeError as error:
             raise InvalidArguments(f"{self._function.__name__}: {error}; it takes {self._described()}") from None
 
@@ -88,31 +91,21 @@ class Arguments:
         checked = {}
         for name, value in given.items():
             try:
-                checked[name] = self._types[name].check(value)
+                checked[name] = self.types[name].check(value)
             except CannotEncode as error:
                 raise CannotEncode(f"{command}: argument {name!r}{error.path}", error.reason) from None
         return checked
 
-    def without_defaults(self, checked: dict[str, Any]) -> dict[str, Any]:
-        """Leave out the arguments that equal their defaults, so that both ways to make a call have one digest."""
-        return {name: value for name, value in checked.items() if not self._is_default(name, value)}
-
-    def _is_default(self, name: str, value: Any) -> bool:
-        try:
-            return name not in self._required and codec.digest(value) == codec.digest(self._parameters[name].default)
-        except CannotEncode:  # a default is never sent, so it may be anything
-            return False
-
-    def receive(self, plain: dict[str, Any]) -> dict[str, Any]:
+    def receive(self, stored: dict[str, Any]) -> dict[str, Any]:
         """Convert the arguments of a call to their annotated types. Raises like ValueType.receive()."""
-        if unknown := sorted(plain.keys() - self.names):
+        if unknown := sorted(stored.keys() - self.names):
             raise Mismatch(f"does not take the argument {unknown[0]!r}")
-        if missing := [name for name in self._required if name not in plain]:
+        if missing := [name for name in self._required if name not in stored]:
             raise Mismatch(f"requires the argument {missing[0]!r}")
         arguments = {}
-        for name, value in plain.items():
+        for name, value in stored.items():
             try:
-                arguments[name] = self._types[name].receive(value)
+                arguments[name] = self.types[name].receive(value)
             except Mismatch as error:
                 raise Mismatch(f"has an annotation for {name!r} that {error}") from None
         return arguments
@@ -124,4 +117,4 @@ class Arguments:
         raise InvalidArguments(f"{command}: unknown argument {name!r}; {hint}")
 
     def _described(self) -> str:
-        return ", ".join(str(parameter) for parameter in self._parameters.values()) or "no arguments"
+        return ", ".join(str(parameter) for parameter in self.parameters.values()) or "no arguments"

@@ -1,9 +1,10 @@
 """Serializes arguments and results as msgpack, with extension types for the types that msgpack lacks.
 
 - Preserved: None, bool, int (-2**63 to 2**64-1), float, str, bytes, datetime, date, time, timedelta, Decimal, UUID.
-  A datetime keeps its `ZoneInfo` or fixed offset.
+  A datetime keeps its `ZoneInfo` or fixed offset, and REST framework's `ErrorDetail` keeps its code.
 - Containers: list and tuple, and set, frozenset and dict with items or keys of these types.
-- Converted: an Enum member is decoded as its value, and a dataclass as a dict. values.py restores them by annotation.
+- Named: an Enum member is decoded as a `Member`, and a dataclass or named tuple as a `Record` (named.py). values.py
+  restores them by annotation, and `named.plain()` prepares them for display.
 
 Everything else is rejected. The functions are thread-safe.
 """
@@ -14,18 +15,23 @@ import contextlib
 import dataclasses
 import datetime
 import enum
+import importlib
 import struct
+import sys
 import uuid
+from collections.abc import Callable
 from decimal import Decimal
 from hashlib import blake2b
 from typing import Any, Final
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import msgspec
+from django.utils.functional import Promise
 from msgspec.msgpack import Ext
 
 from raftlog.apply.transactions.write_set import Actor
 from raftlog.apply.undecodable import DECODE_ERRORS
+from raftlog.commands import named
 from raftlog.exceptions import InvalidArguments
 
 MIN_INT: Final = -(2**63)
@@ -46,7 +52,11 @@ EXT_DATETIME_ZONED: Final = 10  # in a time zone other than datetime.UTC
 EXT_TYPED_RESULT: Final = 11
 EXT_SET: Final = 12
 EXT_FROZENSET: Final = 13
+EXT_MEMBER: Final = 14
+EXT_RECORD: Final = 15
+EXT_ERROR_DETAIL: Final = 16
 
+_REST_EXCEPTIONS: Final = "rest_framework.exceptions"
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 _MICROSECOND: Final = datetime.timedelta(microseconds=1)
 _INT64: Final = struct.Struct(">q")
@@ -67,20 +77,20 @@ class CannotEncode(InvalidArguments):
 
 @dataclasses.dataclass(frozen=True)
 class TypedResult:
-    """A result that only the return annotation of its command can restore, such as an Enum member."""
+    """A result that only the return annotation of its function can restore, such as an Enum member."""
 
-    command: str
+    function: str  # the name of a command, or the path of a function with `@idempotent`
     value: Any
 
 
 def encode(value: Any) -> bytes:
     """Raises CannotEncode, naming the place in `value` and the type."""
-    return _encode(_encoder, value)
+    return _encode(_pack, value)
 
 
-def _encode(encoder: msgspec.msgpack.Encoder, value: Any) -> bytes:
+def _encode(pack: Callable[[Any], Any], value: Any) -> bytes:
     try:
-        return encoder.encode(_pack(value))
+        return _encoder.encode(pack(value))
     except RecursionError as error:
         raise CannotEncode("", "is nested too deeply, or contains itself; pass a flat value") from error
     except UnicodeEncodeError as error:
@@ -93,11 +103,8 @@ def decode(data: bytes | memoryview) -> Any:
 
 
 def digest(value: Any) -> bytes:
-    """Return a 16-byte hash of `value`. Dicts are sorted by key, so equal values have equal hashes.
-
-    Raises CannotEncode.
-    """
-    return blake2b(_encode(_sorting_encoder, value), digest_size=DIGEST_BYTES).digest()
+    """Return a 16-byte hash of `value`, which is the same for equal values. Raises CannotEncode."""
+    return blake2b(_encode(_pack_canonical, value), digest_size=DIGEST_BYTES).digest()
 
 
 class Keyed(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
@@ -162,22 +169,22 @@ class _Named(msgspec.Struct, array_like=True):
 
 
 class _Nested:
-    """An extension whose data is a list.
-
-    The encoder in use encodes the list, so digest() also sorts the dicts inside.
-    """
+    """An extension whose data is a list."""
 
     def __init__(self, code: int, items: list[Any]) -> None:
         self.code = code
         self.items = items
 
 
-def _new_encoder(**options: Any) -> msgspec.msgpack.Encoder:
-    def encode_nested(nested: _Nested) -> Ext:
-        return Ext(nested.code, encoder.encode(nested.items))
+def _encode_nested(nested: _Nested) -> Ext:
+    return Ext(nested.code, _encoder.encode(nested.items))
 
-    encoder = msgspec.msgpack.Encoder(enc_hook=encode_nested, **options)
-    return encoder
+
+def _pack_canonical(value: Any) -> Any:
+    try:
+        return _pack(named.canonical(value))
+    except TypeError:  # a dataclass is a key or is in a set, for which _pack() has a better message
+        return _pack(value)
 
 
 def _pack(value: Any) -> Any:
@@ -212,13 +219,18 @@ def _pack_dict(value: dict[Any, Any]) -> dict[Any, Any] | _Nested:
     for key, item in value.items():
         try:
             packed_key = _pack(key)
-            if isinstance(packed_key, _Nested | list | dict):
+            if type(key) is not str and _is_container(key, packed_key):
                 raise CannotEncode("", f"is a {type(key).__name__} as a key; join its parts into one str")
             are_plain = are_plain and type(packed_key) is not Ext
             packed.append((packed_key, _pack(item)))
         except CannotEncode as error:
             raise CannotEncode(f"[{key!r}]{error.path}", error.reason) from None
     return dict(packed) if are_plain else _Nested(EXT_PAIRS, packed)
+
+
+def _is_container(value: Any, packed: Any) -> bool:
+    """A member counts as its value, because named.plain() puts that in its place."""
+    return isinstance(_pack(value.value) if isinstance(value, enum.Enum) else packed, _Nested | list | dict)
 
 
 def _pack_list(value: list[Any] | tuple[Any, ...]) -> list[Any]:
@@ -234,7 +246,7 @@ def _pack_list(value: list[Any] | tuple[Any, ...]) -> list[Any]:
 def _pack_set(value: set[Any] | frozenset[Any]) -> _Nested:
     """The items are sorted, so that equal sets have equal digests."""
     items = [_pack(item) for item in value]
-    if any(isinstance(item, _Nested | list | dict) for item in items):
+    if any(map(_is_container, value, items)):
         raise CannotEncode("", "is a set of containers or dataclasses; pass a list")
     return _Nested(EXT_SET if isinstance(value, set) else EXT_FROZENSET, sorted(items, key=_encoder.encode))
 
@@ -267,21 +279,25 @@ def _pack_timedelta(value: datetime.timedelta) -> Ext:
     return Ext(EXT_TIMEDELTA, _TIMEDELTA.pack(value.days, value.seconds, value.microseconds))
 
 
-def fields_of(value: Any) -> dict[str, Any] | None:
-    """Return the fields of a dataclass or a msgspec.Struct by name, or None for any other value."""
-    if isinstance(value, msgspec.Struct):
-        return msgspec.structs.asdict(value)
-    if dataclasses.is_dataclass(type(value)):
-        return {field.name: getattr(value, field.name) for field in dataclasses.fields(value)}
-    return None
+def _pack_member(member: named.Member) -> Ext:
+    fields = [member.names, _pack(member.value), member.equals_value, member.unnamed_bits]
+    return Ext(EXT_MEMBER, _encoder.encode(fields))
+
+
+def _pack_record(record: named.Record) -> _Nested:
+    return _Nested(EXT_RECORD, [_pack_dict(record), record.at_default, record.is_tuple])
 
 
 def _pack_subclass(value: Any) -> Any:
-    """Encode enum members, dataclasses and subclasses (such as SafeString) as the underlying type."""
+    """Encode members and records with their names, and other subclasses (such as SafeString) as the underlying type."""
     if isinstance(value, enum.Enum):
-        return _pack(value.value)
-    if (fields := fields_of(value)) is not None:
-        return _pack_dict(fields)
+        return _pack_member(named.member_of(value))
+    if named.is_record_class(type(value)):
+        return _pack_record(named.record_of(value))
+    if isinstance(value, getattr(sys.modules.get(_REST_EXCEPTIONS), "ErrorDetail", ())):
+        return Ext(EXT_ERROR_DETAIL, encode([str.__str__(value), vars(value).get("code")]))
+    if isinstance(value, Promise):  # such as the label of a choice
+        value = str(value)
     if isinstance(value, str):
         return str.__str__(value)  # str() returns a SafeString unchanged
     for base in _SUBCLASSED:
@@ -305,7 +321,9 @@ _PACKERS: Final[dict[type, Any]] = {
     datetime.timedelta: _pack_timedelta,
     Decimal: lambda value: Ext(EXT_DECIMAL, str(value).encode()),
     uuid.UUID: lambda value: Ext(EXT_UUID, value.bytes),
-    TypedResult: lambda typed: _Nested(EXT_TYPED_RESULT, [typed.command, _pack(typed.value)]),
+    TypedResult: lambda typed: _Nested(EXT_TYPED_RESULT, [typed.function, _pack(typed.value)]),
+    named.Member: _pack_member,
+    named.Record: _pack_record,
     set: _pack_set,
     frozenset: _pack_set,
     bytearray: bytes,
@@ -352,6 +370,19 @@ def _unpack_zoned(data: memoryview) -> datetime.datetime:
     return with_offset
 
 
+def _unpack_member(data: memoryview) -> named.Member:
+    names, *others = decode(data)
+    return named.Member(tuple(names), *others)
+
+
+def _unpack_error_detail(data: memoryview) -> Any:
+    text, code = named.plain(decode(data))
+    try:
+        return importlib.import_module(_REST_EXCEPTIONS).ErrorDetail(text, code)
+    except ImportError:  # an old entry stays readable after the project has dropped REST framework
+        return text
+
+
 _UNPACKERS: Final[dict[int, Any]] = {
     EXT_DATETIME_UTC: _unpack_datetime,
     EXT_DATETIME_NAIVE: lambda data: _from_iso(datetime.datetime, data),
@@ -365,6 +396,9 @@ _UNPACKERS: Final[dict[int, Any]] = {
     EXT_DATETIME_ZONED: _unpack_zoned,
     EXT_SET: lambda data: set(decode(data)),
     EXT_FROZENSET: lambda data: frozenset(decode(data)),
+    EXT_ERROR_DETAIL: _unpack_error_detail,
+    EXT_MEMBER: _unpack_member,
+    EXT_RECORD: lambda data: named.Record(*decode(data)),
     EXT_TYPED_RESULT: lambda data: TypedResult(*decode(data)),
 }
 
@@ -379,7 +413,6 @@ def _unpack(code: int, data: memoryview) -> Any:
         raise msgspec.DecodeError(f"extension type {code} does not hold its value: {error}") from error
 
 
-_encoder = _new_encoder()
-_sorting_encoder = _new_encoder(order="deterministic")
+_encoder = msgspec.msgpack.Encoder(enc_hook=_encode_nested)
 _decoder = msgspec.msgpack.Decoder(ext_hook=_unpack)
 _command_decoder = msgspec.msgpack.Decoder(CommandBody, ext_hook=_unpack)

@@ -7,20 +7,19 @@ tag requires. The exception's own `__init__()` is bypassed, because that method'
 
 from __future__ import annotations
 
-import dataclasses
+import contextlib
 import enum
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import reduce
 from typing import Any, Final
 
 from django.apps import apps
 from django.core.exceptions import ValidationError
 from django.db import models
-from django.utils.functional import Promise
 
 from raftlog.apply.failures import MAX_TEXT, message_of, storable
-from raftlog.commands import codec
+from raftlog.commands import codec, named
 
 MAX_STATE_BYTES: Final = 64 << 10  # each node stores the state until its caller has acknowledged the result
 MAX_MESSAGES_BYTES: Final = 1 << 20  # of a ValidationError, which is useless without them
@@ -33,7 +32,7 @@ Tagged = list[Any]  # a tag, followed by the arguments of the tag's function in 
 
 def encode_state(error: BaseException) -> bytes:
     """Return what rebuild() needs. A value that cannot be encoded, or that no longer fits, is left out."""
-    attributes = _attributes_of(error)
+    attributes = named.attributes_of(error)
     if isinstance(error, ValidationError):
         attributes = {name: value for name, value in attributes.items() if name not in _PARTS_OF_VALIDATION_ERROR}
         arguments = [_try_to_encode(error, MAX_STATE_BYTES) or _try_to_shorten(error)]
@@ -84,12 +83,12 @@ def rebuild(declared: type[Exception], state: bytes, text: str) -> Exception:
     try:
         kind = declared if path == _path_of(declared) else _find_class(path, declared)
         error = _new_exception(kind, [_build(codec.decode(each)) for each in arguments])
-    except (LookupError, TypeError, ValueError):
+    except (LookupError, TypeError, ValueError, named.Mismatch):
         error = _with_text_only(declared, text)
     for name, encoded in attributes.items():
         try:
             object.__setattr__(error, name, _build(codec.decode(encoded)))
-        except (AttributeError, LookupError, TypeError, ValueError):
+        except (AttributeError, LookupError, TypeError, ValueError, named.Mismatch):
             continue
     return error
 
@@ -116,11 +115,6 @@ def _builtin_base(kind: type[BaseException]) -> Any:
     return next(base for base in kind.__mro__ if base.__module__ == "builtins")
 
 
-def _attributes_of(error: BaseException) -> dict[str, Any]:
-    slots = [name for base in type(error).__mro__ for name in vars(base).get("__slots__", ())]
-    return {name: getattr(error, name) for name in slots if hasattr(error, name)} | vars(error)
-
-
 # Encoding
 
 
@@ -134,22 +128,47 @@ def _try_to_encode(value: Any, max_bytes: int) -> bytes | None:
 
 def _tag(value: Any) -> Tagged:
     if isinstance(value, enum.Enum):
-        return ["enum", _path_of(type(value)), value.value]
+        return ["enum", _path_of(type(value)), value]
     if isinstance(value, ValidationError):
         return _tag_validation_error(value)
     if isinstance(value, models.Model):
         names = [field.attname for field in value._meta.concrete_fields if field.attname in vars(value)]
         loaded = _only_supported({name: vars(value)[name] for name in names})
         return ["model", value._meta.label, value._state.db, value._state.adding, _tag(loaded)]
-    if (fields := codec.fields_of(value)) is not None:
-        return ["dataclass", _path_of(type(value)), _tag(fields)]
+    if named.is_record_class(type(value)) and not _is_anonymous_tuple(value):
+        return _tag_record(value)
     if isinstance(value, dict):
         return ["dict", [[_tag(key), _tag(item)] for key, item in value.items()]]
     if isinstance(value, set | frozenset):
         return ["collection", type(value).__name__, sorted(map(_tag, value), key=codec.encode)]
     if isinstance(value, list | tuple):
         return ["collection", "list" if isinstance(value, list) else "tuple", [_tag(item) for item in value]]
-    return ["plain", str(value) if isinstance(value, Promise) else value]
+    return ["plain", value]
+
+
+def _is_anonymous_tuple(value: Any) -> bool:
+    """No module has the class of a row of `values_list(named=True)`, for example."""
+    try:
+        _find_class(_path_of(type(value)), tuple)
+    except LookupError:
+        return isinstance(value, tuple)
+    return False
+
+
+def _tag_record(instance: Any) -> Tagged:
+    record = named.record_of(instance)
+    fields = named.Record({name: _tag(value) for name, value in record.items()}, record.at_default, record.is_tuple)
+    return ["record", _path_of(type(instance)), fields, _other_attributes(instance, record)]
+
+
+def _other_attributes(instance: Any, fields: Collection[str]) -> dict[str, Any]:
+    """Return the attributes with plain values. Any other could refer back to `instance`."""
+    found = {}
+    for name, value in named.attributes_of(instance).items():
+        if name not in fields:
+            with contextlib.suppress(codec.CannotEncode, named.Mismatch):
+                found[name] = named.plain(codec.decode(codec.encode(value)), strict=True)
+    return found
 
 
 def _only_supported(values: dict[str, Any]) -> dict[str, Any]:
@@ -158,13 +177,13 @@ def _only_supported(values: dict[str, Any]) -> dict[str, Any]:
 
 def _tag_validation_error(error: ValidationError) -> Tagged:
     if hasattr(error, "error_dict"):
-        return ["validation", _tag(error.error_dict), None, _tag(None)]
+        return ["validation", _tag(error.error_dict), _tag(None), _tag(None)]
     if not hasattr(error, "message"):
-        return ["validation", _tag(error.error_list), None, _tag(None)]
+        return ["validation", _tag(error.error_list), _tag(None), _tag(None)]
     (text,) = error.messages
     params = _only_supported(error.params) if isinstance(error.params, dict) else {}
     # The text is complete, but Django will format the text again if there are parameters.
-    return ["validation", _tag(text.replace("%", "%%") if params else text), error.code, _tag(params or None)]
+    return ["validation", _tag(text.replace("%", "%%") if params else text), _tag(error.code), _tag(params or None)]
 
 
 def _path_of(kind: type) -> str:
@@ -188,13 +207,15 @@ def _find_class(path: str, base: type) -> Any:
     return found
 
 
-def _build_dataclass(path: str, fields: Tagged) -> Any:
+def _build_record(path: str, stored: named.Record, attributes: dict[str, Any]) -> Any:
     kind = _find_class(path, object)
-    if not dataclasses.is_dataclass(kind):
+    if not named.is_record_class(kind):
         raise LookupError(path)
-    instance: object = object.__new__(kind)  # type: ignore[arg-type]
-    for name, value in _build(fields).items():
-        object.__setattr__(instance, name, value)
+    fields = named.known_fields(stored, named.declared_fields(kind))
+    instance = named.new_instance(kind, {name: _build(value) for name, value in fields.items()})
+    for name, value in attributes.items():
+        with contextlib.suppress(AttributeError):  # this release's class has no slot for it
+            object.__setattr__(instance, name, value)
     return instance
 
 
@@ -211,8 +232,8 @@ _BUILDERS: Final[dict[str, Callable[..., Any]]] = {
     "plain": lambda value: value,
     "collection": lambda name, items: _COLLECTIONS[name](map(_build, items)),
     "dict": lambda pairs: {_build(key): _build(item) for key, item in pairs},
-    "enum": lambda path, value: _find_class(path, enum.Enum)(value),
-    "dataclass": _build_dataclass,
+    "enum": lambda path, member: named.find_member(_find_class(path, enum.Enum), member),
+    "record": _build_record,
     "model": _build_model,
-    "validation": lambda message, code, params: ValidationError(_build(message), code, _build(params)),
+    "validation": lambda message, code, params: ValidationError(_build(message), _build(code), _build(params)),
 }

@@ -21,12 +21,11 @@ from django.db import DatabaseError, connections, transaction
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.client import propose
 from raftlog.client.retry import retry_on_conflict
-from raftlog.commands import codec
-from raftlog.commands.arguments import signature_of
+from raftlog.commands.arguments import annotated_type, signature_of, without_defaults
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.middleware.capturing import key_namespace
-from raftlog.commands.registry import MAX_RESULT_BYTES
-from raftlog.commands.values import ValueType
+from raftlog.commands.registry import MAX_RESULT_BYTES, decode_result, idempotent_result_types
+from raftlog.commands.values import ValueType, encode_result
 from raftlog.exceptions import InvalidArguments, ProposalError
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.utils import clock
@@ -57,6 +56,9 @@ class Request:
         self._alias = alias
         self._keyed = name.within(key_namespace()).asking("transaction", fingerprint)
         self._is_discarded = False
+        # The decorator sets the path of its function, and that function's return annotation.
+        self._function = ""
+        self._result_type: ValueType | None = None
         # _find() sets `_log_time` and `_before`, which is the key's row or None.
         # `_recorded` is the encoded result. _find() sets that field for a repeat, and _close() for a first run.
 
@@ -87,7 +89,7 @@ class Request:
         if self.is_repeat or self._is_discarded:
             transaction.set_rollback(True, using=self._alias)
             return
-        self._recorded = codec.encode(_UNANNOTATED.check(self.result))
+        self._recorded = encode_result(self._function, (self._result_type or _UNANNOTATED).check(self.result))
         if len(self._recorded) > MAX_RESULT_BYTES:
             raise InvalidArguments(
                 f"the result under the idempotency key {self.key!r} takes {len(self._recorded)} bytes, the limit is "
@@ -100,7 +102,7 @@ class Request:
     def _decode_result(self) -> None:
         """Decode the recorded result. The first run also decodes, in order to see the same value as a repeat."""
         if not self._is_discarded or self.is_repeat:
-            self.result = codec.decode(self._recorded)
+            self.result = decode_result(self._recorded, self._result_type)
 
 
 class idempotent:
@@ -120,7 +122,7 @@ class idempotent:
 
     As a decorator, `idempotent` records the function's return value and returns that value for a repeat without calling
     the function. Conflicts are retried as with `retry_on_conflict`, and each argument below may be a callable that
-    receives the function's arguments.
+    receives the function's arguments. The result is restored by the return annotation, as for a command.
 
     ```python
     @raftlog.idempotent(lambda order_number, item: order_number)
@@ -137,7 +139,8 @@ class idempotent:
         IdempotencyKeyReused: The key was used with a different fingerprint or for a command.
         InvalidArguments: The key, fingerprint or result is too long or cannot be encoded.
         TransactionConflict: The transaction conflicted. Any other error of a commit can occur too.
-        TypeError: The decorated function is a coroutine function, or the object was entered twice.
+        TypeError: The decorated function is a coroutine function, its return annotation is not supported or no longer
+            fits the recorded result, or the object was entered twice.
     """
 
     def __init__(
@@ -176,19 +179,22 @@ class idempotent:
             )
 
         signature = signature_of(function)
+        path = f"{function.__module__}:{function.__qualname__}"
+        result_type = annotated_type(function, "the result", signature.return_annotation)
+        idempotent_result_types[path] = result_type
 
         def run(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
+            result_type.resolve()
             key = self._key(*args, **kwargs) if callable(self._key) else self._key
             scope = self._scope(*args, **kwargs) if callable(self._scope) else self._scope
             if callable(self._fingerprint):
                 fingerprint = self._fingerprint(*args, **kwargs)
             elif self._fingerprint is _NOT_GIVEN:
-                given = signature.bind(*args, **kwargs)
-                given.apply_defaults()
-                fingerprint = [f"{function.__module__}.{function.__qualname__}", given.arguments]
+                fingerprint = [path, without_defaults(signature.parameters, signature.bind(*args, **kwargs).arguments)]
             else:
                 fingerprint = self._fingerprint
             with once(IdempotencyName(scope, key), fingerprint, propose.limits().alias) as request:
+                request._function, request._result_type = path, result_type
                 if not request.is_repeat:
                     request.result = function(*args, **kwargs)
             result: Result = request.result

@@ -10,15 +10,15 @@ import threading
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-import msgspec
 from django.apps import apps
 
 from raftlog.commands import codec, failures
-from raftlog.commands.arguments import Arguments, annotated_type, signature_of
+from raftlog.commands.arguments import Arguments, annotated_type, signature_of, without_defaults
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.middleware import loading
 from raftlog.commands.middleware.capturing import Captured, capture
-from raftlog.commands.values import needs_annotation
+from raftlog.commands.named import Mismatch
+from raftlog.commands.values import ValueType, encode_result
 from raftlog.exceptions import PayloadTooLarge
 
 MAX_RESULT_BYTES: Final = 1 << 20  # every host stores a result until its caller has acknowledged the result
@@ -95,14 +95,16 @@ class CommandFunction:
     ) -> bytes:
         """Return the body of a call, with the context `captured`, or else with that of this thread.
 
-        `max_bytes` applies unless the command has its own limit. Raises InvalidArguments, PayloadTooLarge.
+        `max_bytes` applies unless the command has its own limit. Raises InvalidArguments, PayloadTooLarge, and
+        TypeError for an annotation that cannot be resolved.
         """
+        self.result_type.resolve()  # now, and not after the commit
         checked = self.arguments.check(self.name, arguments)
         captured = captured or capture(self.middleware)
         keyed = None
         if key is not None:
             key = key.within(captured.key_namespace)
-            keyed = key.asking("command", self.name, self.arguments.without_defaults(checked))
+            keyed = key.asking("command", self.name, without_defaults(self.arguments.parameters, checked))
         body = codec.encode_command(self.name, checked, keyed, captured.values, captured.required)
         limit = self.max_bytes or max_bytes
         if len(body) > limit:
@@ -118,9 +120,7 @@ class CommandFunction:
             value = self.result_type.check(value)
         except codec.CannotEncode as error:
             raise TypeError(f"{self.name} returned a value that cannot be replicated: {error}") from None
-        encoded = codec.encode(value)
-        if needs_annotation(value, encoded):  # outcome() gets the result without being told the command
-            encoded = codec.encode(codec.TypedResult(self.name, value))
+        encoded = encode_result(self.name, value)
         if len(encoded) > MAX_RESULT_BYTES:
             raise ValueError(f"{self.name} returned {len(encoded)} bytes, the limit is {MAX_RESULT_BYTES}; return less")
         return encoded
@@ -176,21 +176,29 @@ class Registry:
 
 
 registry = Registry()
+# The return annotations of the functions with `@idempotent`, by "module:name". Any thread may add or read an item.
+idempotent_result_types: dict[str, ValueType] = {}
 
 
-def decode_result(encoded: bytes) -> Any:
-    """Return the result of a command that has committed.
+def decode_result(encoded: bytes, result_type: ValueType | None = None) -> Any:
+    """Return the result of work that has committed. By default, its type is that of the function that it names.
 
     Raises TypeError if this process's code cannot restore the result.
     """
     result = codec.decode(encoded)
     if not isinstance(result, codec.TypedResult):
         return result
-    committed = f"the command {result.command!r} has committed, but"
-    command = registry.get(result.command)
-    if command is None:
+    committed = f"the call of {result.function!r} has committed, but"
+    if result_type is None:
+        command = registry.get(result.function)
+        result_type = command.result_type if command else idempotent_result_types.get(result.function)
+    if result_type is None:
         raise TypeError(f"{committed} this process lacks the code that describes its result. Do not repeat the call")
     try:
-        return command.result_type.restore(result.value)
-    except msgspec.ValidationError as error:
-        raise TypeError(f"{committed} its result does not fit {command!r}: {error}. Do not repeat the call") from error
+        return result_type.receive(result.value)
+    except Mismatch as error:
+        raise TypeError(
+            f"{committed} this process has an annotation for the result that {error}. Do not repeat the call"
+        ) from None
+    except Exception as error:  # from `__post_init__()`, and the caller must not take it for the function's
+        raise TypeError(f"{committed} its result cannot be restored: {error}. Do not repeat the call") from error

@@ -25,10 +25,10 @@ from raftlog.commands.hooks import Hook
 from raftlog.commands.middleware import table_access
 from raftlog.commands.middleware.loading import has_project_middleware
 from raftlog.commands.middleware.wrapping import CallerContext, check_required
+from raftlog.commands.named import Mismatch
 from raftlog.commands.other_databases import other_databases_read_only
 from raftlog.commands.registry import CommandFunction, Registry
 from raftlog.commands.request_cycle import run_like_request
-from raftlog.commands.values import Mismatch
 from raftlog.exceptions import CommandNotSupported, NotMigrated
 from raftlog.raft.server.calls import Call
 from raftlog.raft.server.ports import APPLIED, FAILED

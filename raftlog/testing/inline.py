@@ -32,6 +32,7 @@ from raftlog.commands import scheduled
 from raftlog.commands.context import CommandContext
 from raftlog.commands.failures import decode_failure, encode_failure
 from raftlog.commands.hooks import Hook, run_hooks
+from raftlog.commands.named import plain
 from raftlog.commands.registry import decode_result, registry
 from raftlog.commands.runner import find_command, run_call
 from raftlog.exceptions import CommandNotSupported, HistoryUnavailable, NotProposed, OutcomeUnknown
@@ -264,9 +265,9 @@ class Inline:
         header, encoded = payload[:HEADER_BYTES], payload[HEADER_BYTES:]
         record = CallRecord(header, command.name, encoded, ended.status, ended.result, ended.is_repeat)
         self._logged_calls.append(((self._last_index, 0), self.log_time, record))
-        arguments = body.arguments
+        arguments = plain(body.arguments)
         with suppress(Exception):  # the call has failed with the same exception
-            arguments = command.arguments.receive(arguments)
+            arguments = command.arguments.receive(body.arguments)
         value = decode_result(ended.result) if ended.status == APPLIED else None
         error = None if ended.status == APPLIED else decode_failure(ended.result)
         self.entries.append(Proposed(command.name, arguments, value, error, format_proposal_id(payload[KEY])))

@@ -12,7 +12,7 @@ from django.utils.safestring import mark_safe
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftlog.commands import codec
+from raftlog.commands import codec, named
 from raftlog.commands.codec import CannotEncode
 from tests.apply.warehouse.models import Item
 
@@ -79,7 +79,7 @@ class Text(str):
 @pytest.mark.parametrize(
     ("value", "comes_back"),
     [
-        (Colour.RED, "red"),
+        (Colour.RED, named.Member(("RED",), "red", equals_value=False)),
         (Text("safe"), "safe"),
         (mark_safe("safe"), "safe"),
         (bytearray(b"x"), b"x"),

@@ -4,7 +4,8 @@ import enum
 import json
 import threading
 import traceback
-from dataclasses import dataclass
+from collections import namedtuple
+from dataclasses import dataclass, make_dataclass
 from decimal import Decimal
 
 import pytest
@@ -12,6 +13,7 @@ from django.core.exceptions import ValidationError
 from django.db import IntegrityError
 from django.db.models import ProtectedError
 from django.utils.translation import gettext_lazy, ngettext_lazy
+from rest_framework import exceptions as rest_exceptions
 
 from raftlog.commands import codec, failures
 from raftlog.commands.decorator import Command
@@ -167,3 +169,25 @@ def test_expected_failures_are_not_logged(nails, caplog):
     assert "in add_item" in str(raised.value.__cause__)
     nails.settle()
     assert caplog.records == []
+
+
+def test_rest_frameworks_errors_keep_their_codes():
+    for error in (rest_exceptions.ValidationError({"seat": ["Taken."]}, code="taken"), rest_exceptions.Throttled(5)):
+        assert at_caller(error).get_full_details() == error.get_full_details()
+
+
+def test_another_release_gets_attributes_by_their_names_or_not_at_all(monkeypatch):
+    def define(kind):
+        kind.__module__ = __name__
+        monkeypatch.setitem(globals(), kind.__name__, kind)
+        return kind
+
+    error = Declined(Reason.NO_FUNDS, limit=Limit(Decimal(5)))
+    error.price = define(namedtuple("Price", "net discount note", defaults=[""]))(100, 30)
+    error.row = namedtuple("Row", "id")(7)
+    stored = failures.encode_failure(error, failures.declare([Declined], "test"))
+    define(enum.Enum("Reason", {"STOLEN": 51, "NO_FUNDS": 52}))
+    define(namedtuple("Price", "net tax discount", defaults=[0, 0]))
+    define(make_dataclass("Limit", [("cents", int, 0)]))
+    arrived = failures.decode_failure(stored)
+    assert vars(arrived) == {"reason": Reason.NO_FUNDS, "price": (100, 0, 30), "row": (7,)}

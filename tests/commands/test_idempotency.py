@@ -1,9 +1,15 @@
 """A command with an idempotency key is done once, from whichever process it is repeated. Keys expire."""
 
 import asyncio
+import datetime
+import sqlite3
+import uuid
+from contextlib import closing
+from decimal import Decimal
 
 import pytest
-from django.db import connection
+from django.db import connection, models
+from django.test.utils import CaptureQueriesContext
 
 import raftlog
 from raftlog.client import propose
@@ -127,22 +133,43 @@ def test_a_new_default_does_not_make_a_repeat_another_call():
 def test_a_key_counts_until_it_expires_by_log_time(leader):
     commands.add_item.propose(name="nail", stock=100)
     assert [take(1), take(1)] == [99, 99]
-    leader.log_time += idempotency.KEY_TTL + 1
+    leader.log_time += idempotency.lifetime() + 1
     assert [take(1), take(1)] == [98, 98]
-    assert IdempotencyKey.objects.get().log_time == leader.log_time
+    assert IdempotencyKey.objects.get().expires_at == leader.log_time + 24 * 3600 * 1_000_000
 
 
-def test_keys_that_have_expired_or_are_too_many_are_removed(leader, monkeypatch):
-    monkeypatch.setattr(idempotency, "FORGET_EVERY", 1)
-    monkeypatch.setattr(idempotency, "MAX_KEYS", 3)
-    commands.add_item.propose(name="nail", stock=100)
-    for key in "abcde":
-        leader.log_time += 1
+def test_a_key_is_removed_only_after_the_lifetime_with_which_it_was_recorded(leader, monkeypatch):
+    def keys_after(seconds, key):
+        leader.log_time += seconds * 1_000_000
         take(key=key)
-    assert sorted(IdempotencyKey.objects.values_list("key", flat=True)) == ["c", "d", "e"]
-    leader.log_time += idempotency.KEY_TTL + 1
-    take(key="f")
-    assert IdempotencyKey.objects.get().key == "f"
+        return "".join(sorted(IdempotencyKey.objects.values_list("key", flat=True)))
+
+    monkeypatch.setattr(idempotency, "FORGET_EVERY", 1)
+    commands.add_item.propose(name="nail", stock=100)
+    take(key="a")
+    shorter = propose.limits()._replace(idempotency_key_lifetime=60)
+    with monkeypatch.context() as patch:
+        patch.setattr(propose, "limits", lambda: shorter)
+        assert [keys_after(0, "b"), keys_after(60, "c"), keys_after(1, "d")] == ["ab", "abc", "acd"]
+        assert take(key="a") == 97
+        assert keys_after(24 * 3600, "e") == "e"
+
+
+def test_the_lifetime_is_a_setting(settings):
+    settings.RAFTLOG = {"IDEMPOTENCY_KEY_LIFETIME": 90}
+    assert idempotency.lifetime() == 90_000_000
+
+
+@pytest.mark.parametrize("leader", ["sqlite"], indirect=True)
+def test_expiry_reads_only_a_range_of_the_index(leader):
+    idempotency.record("default", KEY.asking(), None, log_time=1, result=b"")
+    with CaptureQueriesContext(connection) as queries:
+        idempotency.forget_expired("default", leader.log_time)
+    statements = [query["sql"] for query in queries if "idempotencykey" in query["sql"]]
+    assert len(statements) == 2
+    with closing(sqlite3.connect(connection.settings_dict["NAME"])) as database:
+        for statement in statements:
+            assert "(expires_at<?)" in database.execute(f"EXPLAIN QUERY PLAN {statement}").fetchone()[3]
 
 
 def test_without_the_table_a_keyed_command_fails(nails):
@@ -156,7 +183,45 @@ def test_the_digest_is_the_same_for_equal_arguments():
     assert codec.digest({"a": 1}) != codec.digest({"a": "1"})
 
 
+def test_only_equal_values_share_a_digest():
+    noon = datetime.datetime(2026, 1, 1, 12, tzinfo=datetime.UTC)
+    groups = [
+        [Decimal(20), Decimal("20.00"), Decimal("2E1"), 20, 20.0],
+        [Decimal("-0.0"), Decimal(0)],
+        [Decimal("0.5"), Decimal("0.500")],
+        [Decimal("0.5" + "0" * 40 + "1")],
+        [Decimal("1E999999"), Decimal("10E999998")],
+        [Decimal("sNaN")],
+        [{Decimal("1.50"): 1, "a": 2}, {"a": 2, Decimal("1.5"): 1}],
+        [{Decimal("1.50")}, frozenset({Decimal("1.5")})],
+        [noon, noon.astimezone(datetime.timezone(datetime.timedelta(hours=2)))],
+        [noon.replace(tzinfo=None)],
+        [models.TextChoices("Status", "NEW").NEW, "NEW"],
+    ]
+    digests = [{codec.digest([value]) for value in group} for group in groups]
+    assert [len(each) for each in digests] == [1] * len(groups)
+    assert len(set.union(*digests)) == len(groups)
+
+
 def test_the_log_shows_the_key(nails, table):
     take()
     (shown,) = describe(batch(nails.worker.entries[-1:], 7), lambda table, digest: None, ALL_VALUES)
     assert (shown["command"], shown["idempotency_scope"], shown["idempotency_key"]) == ("warehouse.take", "", "k")
+
+
+def test_the_bytes_of_a_key_are_as_documented(leader):
+    def size():
+        if connection.vendor == "sqlite":
+            with closing(sqlite3.connect(connection.settings_dict["NAME"])) as database:
+                return len(database.serialize())
+        with connection.cursor() as cursor:
+            cursor.execute("SELECT pg_total_relation_size('raftlog_idempotencykey')")
+            return cursor.fetchone()[0]
+
+    before, keys = size(), [str(uuid.UUID(int=number)) for number in range(3000)]
+    IdempotencyKey.objects.bulk_create(
+        IdempotencyKey(idempotency.row_id("", key), "", key, bytes(16), leader.log_time + number, codec.encode(number))
+        for number, key in enumerate(keys)
+    )
+    documented = {"sqlite": 250, "postgresql": 350}[connection.vendor]
+    assert (size() - before) / len(keys) == pytest.approx(documented, rel=0.15)

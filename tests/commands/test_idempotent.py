@@ -1,6 +1,8 @@
 """`raftlog.idempotent` runs a transaction once for each key, on all hosts together."""
 
 import contextvars
+from dataclasses import make_dataclass
+from decimal import Decimal
 from unittest.mock import Mock
 
 import pytest
@@ -32,7 +34,7 @@ class Hosts:
 
     def on(self, number):
         host = self.all[number]
-        limits = propose.Limits(host.name, 1.0, 1 << 20, 0.0)
+        limits = propose.Limits(host.name, 1.0, 1 << 20, 0.0, 86_400.0)
         self._monkeypatch.setattr(propose, "limits", lambda: limits)
         return host
 
@@ -115,7 +117,7 @@ def test_a_transaction_stays_committed_if_expired_keys_cannot_be_removed(hosts, 
         raise OperationalError("database is locked")
 
     monkeypatch.setattr(idempotency, "FORGET_EVERY", 1)
-    monkeypatch.setattr(idempotency, "expired", locked)
+    monkeypatch.setattr(idempotency, "forget_expired", locked)
     assert add(hosts).result == ("made", "one")
     assert hosts.names() == ["one"]
 
@@ -278,7 +280,7 @@ def test_a_command_may_have_an_idempotent_block(leader, declare):
 
 
 def test_the_first_key_after_a_quiet_day_does_not_expire_at_once(hosts, monkeypatch):
-    yesterday = clock.wall_microseconds() - idempotency.KEY_TTL - 1_000_000
+    yesterday = clock.wall_microseconds() - idempotency.lifetime() - 1_000_000
     monkeypatch.setattr(idempotent_module, "log_time", lambda alias: yesterday)
     add(hosts)
     monkeypatch.setattr(idempotent_module, "log_time", lambda alias: clock.wall_microseconds())  # of the key's entry
@@ -291,7 +293,7 @@ def test_keys_expire_and_are_removed_by_a_transaction(hosts, monkeypatch):
     monkeypatch.setattr(idempotency, "FORGET_EVERY", 1)
     add(hosts)
     add(hosts, key="l", name="two")
-    now[0] += idempotency.KEY_TTL + 1
+    now[0] += idempotency.lifetime() + 1
     assert not add(hosts, name="three").is_repeat
     assert hosts.keys() == ["k"]
     assert hosts.names() == ["one", "three", "two"]
@@ -311,3 +313,29 @@ def test_a_conflict_before_the_block_is_raised_even_if_the_key_was_used(hosts, m
     with pytest.raises(WriteLockLost, match="cut off"):
         add(hosts)
     assert add(hosts).is_repeat
+
+
+def test_the_decorator_restores_a_result_by_its_annotation_in_a_later_release_too(hosts):
+    def release(*fields):
+        receipt = make_dataclass("Receipt", fields)
+
+        @raftlog.idempotent("k")
+        def pay(amount) -> receipt:
+            things(hosts.here).create(name=str(amount))
+            return receipt(total=amount)
+
+        return pay, receipt
+
+    pay, receipt = release(("total", Decimal))
+    assert pay(Decimal(20)) == raftlog.outcome(key="k") == receipt(20)
+    pay, receipt = release(("tax", int, 0), ("total", Decimal, 0))
+    assert pay(Decimal("20.00")) == receipt(0, 20)
+    pay, _ = release(("cents", int, 0))
+    with pytest.raises(TypeError, match=r"has committed, but .* lacks the field 'total'"):
+        pay(Decimal(20))
+    assert hosts.names() == ["20"]
+
+
+def test_a_new_parameter_with_a_default_does_not_make_a_repeat_another_request(hosts):
+    assert raftlog.idempotent("k")(lambda item: "old")(3) == "old"
+    assert raftlog.idempotent("k")(lambda item, note="": "new")(3) == "old"

@@ -115,7 +115,7 @@ def everything(
     li: list[int] = (),
     di: dict[str, Any] | None = None,
     anything=None,
-    later: "OnlyForTypeCheckers" = None,  # noqa: F821
+    later: "str | None" = None,
 ): ...
 
 

@@ -6,21 +6,27 @@ import datetime
 import enum
 import re
 import sys
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
-from typing import Any, Literal, NamedTuple, TypedDict
+from functools import cached_property
+from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
 from zoneinfo import ZoneInfo
 
+import msgspec
 import pytest
 from django.db import models
 from django.http import QueryDict
+from django.utils.translation import gettext_lazy
+from rest_framework.exceptions import ErrorDetail
 
 import raftlog
 from raftlog import command
 from raftlog.commands import codec
+from raftlog.commands.comparison import MAX_DEPTH
 from raftlog.commands.decorator import Command
+from raftlog.commands.named import Member, Mismatch, member_of
 from raftlog.commands.registry import decode_result, registry
-from raftlog.commands.values import MAX_DEPTH, Mismatch
 from raftlog.exceptions import CommandFailed, InvalidArguments
 from tests.apply.warehouse.models import Item
 
@@ -77,6 +83,50 @@ class Point(NamedTuple):
 class Address(TypedDict):
     street: str
     city: str
+    kind: NotRequired[Kind]
+
+
+class Vat(Decimal, models.Choices):
+    FULL = "0.19", gettext_lazy("full")
+
+
+class Term(datetime.date, models.Choices):
+    SPRING = 2027, 4, 1, "spring"
+
+
+class Access(enum.IntFlag):
+    READ = 1
+    WRITE = 2
+
+
+class Invoice(msgspec.Struct):
+    vat: Vat
+    terms: list[Term] = []
+
+
+T = TypeVar("T")
+
+
+@dataclass(slots=True)
+class Page(Generic[T]):
+    items: list[T]
+
+
+@dataclass
+class KindPage(Page[Kind]):
+    pass
+
+
+@dataclass
+class Basket:
+    owner: int
+
+    def __post_init__(self):
+        self.prices = []
+
+    @cached_property
+    def label(self):
+        return f"of {self.owner}"
 
 
 LINE = Line(Kind.REFUND, Decimal("1.50"), [Line(Kind.CHARGE, Decimal(2))])
@@ -110,6 +160,14 @@ def register():
 
 
 ARRIVING = [
+    (Invoice, Invoice(Vat.FULL, [Term.SPRING])),
+    (list[Literal[Kind.REFUND, "all"] | None], [Kind.REFUND, "all", None]),
+    (Sequence[Access], [Access(0), Access.READ, Access(3), Access(9)]),
+    (tuple[Status | str | Point | Line, ...], (Status.PAID, "other", Point(1, 2), LINE)),
+    (Page[Vat], Page([Vat.FULL])),
+    (KindPage, KindPage([Kind.CHARGE])),
+    (Annotated[NewType("Rate", Vat), {}], Vat.FULL),
+    (dict[str, list[str]], {"seat": [ErrorDetail("Taken.", "taken")]}),
     (Kind, Kind.REFUND),
     ("Kind | None", Kind.REFUND),
     (Status, Status.PAID),
@@ -136,12 +194,26 @@ def test_a_value_reaches_the_function_and_its_caller_as_it_was_sent(node, regist
 
 @pytest.mark.parametrize(
     ("annotation", "sent", "arrives"),
-    [(float, 1, 1.0), (Decimal, 3, Decimal(3)), (list[int], (1, 2), [1, 2]), (Status, "paid", Status.PAID)],
+    [
+        (float, 1, 1.0),
+        (Decimal, 3, Decimal(3)),
+        (list[int], (1, 2), [1, 2]),
+        (Status, "paid", Status.PAID),
+        (Status | None, "paid", Status.PAID),
+        (str, Status.PAID, "paid"),
+        (Any, {"status": {Status.PAID}}, {"status": {"paid"}}),
+        (Decimal, Vat.FULL, Decimal("0.19")),
+        (Vat, Decimal("0.190"), Vat.FULL),
+        (datetime.date, Term.SPRING, datetime.date(2027, 4, 1)),
+        (str, Vat.FULL.label, "full"),
+        (Point, (1, 2), Point(1, 2)),
+    ],
 )
 def test_an_equal_value_of_a_related_type_arrives_as_the_annotated_type(annotation, sent, arrives):
     echo, _ = echo_of(annotation)
     plain = codec.decode_command(echo.encode({"value": sent}, 1 << 20)).arguments
     assert repr(echo.arguments.receive(plain)) == repr({"value": arrives})
+    assert repr(decode_result(echo.encode_result(sent), echo.result_type)) == repr(arrives)
 
 
 @pytest.mark.parametrize(
@@ -149,7 +221,7 @@ def test_an_equal_value_of_a_related_type_arrives_as_the_annotated_type(annotati
     [
         (Any, Kind.REFUND, "is <Kind.REFUND: 2> (Kind), but would arrive as 2 (int); annotate it with Kind"),
         (int, Kind.REFUND, "annotate it with Kind"),
-        (dict[str, Any], {"status": Status.PAID}, "'value'['status'] is Status.PAID"),
+        (dict[str, Any], {"kind": Kind.REFUND}, "'value'['kind'] is <Kind.REFUND: 2>"),
         (Kind, 2, "is 2 (int), but would arrive as <Kind.REFUND: 2>"),
         (list, [LINE], "annotate it with Line"),
         (Line, GiftLine(Kind.CHARGE, Decimal(1), message="Hi"), "annotate it with GiftLine"),
@@ -158,6 +230,9 @@ def test_an_equal_value_of_a_related_type_arrives_as_the_annotated_type(annotati
         (Address, {"street": "Main", "city": "Ulm", "floor": 3}, "but would arrive as"),
         (tuple, Point(1, 2), "annotate it with Point"),
         (float, 2**53 + 1, "is 9007199254740993 (int), but would arrive as 9007199254740992.0"),
+        (Literal[Kind.CHARGE], Kind.REFUND, "does not fit"),
+        (Annotated[list[Kind], msgspec.Meta(min_length=1)], [], "length >= 1"),
+        (Address, {"street": "Main"}, "requires the field 'city'"),
         (Decimal, "1.5", "but would arrive as Decimal"),
         (datetime.date, "2024-01-01", "Expected `date`, got `str`"),
         (dict, QueryDict("tag=a&tag=b"), "but would arrive as"),
@@ -205,11 +280,11 @@ def test_a_model_is_refused_as_the_annotation_of_a_result():
 
 @pytest.mark.skipif(sys.version_info < (3, 14), reason="this Python evaluates annotations at once")
 def test_a_deferred_annotation_may_name_a_class_that_is_defined_later():
-    source = "def book(kinds: list[Later], user: OnlyForTypeCheckers = None) -> Later: ..."
+    source = "def book(kinds: list[Later]) -> Later: ..."
     exec(compile(source, "shop", "exec", dont_inherit=True), namespace := {"__name__": "shop"})
     book = Command(namespace["book"], name="shop.book")
     namespace["Later"] = Kind
-    assert book.arguments.receive({"kinds": [2], "user": 7}) == {"kinds": [Kind.REFUND], "user": 7}
+    assert book.arguments.receive({"kinds": [member_of(Kind.REFUND)]}) == {"kinds": [Kind.REFUND]}
 
 
 def test_a_set_is_not_turned_into_a_list():
@@ -249,9 +324,9 @@ def test_a_process_without_the_command_never_gets_a_bare_value():
 
 def test_a_member_that_this_code_lacks_is_a_mismatch():
     echo, _ = echo_of(Kind)
-    assert echo.arguments.receive({"value": 2}) == {"value": Kind.REFUND}
+    assert echo.arguments.receive({"value": member_of(Kind.REFUND)}) == {"value": Kind.REFUND}
     with pytest.raises(Mismatch, match="has an annotation for 'value' that"):
-        echo.arguments.receive({"value": 3})
+        echo.arguments.receive({"value": Member(("GIFT",), 2, equals_value=False)})
 
 
 def test_a_dataclass_that_rejects_its_fields_only_later_fails_the_call_and_not_the_node(node, register, monkeypatch):
@@ -267,3 +342,36 @@ def test_a_dataclass_that_rejects_its_fields_only_later_fails_the_call_and_not_t
     with pytest.raises(CommandFailed, match="the offer has ended"):
         echo.propose(offer)
     assert node.machine.healthy
+
+
+def test_an_attribute_that_is_not_a_field_arrives_or_is_refused():
+    echo, _ = echo_of(Basket)
+    basket = Basket(1)
+    assert basket.label == "of 1"
+    echo.encode({"value": basket}, 1000)
+    basket.prices.append(30)
+    with pytest.raises(InvalidArguments, match=r"'value'\.prices would be lost; declare it as a field of Basket"):
+        echo.encode({"value": basket}, 1000)
+
+
+@pytest.mark.parametrize("place", ["value", "return"])
+def test_an_undefined_name_is_an_error_before_the_call_until_it_is_defined(place, monkeypatch):
+    @dataclass
+    class Receipt:
+        balance: Money  # noqa: F821
+
+    def book(value): ...
+
+    book.__annotations__ = {place: Receipt | None}
+    declared = Command(book, name="values.book")
+    with pytest.raises(TypeError, match=r"book: the annotation of .* name 'Money' is not defined"):
+        declared.encode({"value": None}, 1000)
+    monkeypatch.setitem(globals(), "Money", Decimal)
+    declared.encode({"value": None}, 1000)
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="this Python has no `type` statement")
+def test_an_alias_may_be_generic_and_recursive():
+    exec("type Tree[T] = T | list[Tree[T]]", namespace := {})
+    echo, _ = echo_of(namespace["Tree"][Kind])
+    assert decode_result(echo.encode_result([[Kind.REFUND]]), echo.result_type) == [[Kind.REFUND]]

@@ -11,11 +11,12 @@ import zoneinfo
 
 import msgspec
 from msgspec import inspect
+from rest_framework.exceptions import ErrorDetail
 
 import raftlog
 from raftlog.apply import features
 from raftlog.apply.transactions import write_set
-from raftlog.commands import codec
+from raftlog.commands import codec, named
 from raftlog.operations.inspection.entries import ALL_VALUES, KIND_NAMES, describe_entry, plain
 from raftlog.raft.consensus import entries as kinds
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
@@ -185,6 +186,9 @@ def payloads():
         codec.TypedResult("shop.add", "paid"),
         {1, 2},
         frozenset({3}),
+        ErrorDetail("Taken.", "taken"),
+        named.Member(("PAID",), "paid", equals_value=True),
+        named.Record({"net": 100, "tax": 0}, ["tax"], is_tuple=True),
     ]
     values += [noon.replace(tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"))]
     rows = [write_set.Inserts(0, [[1, "nail"]]), write_set.Updates(0, [1], [[2, b"old", "bolt"]])]

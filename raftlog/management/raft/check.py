@@ -3,7 +3,7 @@
 Checks the settings, the data directory, the database with its role and pooler, and the port. The command also contacts
 every other member using this host's secret key, which reveals a wrong key, cluster name or address. A peer that is down
 is only a warning, because nodes are started one at a time. So is anything found that raftlog does not replicate, such
-as files beside the database and local caches.
+as files beside the database and local caches, and a waiting scheduled call that this release cannot run.
 
 With PostgreSQL and several members, each host whose node is running connects to the other members' servers. The lines
 that a server's postgresql.conf and pg_hba.conf lack are printed below the table. The hosts also compare the
@@ -35,6 +35,7 @@ from raftlog.backends.postgresql.server_checks import configuration, connection_
 from raftlog.backends.postgresql.server_checks.inspection import Attempt, ConnectionFailure, PublishedServer, ServerInfo
 from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
 from raftlog.checks import TAG
+from raftlog.checks.commands import check_waiting_calls
 from raftlog.conf import Settings, SettingsError, load_settings
 from raftlog.exceptions import DatabaseNotAdopted, RaftlogError
 from raftlog.management.output import Output, table
@@ -62,6 +63,7 @@ def run(options: dict[str, Any], output: Output) -> int:
         settings = load_settings()
         rows += [directory_row(settings), database_row(settings), *postgresql_rows(settings), port_row(settings)]
         rows += [("not replicated", WARNING, each) for each in find_local_state(settings)]
+        rows += message_rows(check_waiting_calls(databases=[settings.database]))
         rows += peer_rows(settings, lambda address: fetch_status(settings, address, timeout=options["timeout"]))
         server_rows, missing = check_servers(settings, options["timeout"], options["processes"], options["threads"])
         rows += server_rows
@@ -81,13 +83,15 @@ MissingLines = dict[str, dict[str, list[str]]]  # member -> configuration file o
 
 
 def settings_rows() -> list[Row]:
-    messages = checks.run_checks(tags=[TAG])
-    rows = [
+    return message_rows(checks.run_checks(tags=[TAG])) or [("settings", OK, "RAFTLOG is valid")]
+
+
+def message_rows(messages: list[checks.CheckMessage]) -> list[Row]:
+    return [
         (message.id or "settings", FAILED if message.is_serious() else WARNING, f"{message.msg} {message.hint}")
         for message in messages
         if not message.is_silenced()
     ]
-    return rows or [("settings", OK, "RAFTLOG is valid")]
 
 
 def directory_row(settings: Settings) -> Row:

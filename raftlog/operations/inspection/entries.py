@@ -44,7 +44,7 @@ from raftlog.apply.transactions.write_set import (
     actor_of,
     decode_write_set,
 )
-from raftlog.commands import codec
+from raftlog.commands import codec, named
 from raftlog.exceptions import InvalidEntry
 from raftlog.raft.consensus import entries as kinds
 from raftlog.raft.consensus.configuration import decode_configuration
@@ -218,7 +218,7 @@ def _arguments(call: CallRecord, visible: Visibility) -> dict[str, Any]:
     except msgspec.DecodeError:  # the worker has refused the call too
         return {"arguments": None}
     key = {"idempotency_scope": body.keyed.scope, "idempotency_key": body.keyed.key} if body.keyed else {}
-    return {"arguments": body.arguments} | key
+    return {"arguments": named.plain(body.arguments)} | key
 
 
 def _outcome(call: CallRecord, visible: Visibility) -> dict[str, Any]:
@@ -227,7 +227,7 @@ def _outcome(call: CallRecord, visible: Visibility) -> dict[str, Any]:
         message, traceback = (failure.text, failure.traceback) if visible.arguments else (None, None)
         return {"outcome": FAILED, "exception": failure.name, "message": message, "traceback": traceback}
     value = codec.decode(call.result) if visible.arguments else None
-    return {"outcome": SUCCEEDED, "result": value.value if isinstance(value, codec.TypedResult) else value}
+    return {"outcome": SUCCEEDED, "result": named.plain(value.value if isinstance(value, codec.TypedResult) else value)}
 
 
 def _write_set(write_set: WriteSet, columns_of: ColumnsOf, visible: Visibility) -> dict[str, Any]:

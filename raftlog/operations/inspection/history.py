@@ -22,7 +22,7 @@ from raftlog.apply.metadata.rejections import read_rejections
 from raftlog.apply.transactions.write_set import SKIPPED, Actor, CallRecord, actor_of
 from raftlog.client import propose
 from raftlog.client.reads import linearizable
-from raftlog.commands import codec
+from raftlog.commands import codec, named
 from raftlog.commands.failures import decode_failure
 from raftlog.commands.registry import CommandFunction, decode_result, registry
 from raftlog.conf import load_settings
@@ -50,7 +50,7 @@ class RecordedCall:
         command: The name of the command.
         actor: Who made the call, or None.
         arguments: The arguments that the caller gave, without defaults. They have their annotated types if the command
-            still accepts them. Otherwise an Enum member is its value, and a dataclass is a dict.
+            still accepts them. Otherwise an Enum member is its value, and a dataclass or named tuple is a dict.
         outcome: `"succeeded"`, or `"failed"` if the call raised an exception and so changed nothing.
         result: What the function returned, or None if the call failed.
         error: The exception that `propose()` raised for a failed call, or None.
@@ -206,11 +206,11 @@ def _arguments(call: CallRecord) -> dict[str, Any]:
     if (command := registry.get(call.name)) is not None:
         with contextlib.suppress(Exception):  # the signature has changed since, or the call has failed for this reason
             return command.arguments.receive(arguments)
-    return arguments
+    return dict(named.plain(arguments))
 
 
 def _result(encoded: bytes) -> Any:
     try:
         return decode_result(encoded)
     except TypeError:  # the command or its annotation has changed since
-        return codec.decode(encoded).value
+        return named.plain(codec.decode(encoded).value)

@@ -1,0 +1,228 @@
+"""The stored form of Enum members, dataclasses and named tuples, which keeps their names (rule: stored values).
+
+A position or an `auto()` value may mean something else in the release that reads it. The class is not stored, so that
+it can be moved or renamed. The functions are thread-safe.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import datetime
+import enum
+import inspect
+from collections.abc import Callable, Collection, Mapping
+from decimal import Decimal
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+SCALARS: Final = frozenset({type(None), bool, int, str, bytes})
+_NO_DEFAULT: Final = object()
+_CONSTANT_FACTORIES: Final = (list, tuple, dict, set, frozenset, str, bytes, int, float, bool, Decimal)
+
+
+class Mismatch(Exception):
+    """A value was stored for another signature. The message has no subject, and quotes no value."""
+
+
+# Members
+
+
+@dataclasses.dataclass(frozen=True)
+class Member:
+    """A member of an Enum."""
+
+    names: tuple[str, ...]  # a Flag has one for each named bit, and a result of `_missing_()` has none
+    value: Any = dataclasses.field(hash=False)
+    equals_value: bool  # as for Django's choices
+    unnamed_bits: int = 0
+
+
+def member_of(member: enum.Enum) -> Member:
+    equals_value = bool(member == member.value)
+    if isinstance(member, enum.Flag):
+        bits = [bit for bit in type(member) if bit in member]
+        unnamed_bits = member.value - sum(bit.value for bit in bits)
+        return Member(tuple(sorted(str(bit.name) for bit in bits)), member.value, equals_value, unnamed_bits)
+    return Member((member.name,) if member.name in type(member).__members__ else (), member.value, equals_value)
+
+
+def find_member(kind: Any, stored: Member) -> Any:
+    """Return the member of the Enum `kind` that has the stored name. Raises Mismatch."""
+    try:
+        members = [kind[name] for name in stored.names]
+        if len(members) == 1 and not stored.unnamed_bits:
+            return members[0]
+        is_flag = issubclass(kind, enum.Flag)
+        found = kind(stored.unnamed_bits if is_flag else stored.value)
+    except (KeyError, ValueError):
+        raise Mismatch(f"lacks the given member of {kind.__name__}") from None
+    if member_of(found).names or (members and not is_flag):
+        raise Mismatch(f"has another name for the given value of {kind.__name__}")
+    for member in members:
+        found |= member
+    return found
+
+
+# Records
+
+
+class Record(dict[str, Any]):
+    """The fields of a dataclass, a msgspec.Struct or a named tuple. `at_default` names those that equal a default."""
+
+    def __init__(self, fields: Mapping[str, Any], at_default: Collection[str], is_tuple: bool) -> None:
+        super().__init__(fields)
+        self.at_default = at_default
+        self.is_tuple = is_tuple
+
+
+class Default(NamedTuple):
+    """The default of a field: a value, a factory, or neither."""
+
+    value: Any = _NO_DEFAULT
+    factory: Callable[[], Any] | None = None
+
+
+def is_record_class(kind: Any) -> bool:
+    if not isinstance(kind, type) or issubclass(kind, enum.Enum | Member):
+        return False
+    is_named_tuple = issubclass(kind, tuple) and hasattr(kind, "_field_defaults")
+    return is_named_tuple or issubclass(kind, msgspec.Struct) or dataclasses.is_dataclass(kind)
+
+
+def declared_fields(kind: Any) -> dict[str, Default]:
+    if issubclass(kind, tuple):
+        named_tuple: Any = kind
+        return {name: Default(named_tuple._field_defaults.get(name, _NO_DEFAULT)) for name in named_tuple._fields}
+    is_struct = issubclass(kind, msgspec.Struct)
+    fields: Any = msgspec.structs.fields(kind) if is_struct else dataclasses.fields(kind)
+    missing = msgspec.NODEFAULT if is_struct else dataclasses.MISSING
+    return {
+        field.name: Default(
+            _NO_DEFAULT if field.default is missing else field.default,
+            None if field.default_factory is missing else field.default_factory,
+        )
+        for field in fields
+    }
+
+
+def record_of(instance: Any) -> Record:
+    declared = declared_fields(type(instance))
+    fields = {name: getattr(instance, name) for name in declared}
+    at_default = [name for name, value in fields.items() if _is_at_default(value, declared[name])]
+    return Record(fields, at_default, isinstance(instance, tuple))
+
+
+def _is_at_default(value: Any, default: Default) -> bool:
+    """A factory is called only if its result is constant, because any other may read a clock or allocate a number."""
+    factory = default.factory
+    if factory is None:
+        return is_same(value, default.value)
+    if type(value) is factory and is_record_class(factory):
+        record = record_of(value)
+        return len(record.at_default) == len(record)
+    is_literal = inspect.isfunction(factory) and not (factory.__code__.co_names or factory.__closure__)
+    return (is_literal or factory in _CONSTANT_FACTORIES) and is_same(value, factory())
+
+
+def known_fields(stored: dict[str, Any], names: Collection[str]) -> dict[str, Any]:
+    """Return the fields that are in `names`. Raises Mismatch if any other was not left at its default."""
+    for name in stored:
+        if name not in names and not (isinstance(stored, Record) and name in stored.at_default):
+            raise Mismatch(f"lacks the field {name!r}")
+    return {name: value for name, value in stored.items() if name in names}
+
+
+def new_instance(kind: Any, given: dict[str, Any]) -> Any:
+    """Fill in the defaults, and make an instance without a dataclass's `__init__()`. Raises Mismatch."""
+    fields = {}
+    for name, default in declared_fields(kind).items():
+        if name in given:
+            fields[name] = given[name]
+        elif default.factory is not None:
+            fields[name] = default.factory()
+        elif default.value is not _NO_DEFAULT:
+            fields[name] = default.value
+        else:
+            raise Mismatch(f"requires the field {name!r}")
+    if issubclass(kind, tuple):
+        return tuple.__new__(kind, fields.values())
+    if issubclass(kind, msgspec.Struct):
+        return kind(**fields)
+    instance = object.__new__(kind)
+    for name, value in fields.items():
+        object.__setattr__(instance, name, value)
+    return instance
+
+
+def attributes_of(instance: Any) -> dict[str, Any]:
+    """Return what an instance holds in its slots and its `__dict__`."""
+    slots = [name for base in type(instance).__mro__ for name in vars(base).get("__slots__", ())]
+    names = [name for name in slots if name not in ("__dict__", "__weakref__") and hasattr(instance, name)]
+    return {name: getattr(instance, name) for name in names} | getattr(instance, "__dict__", {})
+
+
+# Whole values
+
+
+def plain(stored: Any, *, strict: bool = False) -> Any:
+    """Replace each member in a decoded value with its value, and each record with a dict.
+
+    If `strict`, raise Mismatch instead where the replacement would not equal the original.
+    """
+    if type(stored) in SCALARS:
+        return stored
+    if isinstance(stored, Member):
+        if strict and not stored.equals_value:
+            raise Mismatch("is not an Enum")
+        return plain(stored.value)
+    if isinstance(stored, dict):
+        if strict and isinstance(stored, Record):
+            raise Mismatch("has no named fields")
+        return {plain(key, strict=strict): plain(item, strict=strict) for key, item in stored.items()}
+    if isinstance(stored, list | tuple | set | frozenset):
+        return type(stored)(plain(item, strict=strict) for item in stored)
+    return stored
+
+
+def is_same(first: Any, second: Any) -> bool:
+    """Like `==`, but this includes fields that are declared with `compare=False`."""
+    try:
+        return first is second or bool(first == second and canonical(first) == canonical(second))
+    except (ArithmeticError, TypeError, ValueError):  # a default may be anything, such as an array
+        return False
+
+
+def canonical(value: Any) -> Any:
+    """Return one form for all equal values, which stays the same if a class gains a field with a default."""
+    if type(value) in SCALARS:
+        return value
+    if isinstance(value, enum.Enum):
+        member = member_of(value)
+        if member.equals_value or not member.names:
+            return canonical(member.value)
+        return dataclasses.replace(member, value=None)
+    if is_record_class(type(value)):
+        record = record_of(value)
+        value = {name: item for name, item in record.items() if name not in record.at_default}
+    if isinstance(value, dict):
+        pairs = [(canonical(key), canonical(item)) for key, item in dict(value).items()]
+        return dict(sorted(pairs, key=lambda pair: repr(pair[0])))
+    for base, kind in ((list, list), (tuple, tuple), (set, frozenset), (frozenset, frozenset)):
+        if isinstance(value, base):
+            return kind(map(canonical, value))
+    return _canonical_scalar(value)
+
+
+def _canonical_scalar(value: Any) -> Any:
+    if isinstance(value, datetime.datetime) and value.utcoffset() is not None:
+        return value.astimezone(datetime.UTC) if datetime.MINYEAR < value.year < datetime.MAXYEAR else value
+    if not (isinstance(value, float | Decimal) and Decimal(str(value)).is_finite()):
+        return value
+    if -(2**63) <= value < 2**64 and value == int(value):
+        return int(value)
+    if isinstance(value, float):
+        return value
+    sign, digits, exponent = value.as_tuple()  # normalize() would round to the context's precision
+    kept = tuple(bytes(digits).rstrip(b"\0"))
+    return Decimal((sign, kept, int(exponent) + len(digits) - len(kept)))
