@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 from typing import TYPE_CHECKING
 
 from django.apps import AppConfig
+from django.core.management.base import BaseCommand
 from django.db.models.signals import pre_migrate
 
 if TYPE_CHECKING:
@@ -34,9 +36,29 @@ class RaftlogConfig(AppConfig):
         forks.pauses[forks.LOADING] = forks.Pause(_load_node, lambda: None)
         discovery.autodiscover()
         let_checks_read_locally()
+        _let_runserver_run_scheduled_calls()
         in_flight.track_requests()
         pre_migrate.connect(record_with_migrations, sender=self)
         pre_migrate.connect(track_data_migrations, sender=self)
+
+
+@functools.cache
+def _let_runserver_run_scheduled_calls() -> None:
+    """Django sends no signal when `runserver` starts, and staticfiles, Daphne and others replace that command.
+
+    Each of them checks the migrations in the process that is about to serve, and never in the autoreloader's parent.
+    """
+    check_migrations = BaseCommand.check_migrations
+
+    @functools.wraps(check_migrations)
+    def check_and_start(command: BaseCommand) -> None:
+        check_migrations(command)
+        if any(base.__module__.rpartition(".")[2].startswith("runserver") for base in type(command).__mro__):
+            from raftlog.node.runserver import run_scheduled_calls
+
+            run_scheduled_calls()
+
+    BaseCommand.check_migrations = check_and_start  # type: ignore[method-assign,assignment]
 
 
 def _local_proposer() -> Proposer:

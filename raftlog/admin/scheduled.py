@@ -21,8 +21,8 @@ from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.commands import codec, named, scheduled
 from raftlog.commands.context import EPOCH
 from raftlog.commands.registry import registry
+from raftlog.commands.schedule import cluster_time
 from raftlog.conf import load_settings
-from raftlog.utils import clock
 
 LISTED_CHARACTERS: Final = 100  # of a call's arguments, in the list
 CONFIRMED_CALLS: Final = 20  # that the confirmation page names
@@ -165,7 +165,7 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         if not request.POST.get("post"):
             return self._confirmation(request, queryset, "run_now", _("Run these calls now?"))
         self._log_action(request, queryset, "Asked to run it now.")
-        count = scheduled.run_now(queryset, clock.wall_microseconds())
+        count = scheduled.run_now(queryset, cluster_time())
         self._report(request, count, ngettext("%d call is now due.", "%d calls are now due.", count))
         return None
 

@@ -19,7 +19,7 @@ from raftlog.client.waits import Wait, WaitEvent
 from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
 from raftlog.conf import load_settings
 from raftlog.conf.aliases import is_second_alias
-from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError, WriteLockHeld
+from raftlog.exceptions import NodeUnavailable, NoLeader, NotProposed, RaftlogError, WriteLockHeld
 from raftlog.exceptions.database import (
     DatabaseMissing,
     ReadNotConfirmed,
@@ -37,6 +37,7 @@ from raftlog.utils import clock, forks
 
 TRANSACTION_SUFFIX = ":transaction"  # marks the proposal ID of a transaction, whose stored result is an ApplyResult
 OWN_COMMIT_TIMEOUT = 1.0  # seconds
+TIME_INTERVAL = 0.02  # seconds between requests for the cluster's time, while the node does not know it
 MAX_ALLOCATING = 8  # concurrent requests for keys per process; further threads wait here
 
 
@@ -120,6 +121,18 @@ class NodeLog:
         if keys is None:
             raise NotProposed(f"there are no primary keys for {key_request.table}: {reason}. Try again")
         return keys
+
+    @forks.using_node
+    @_as_transaction_errors()
+    def cluster_time(self) -> int:
+        deadline = clock.monotonic() + self.timeout
+        with Wait(WaitEvent.NODE):
+            while not (time := propose.current_session().proposer.cluster_time(self.timeout)):
+                if clock.monotonic() >= deadline:
+                    reason = f"no leader has told this host the cluster's time within {self.timeout:g} s"
+                    raise NoLeader(f"{reason}; run `manage.py raft status` for advice")
+                clock.sleep(TIME_INTERVAL)
+        return time
 
     @forks.using_node
     def make_database(self, path: str) -> None:

@@ -44,8 +44,6 @@ class NodeOffLimits(NodeUnavailable):
 class InlineProposer(Proposer, Protocol):
     """For tests: a proposer that applies each entry in the calling thread before propose() returns."""
 
-    log_time: int  # of the next entry, in microseconds since the epoch
-
     def find(self, key: bytes) -> Outcome | None:
         """Return the outcome of the entry with this key."""
 

@@ -12,6 +12,7 @@ from raftlog.client.write_lock import HeldWriteLock
 from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest
 from raftlog.raft.log.access import make_database
 from raftlog.raft.server.lease_page import Lease
+from raftlog.utils import clock
 
 
 class TransactionLog(Protocol):
@@ -55,6 +56,9 @@ class TransactionLog(Protocol):
 
     def allocate_keys(self, key_request: KeyRequest) -> AllocatedKeys:
         """Return keys from the leader's sequence. Raises TransactionNotProposed."""
+
+    def cluster_time(self) -> int:
+        """Return the cluster's present time, in microseconds since the epoch. Raises TransactionNotProposed."""
 
     def make_database(self, path: str) -> None:
         """Have the node create the missing database file. Raises DatabaseMissing."""
@@ -126,6 +130,9 @@ class InlineLog:
 
     def allocate_keys(self, key_request: KeyRequest) -> AllocatedKeys:
         raise NotImplementedError("an inline log has no leader: this call is a bug in raftlog")
+
+    def cluster_time(self) -> int:
+        return clock.wall_microseconds()
 
     def make_database(self, path: str) -> None:
         """Create the file directly, because there is no node to do that."""

@@ -115,7 +115,7 @@ class Command(CommandFunction, Generic[P, R]):
                 returns the recorded result instead of being applied.
             idempotency_scope: A namespace for the key, of up to 200 characters.
             run_after: The cluster's time from which the call may run, as an aware datetime or as a timedelta. A
-                timedelta counts from `context.now` inside a command, and otherwise from this host's clock.
+                timedelta counts from `context.now` inside a command, and otherwise from the cluster's present time.
             key: 1 to 200 printable characters. The call replaces this command's waiting or failed call with the same
                 key, and `cancel()` finds the call by that key.
 

@@ -10,7 +10,9 @@ from django.db import connections
 from django.utils import timezone
 
 from raftlog.apply.introspection import is_inside_transaction
-from raftlog.client.propose import inline_proposer, limits
+from raftlog.apply.port import BackendPort
+from raftlog.client.node_log import log_for
+from raftlog.client.propose import limits
 from raftlog.commands.context import EPOCH, time_of_call
 from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.commands.registry import CommandFunction
@@ -31,10 +33,11 @@ def schedule(
     from raftlog.commands import scheduled  # `@command` is imported before the models can be
 
     alias, _, max_bytes, *_ = limits()
-    body, due_at = command.encode(arguments, max_bytes), _log_time_of(run_after or datetime.timedelta())
+    body = command.encode(arguments, max_bytes)
     if key is not None:
         _check_key(key)
     _refuse_other_transaction(alias, command.name)
+    due_at = _log_time_of(run_after or datetime.timedelta())
     scheduled.store(alias, command.name, body, due_at, key, key_namespace())
 
 
@@ -50,7 +53,7 @@ def cancel(command: CommandFunction, key: str) -> bool:
 
 def _log_time_of(run_after: RunAfter) -> int:
     if isinstance(run_after, datetime.timedelta):
-        run_after = EPOCH + _now() * _MICROSECOND + run_after
+        run_after = EPOCH + cluster_time() * _MICROSECOND + run_after
     if not isinstance(run_after, datetime.datetime):
         raise InvalidArguments(f"run_after is {run_after!r}; pass a datetime or a timedelta")
     if run_after.year not in _YEARS:
@@ -62,10 +65,12 @@ def _log_time_of(run_after: RunAfter) -> int:
     return (run_after - EPOCH) // _MICROSECOND
 
 
-def _now() -> int:
-    """Return the cluster's time if this thread knows it, and otherwise this host's."""
-    inline = inline_proposer()
-    return time_of_call.get() or (inline.log_time if inline is not None else clock.wall_microseconds())
+def cluster_time() -> int:
+    """Return the cluster's present time, in microseconds since the epoch. Raises TransactionNotProposed."""
+    alias = limits().alias
+    if not isinstance(connections[alias], BackendPort):  # a stock ENGINE, as in some projects' tests, has no cluster
+        return clock.wall_microseconds()
+    return time_of_call.get() or log_for(alias).cluster_time()
 
 
 def _check_key(key: str) -> None:

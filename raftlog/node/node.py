@@ -97,7 +97,7 @@ class Node:
         channel_factory: creates connections to peers, instead of WebSockets.
         keeps_backups: whether to make backups and archive entries as configured in the settings.
         worker: runs the commands, instead of a thread of this process.
-        runs_scheduled_calls: False for a process that acts as the node only while it writes.
+        runs_scheduled_calls: False for a process that acts as the node only while it writes, other than `runserver`.
     """
 
     # Creates connections to peers. The demo substitutes a class that can delay messages.

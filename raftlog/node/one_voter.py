@@ -75,6 +75,7 @@ class HostProposer:
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self.may_become_node = True  # otherwise all calls wait for `raft run`
+        self.runs_scheduled_calls = False  # whether a node in this process does; see runserver.py
         self._client = connect(self.settings)
         self._start_over()
 
@@ -172,6 +173,14 @@ class HostProposer:
             self._client.confirm_primary(timeout, done)
         else:
             done(0, "")
+
+    def cluster_time(self, timeout: float) -> int:
+        """See ports.Proposer."""
+        use = object()
+        try:
+            return self._service_for(use, timeout).cluster_time(timeout)
+        finally:
+            self._write_lock_is_over(use)
 
     def read_lease(self) -> Lease | None:
         """See ports.Proposer. A node in this process is too short-lived to need one."""
@@ -385,7 +394,7 @@ class HostProposer:
         """Start the node, or return None if `raft run` took over the queue, the queue expired, or a fork is pending."""
         from raftlog.node.node import Node  # most processes are only clients of `raft run`
 
-        node = Node(self.settings, runs_scheduled_calls=False)
+        node = Node(self.settings, runs_scheduled_calls=self.runs_scheduled_calls)
         return node if node.start_or_wait(self._keep_waiting, self._refuse_several_voters) else None
 
     def _refuse_several_voters(self, raft: Raft) -> None:
@@ -456,7 +465,8 @@ class HostProposer:
         """Decide whether the node must stop now. If so, queue new proposals and wait for outstanding answers."""
         with self._changed:
             now = clock.monotonic()
-            in_use = self._outstanding > 0 or bool(self._write_locks)
+            has_calls = bool(node.service.state.proposals.calls)  # a scheduled call has no caller who waits
+            in_use = self._outstanding > 0 or bool(self._write_locks) or has_calls
             idle = 0.0 if in_use else now - self._used_at
             self._gives_way = is_wanted and stay > SHORTEST_STAY
             self._changed.notify_all()

@@ -163,6 +163,10 @@ class NodeRequests:
     def _is_being_applied(self, arguments: dict[str, Any]) -> bool:
         return self._server.is_being_applied(arguments["key"])
 
+    def cluster_time(self, client: object, arguments: dict[str, Any], done: Callable[[Any], None]) -> None:
+        """A deferred request, so that a transaction does not wait behind the slow requests of the thread pool."""
+        done(self._state.cluster_time())
+
     def read_index(self, client: object, arguments: dict[str, Any], done: Callable[[Any], None]) -> None:
         """A deferred request: `done` is called later, once the leader has confirmed the index."""
         self._server.read_here(

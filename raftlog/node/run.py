@@ -165,7 +165,7 @@ def _inbound(node: Node, answers: NodeRequests, requests: dict[str, Request]) ->
         on_hello=node.was_connected,
         refusals=node.refusals,
         requests=node.requests() | requests_of(answers) | requests,
-        deferred_requests={"read_index": answers.read_index} | deferred,
+        deferred_requests={"read_index": answers.read_index, "cluster_time": answers.cluster_time} | deferred,
         client_gone=client_gone,
     )
 

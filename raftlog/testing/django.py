@@ -43,6 +43,12 @@ class RaftInlineMixin:
         self.raft_inline.reset()
         super().setUp()  # type: ignore[misc]
 
+    def doCleanups(self) -> Any:
+        try:
+            return super().doCleanups()  # type: ignore[misc]
+        finally:
+            self.raft_inline.reset()  # the next test's setUp() may not call super()
+
 
 class RaftInlineTestCase(RaftInlineMixin, TestCase):
     """A TestCase in which commands can be proposed."""

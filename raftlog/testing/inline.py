@@ -42,6 +42,7 @@ from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, OPEN_SESS
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.raft.server.calls import Call
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
+from raftlog.testing.frozen_clock import FrozenClock
 from raftlog.testing.worker_thread import WorkerThread
 from raftlog.utils import clock
 
@@ -65,7 +66,8 @@ class Proposed(NamedTuple):
 class Inline:
     """A context manager that applies commands immediately. Use one at a time, from one thread at a time.
 
-    Log time (`context.now`) stands still unless you call travel() or reset(). Scheduled calls run only in travel().
+    `context.now` and `timezone.now()` are the same time, which stands still unless you call travel() or reset().
+    Scheduled calls run only in travel().
 
     Args:
         alias: The alias of the replicated database. Defaults to RAFTLOG["DATABASE"].
@@ -78,7 +80,7 @@ class Inline:
         self.alias = alias or limits().alias
         self.entries: list[Proposed] = []
         self._logged_calls: list[LoggedCall] = []
-        self.log_time = self._began_at = clock.wall_microseconds()
+        self._clock = FrozenClock()
         self._last_index = 0  # of the last command started, if any; reset() keeps this and `_results`
         self._results: dict[bytes, Outcome] = {}  # by proposal key
         # Failures for upcoming proposals: the exception, and whether the command is applied anyway.
@@ -90,6 +92,7 @@ class Inline:
 
     def __enter__(self) -> Inline:
         port_of(connections[self.alias])  # raises unless the database has a raftlog ENGINE
+        self._stop_clock()
         if not log_for(self.alias).is_inline:  # the test has made its own database
             self._entered.enter_context(log_replaced(self.alias, InlineLog()))
         self._entered.enter_context(proposing_to(self, inline=self))
@@ -100,6 +103,13 @@ class Inline:
     def __exit__(self, *_: object) -> None:
         self._entered.close()
 
+    def _stop_clock(self) -> None:
+        self._entered.enter_context(self._clock)
+
+    @property
+    def log_time(self) -> int:
+        return clock.wall_microseconds()
+
     # For tests
 
     @property
@@ -108,13 +118,14 @@ class Inline:
         return _EPOCH + datetime.timedelta(microseconds=self.log_time)
 
     def travel(self, seconds: float | datetime.timedelta) -> datetime.datetime:
-        """Move log time forward, and return the new value of `now`.
+        """Move `context.now` and `timezone.now()` forward, and return the new value of `now`.
 
         Each scheduled call that becomes due on the way runs at its own time, and is added to `entries`. That includes
         the calls that those schedule. `travel(0)` runs the calls that are due already.
 
         Raises:
             ValueError: `seconds` is negative.
+            RuntimeError: A library other than time-machine has replaced the clock.
         """
         if isinstance(seconds, datetime.timedelta):
             seconds = seconds.total_seconds()
@@ -122,9 +133,9 @@ class Inline:
             raise ValueError(f"cannot advance log time by {seconds} s, because it never goes back. Pass 0 or more")
         end = self.log_time + round(seconds * 1_000_000)
         while self._has_scheduled_calls() and (due_at := scheduled.next_time(self.alias)) <= end:
-            self.log_time = max(self.log_time, int(due_at))
+            self._clock.advance_to(int(due_at))
             self._run_scheduled(*scheduled.due_calls(self.alias, self.log_time, limit=1))
-        self.log_time = end
+        self._clock.advance_to(end)
         return self.now
 
     def fail_next(self, failure: type[Exception] | Exception, *, applied: bool = False, times: int = 1) -> None:
@@ -157,8 +168,8 @@ class Inline:
                 self._failures.append((made, applied))
 
     def reset(self) -> None:
-        """Clear the entries and pending failures, and reset log time, for another test on the same data."""
-        self.log_time = self._began_at
+        """Clear the entries and pending failures, and reset the clock, for another test on the same data."""
+        self._clock.reset()
         self.entries.clear()
         self._logged_calls.clear()
         self._failures.clear()
@@ -211,6 +222,9 @@ class Inline:
 
     def confirm_primary(self, timeout: float, done: Callable[[int, str], None]) -> None:
         done(0, "")
+
+    def cluster_time(self, timeout: float) -> int:
+        return self.log_time
 
     def read_lease(self) -> None:
         return None
@@ -277,11 +291,13 @@ class Inline:
 class DefaultInline(Inline):
     """Applies commands in tests that request no fixture. Any thread may propose, and log time follows the clock."""
 
+    def _stop_clock(self) -> None:
+        """Leave the clock to the test."""
+
     @contextmanager
     def _running_calls(self) -> Iterator[None]:
         # A test's open transaction may hold the write lock for which another thread's command is waiting.
         with nullcontext() if connections[self.alias].in_atomic_block else self._lock:
-            self.log_time = max(self.log_time, clock.wall_microseconds())
             yield
             self.entries.clear()
             self._logged_calls.clear()

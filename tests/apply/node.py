@@ -93,6 +93,9 @@ class OneNode:
     def note_hooks_ended(self, key):
         self._hook_waiters.release(key)
 
+    def cluster_time(self, timeout):
+        return self.log_time
+
     def read_lease(self):
         return None
 

@@ -4,10 +4,13 @@ import datetime
 import threading
 
 import pytest
+import time_machine
 from django.db import transaction
 
 import raftlog
+from raftlog.client.node_log import log_for
 from raftlog.commands import scheduled
+from raftlog.exceptions.database import TransactionNotProposed
 from raftlog.models import ScheduledCall
 from raftlog.node.worker import scheduler
 from tests.apply.warehouse.commands import add_item, take
@@ -41,6 +44,24 @@ def test_an_earlier_call_from_a_follower_wakes_the_scheduler_and_a_waiting_one_c
     monkeypatch.setattr(scheduled, "_waiting", lambda alias: queried.set())
     assert not queried.wait(0.3)
     assert cluster.wait_applied() == index
+
+
+def test_a_single_voter_runs_the_calls_that_are_due_by_its_corrected_clock(raft_cluster):
+    raft_cluster(nodes=1)
+    add_item.with_options(run_after=LATER).schedule(name="later")
+    with time_machine.travel(LATER):
+        wait_until(Item.objects.exists)
+
+
+def test_a_host_that_has_heard_from_no_leader_does_not_use_its_own_clock(raft_cluster, monkeypatch):
+    cluster = raft_cluster(nodes=3)
+    for name in "abc":
+        cluster.kill(name)
+    cluster.restart("a")
+    with cluster.on("a"):
+        monkeypatch.setattr(log_for("default").of_this_thread, "timeout", 0.1)
+        with pytest.raises(TransactionNotProposed, match="the cluster's time"):
+            add_item.with_options(run_after=SOON).schedule(name="soon")
 
 
 def test_a_new_leader_runs_each_call_once(raft_cluster):

@@ -87,6 +87,21 @@ def test_a_leader_whose_clock_is_an_hour_ahead_hands_over_and_takes_nothing_alon
         assert abs(clocks.log_time_error(node_id)) < 1
 
 
+@pytest.mark.parametrize("error", [-HOUR, 87_660 * HOUR])
+def test_a_delay_counts_from_the_time_of_the_cluster_on_a_host_that_restarts_with_a_wrong_clock(clocks, error):
+    host = clocks.cluster.followers[0]
+    host.stop()
+    clocks.set(**{host.node_id: error})
+    host.start()
+    began = time.time()
+    host.shell(
+        "import datetime; from tests.processes.frail.commands import what_time; "
+        "what_time.with_options(run_after=datetime.timedelta(days=1), key='k').schedule()"
+    )
+    [(run_after,)] = host.query("SELECT run_after FROM raftlog_scheduledcall")
+    assert began - 1 < run_after / 1e6 - 24 * HOUR < time.time() + 1
+
+
 def test_log_time_that_a_majority_took_along_is_set_back(clocks):
     cluster = clocks.cluster
     clocks.set(a=HOUR, b=HOUR, c=HOUR)

@@ -10,6 +10,7 @@ from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
 from django.db import IntegrityError, connection, connections, transaction
 from django.test import TestCase
+from django.utils import timezone
 
 import raftlog
 from raftlog import command
@@ -411,6 +412,7 @@ def test_travel_runs_each_scheduled_call_at_its_own_time(vendor, replicated_sqli
         if not left:
             raise OutOfStock
         ticks.with_options(run_after=datetime.timedelta(seconds=10)).schedule(left - 1)
+        assert timezone.now() == context.now
         return context.now
 
     ticks = new_command(tick, takes_context=True)

@@ -264,6 +264,9 @@ class AttachedNode:
     def note_hooks_ended(self, key: bytes) -> None:
         self._nodes.client(self._nodes.pinned).note_hooks_ended(key)
 
+    def cluster_time(self, timeout: float) -> int:
+        return self._nodes.client(self._nodes.pinned).cluster_time(timeout)
+
     def read_lease(self) -> Lease | None:
         return self._nodes.client(self._nodes.pinned).read_lease()
 

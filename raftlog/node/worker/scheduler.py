@@ -138,7 +138,7 @@ def warn_that_nothing_is_scheduled(server: RaftServer) -> None:
 
     def warn() -> None:
         server.state.entry_watch = None
-        text = "scheduled calls are stored, but they run only while `manage.py raft run` does. Start it"
+        text = "scheduled calls are stored, but they run only while `manage.py raft run` or `runserver` does. Start one"
         fields = log_fields("commands_held_up", node=server.state.raft.node_id, reason="no node is running")
         server.state.monitor.outside(lambda: logger.warning(text, extra=fields))
 

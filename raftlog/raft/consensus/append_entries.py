@@ -17,6 +17,7 @@ import msgspec
 from raftlog.exceptions import InvalidEntry, LeaderBusy, Overloaded, ProtocolViolation
 from raftlog.raft.consensus import (
     clocks,
+    cluster_time,
     heartbeats,
     install_snapshot,
     membership,
@@ -182,6 +183,7 @@ def _build(
         recovery_index=progress.recovery_index,
         removed_index=removal.removed_index(state, peer),
         majority_time=clocks.time_at(state.majority_offset, now),
+        cluster_time=cluster_time.of_leader(state, now),
         apply_limit=primary.limit_for_followers(state),
         epoch=primary.leader_epoch(state),
         lease=None if is_commit_notice else read_leases.grant(state, peer, progress, last_index, now),
@@ -228,6 +230,7 @@ def receive_append_entries(state: ServerState, message: AppendEntries, now: floa
         return
     heartbeats.follow(state, message, now)
     clocks.record_majority_time(state, message.majority_time, now)
+    cluster_time.record(state, message.cluster_time, now)
     primary.learn_limit(state, message.apply_limit, message.leader_commit)
     state.stated_epoch = message.epoch
     # 2. "Reply false if log doesn't contain an entry at prevLogIndex whose term matches prevLogTerm (§5.3)"

@@ -6,12 +6,13 @@ Log time follows the majority's time (clocks.py), so that no single clock can mo
 - Within a term log time advances with the monotonic clock and is steered towards the majority's time, running up to 10%
   faster or 50% slower. Setting a clock therefore never makes client sessions and locks expire all at once.
 - Log time may be far behind after a majority of wrong clocks were corrected. Only a new leader may jump forward, so the
-  leader transfers leadership (priority.py). A single voter has nobody to confirm the time, so that voter only steers.
+  leader transfers leadership (priority.py). A single voter steps down instead, and elects itself for a new term.
 - If log time is far ahead, an operator can set log time back with a special entry.
 """
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from raftlog.exceptions import NotProposed
@@ -19,6 +20,7 @@ from raftlog.raft.consensus import clocks
 from raftlog.raft.consensus.entries import TIME_SET_BACK_PAYLOAD
 from raftlog.raft.consensus.quorum import majority_of
 from raftlog.raft.consensus.server_state import ServerState
+from raftlog.raft.consensus.timing import may_lead
 
 # Seconds of correction for each second. Forward, this makes locks expire earlier (contrib/locks/lease.py).
 MAX_STEERING: Final = 0.1
@@ -28,19 +30,23 @@ MAX_BRAKING: Final = 0.5
 def next_log_time(state: ServerState, now: float) -> int:
     """The log time for entries that this leader appends now, never below that of the last entry. Raises NotLeader."""
     leadership = state.must_lead()
-    majority_time = clocks.majority_time(state, now)
+    leadership.log_time = steered_towards(state, clocks.majority_time(state, now), now)
+    leadership.log_time_at = now
+    return leadership.log_time
+
+
+def steered_towards(state: ServerState, majority_time: int, now: float) -> int:
+    """Return this leader's log time at `now`, without recording it."""
+    leadership = state.as_leader
     if not leadership.log_time:
         # The previous leader may have known the time better: one clock of the voters that elected this server may be
         # behind.
-        known_before = clocks.time_at(state.majority_offset, now)
-        leadership.log_time = max(majority_time, known_before)
+        time = max(majority_time, clocks.time_at(state.majority_offset, now))
     else:
         elapsed = int((now - leadership.log_time_at) * 1_000_000)
-        error = majority_time - (leadership.log_time + elapsed)
-        leadership.log_time += elapsed + max(-int(elapsed * MAX_BRAKING), min(int(elapsed * MAX_STEERING), error))
-    leadership.log_time = max(leadership.log_time, state.log.last_log_time)
-    leadership.log_time_at = now
-    return leadership.log_time
+        time = leadership.log_time + elapsed
+        time += max(-int(elapsed * MAX_BRAKING), min(int(elapsed * MAX_STEERING), majority_time - time))
+    return max(time, state.log.last_log_time)
 
 
 def set_back(state: ServerState, now: float) -> int:
@@ -78,4 +84,15 @@ def is_late(state: ServerState, now: float) -> bool:
     if leadership is None or not leadership.log_time:
         return False
     log_time = leadership.log_time + int((now - leadership.log_time_at) * 1_000_000)
-    return clocks.time_at(state.majority_offset, now) - log_time > clocks.MAX_CLOCK_ERROR
+    offset = state.wall_offset if _is_only_voter(state) else state.majority_offset
+    return clocks.time_at(offset, now) - log_time > clocks.MAX_CLOCK_ERROR
+
+
+def new_term_deadline(state: ServerState) -> float:
+    """When a single voter needs a tick() to step down because its log time is late, or inf."""
+    is_due = _is_only_voter(state) and is_late(state, state.latest_now) and may_lead(state)
+    return state.latest_now if is_due else inf
+
+
+def _is_only_voter(state: ServerState) -> bool:
+    return state.configuration.voters == (state.node_id,) and not state.configuration.is_joint

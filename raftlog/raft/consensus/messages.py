@@ -99,6 +99,8 @@ class AppendEntries(Message, frozen=True, tag="ae"):
     # Whether the message is sent only for `leader_commit`. Such a message is then not acknowledged, and neither grants
     # nor ends a lease. If the message is lost, a heartbeat repeats the index.
     is_commit_notice: bool = False
+    # The leader's estimate of the present time, in microseconds since the epoch (cluster_time.py); 0: not known.
+    cluster_time: int = 0
 
 
 class AppendEntriesResponse(Message, frozen=True, tag="aer"):

@@ -21,6 +21,7 @@ from raftlog.exceptions import ProtocolViolation
 from raftlog.raft.consensus import (
     append_entries,
     clocks,
+    cluster_time,
     commit,
     install_snapshot,
     log_time,
@@ -132,6 +133,8 @@ class Raft(ServerState):
                 roles.become_follower(self, self.current_term, "", now, reason)
             elif now >= timeout_now.reelection_deadline(self):
                 timeout_now.stand_for_reelection(self, now)
+            elif now >= log_time.new_term_deadline(self):
+                self.resign(now, "log time is far behind the clock, which a new term will correct")
         elif now >= self.election_deadline:
             reason = "lost the connection to the leader" if self.suspected_at > -inf else WHY_CAMPAIGN[self.role]
             request_vote.start_pre_vote(self, now, reason)
@@ -179,6 +182,7 @@ class Raft(ServerState):
     # Log time
 
     set_wall_clock = clocks.set_wall_clock
+    estimate_cluster_time = cluster_time.estimate
     next_log_time = log_time.next_log_time
     set_log_time_back = log_time.set_back
 
@@ -197,11 +201,12 @@ class Raft(ServerState):
 
     @property
     def change_deadline(self) -> float:
-        """When a leader needs a tick() for a membership change, a leadership transfer or a read lease, or inf."""
+        """When a leader needs a tick() for a membership change, a transfer, a new term or a read lease, or inf."""
         return min(
             membership.change_deadline(self),
             priority.handover_deadline(self),
             timeout_now.reelection_deadline(self),
+            log_time.new_term_deadline(self),
             read_leases.next_expiry(self),
         )
 

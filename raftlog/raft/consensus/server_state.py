@@ -262,6 +262,9 @@ class ServerState:
         # How far the host's wall clock is ahead of its monotonic one, in microseconds; 0: not known. `majority_offset`
         # is the same for the majority's time, as the newest leader knew that time. Changes: clocks.py.
         self.wall_offset = self.majority_offset = 0
+        # The same for a leader's estimate of the cluster's time, and that leader's term. Changes: cluster_time.py.
+        self.cluster_offset = self.cluster_offset_term = 0
+        self.last_estimate = 0  # what cluster_time.estimate() has last returned
 
         # When an election is due; inf if this server may not campaign, or leads.
         # Changes: timing.py, start_pre_vote(), become_leader(), learn_removal().

@@ -430,6 +430,13 @@ class ConsensusState(LogWriter):
         self.raft.set_wall_clock(self._wall_clock(), now)
         return self.raft.next_log_time(now)
 
+    def cluster_time(self) -> int:
+        """See ports.Proposer. Monitor: takes it."""
+        with self.monitor:
+            now = self.monitor.monotonic()
+            self.raft.set_wall_clock(self._wall_clock(), now)
+            return self.raft.estimate_cluster_time(now)
+
     # The state machine thread
 
     def applied(self, index: int, outcomes: list[ports.Outcome]) -> None:

@@ -299,6 +299,13 @@ class Proposer(Protocol):
         Only PostgreSQL's transactions call this. The epoch 0 is always a safe answer (rule: primary first).
         """
 
+    def cluster_time(self, timeout: float) -> int:
+        """Return the node's estimate of the cluster's present time, in microseconds since the epoch.
+
+        Returns 0 if the node has yet to hear from a leader. Waits for the node for up to `timeout` seconds, and then
+        raises NodeUnavailable.
+        """
+
     def read_lease(self) -> Lease | None:
         """Return this host's read lease if it holds one now. Does not block, and sends no message."""
 

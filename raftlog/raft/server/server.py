@@ -426,6 +426,10 @@ class RaftServer:
         deadline = self.state.monitor.monotonic() + timeout
         self.state.read(deadline, done, accepts_lease=accepts_lease, is_for_primary=is_for_primary)
 
+    def cluster_time(self, timeout: float) -> int:
+        """See ports.Proposer. Monitor: takes it."""
+        return self.state.cluster_time()
+
     def read_lease(self) -> Lease | None:
         """See ports.Proposer. Monitor: not needed."""
         return self.state.lease.page.read()

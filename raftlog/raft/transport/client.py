@@ -237,6 +237,10 @@ class NodeClient:
         message = Request(next(self._ids), "read_index", arguments)
         self._submit(message, PendingRequest(answered, clock.monotonic() + timeout, message))
 
+    def cluster_time(self, timeout: float) -> int:
+        """See ports.Proposer."""
+        return int(self.request("cluster_time", {}, timeout, waits=True))
+
     def read_lease(self) -> Lease | None:
         """See ports.Proposer. There is none before the node's first answer, or once the connection is lost."""
         connection = self._connection

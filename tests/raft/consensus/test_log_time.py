@@ -35,6 +35,17 @@ def test_log_time_follows_a_jump_of_the_clocks_at_a_limited_rate(alone):
     assert log_time(alone, "a") == pytest.approx(began + 16 * SECOND, abs=10)
 
 
+@pytest.mark.parametrize(("jump", "new_terms"), [(HOUR, 1), (SECOND, 0)])
+def test_a_single_voter_begins_a_new_term_if_its_clock_is_set_far_forward(alone, jump, new_terms):
+    began, term = log_time(alone, "a"), alone.leader.current_term
+    set_clock(alone, "a", jump)
+    assert log_time(alone, "a") == began
+    assert alone.leader.estimate_cluster_time(alone.now) == began + jump
+    alone.run(20.0, step=0.1)
+    assert alone.leader.current_term == term + new_terms
+    assert log_time(alone, "a") == pytest.approx(true_time(alone) + jump, abs=1_000)
+
+
 def test_log_time_that_is_ahead_is_right_again_after_twice_that_time(alone):
     set_clock(alone, "a", 60 * SECOND)
     log_time(alone, "a")

@@ -93,6 +93,9 @@ class NodeConnection:
     def note_hooks_ended(self, key: bytes) -> None:
         """No simulated caller waits."""
 
+    def cluster_time(self, timeout: float) -> int:
+        return self._node.state.cluster_time() if self._node.is_up else 0
+
     def read_lease(self) -> Lease | None:
         return self._page.read() if self._page is not None else None
 

@@ -1,0 +1,78 @@
+"""Lets `runserver` run the scheduled calls of a cluster with one member, without `raft run`.
+
+The serving process acts as the node only while it needs one (one_voter.py), so that other management commands can have
+the data directory. A thread therefore polls the table, and starts the node when a call is due. The autoreloader
+replaces the whole process, so calls run the edited code.
+"""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import threading
+from contextlib import closing
+from math import inf
+from typing import Final
+
+from django.db import Error, connections
+
+from raftlog.apply.introspection import has_table
+from raftlog.apply.metadata.tables import ScheduledCall
+from raftlog.client.node_log import log_for
+from raftlog.client.propose import limits
+from raftlog.commands import scheduled
+from raftlog.exceptions import RaftlogError
+from raftlog.node.local_proposer import local_proposer
+from raftlog.node.one_voter import IDLE_TIME, HostProposer
+from raftlog.raft.log.markers import ALONE, is_marked
+from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+from raftlog.utils.redaction import error_without_values
+from raftlog.utils.staleness import local_reads
+
+logger = logging.getLogger("raftlog.commands")
+
+POLL_INTERVAL: Final = 1.0  # seconds between two queries at most, because other processes schedule calls too
+
+
+def run_scheduled_calls() -> None:
+    """Run calls when they are due, until this process exits. Does nothing for the database of `testserver`."""
+    if log_for(limits().alias).is_inline:
+        return
+    host = local_proposer()
+    if not isinstance(host, HostProposer) or host.runs_scheduled_calls:
+        return
+    host.runs_scheduled_calls = True
+    host.leave()  # a node that is running already has no scheduler
+    exiting = threading.Event()
+    atexit.register(exiting.set)
+    threading.Thread(target=_poll, args=(host, exiting), name="raftlog-runserver", daemon=True).start()
+
+
+def _poll(host: HostProposer, exiting: threading.Event) -> None:
+    pause, has_warned = 0.0, False
+    while not exiting.wait(pause):
+        try:
+            pause = min((_next_time(host) - clock.wall_microseconds()) / 1e6, POLL_INTERVAL)
+            if pause <= 0 and not exiting.is_set():
+                host.cluster_time(limits().timeout)  # any request starts the node, or keeps it running
+                pause = IDLE_TIME / 3
+            has_warned = False
+        except (Error, RaftlogError) as error:
+            if not has_warned:
+                reason = error_without_values(f"{type(error).__name__}: {error}")
+                text = "cannot run the scheduled calls, retrying: %s. If this continues, run `manage.py raft run`"
+                fields = log_fields("commands_held_up", node=host.settings.node_id, reason=reason)
+                logger.warning(text, reason, extra=fields)
+            pause, has_warned = POLL_INTERVAL, True
+
+
+def _next_time(host: HostProposer) -> float:
+    """Return the time of the earliest call that this process has to run, or inf."""
+    if not is_marked(host.settings.data_dir, ALONE) or host.has_raft_run():
+        return inf
+    # The connection does not stay open, because a developer may drop the database while the server is running.
+    with local_reads(), closing(connections[host.settings.database]) as connection:
+        # With DEBUG, polling would flood the log of queries.
+        connection.make_debug_cursor = connection.make_cursor  # type: ignore[method-assign,assignment]
+        return scheduled.next_time(connection.alias) if has_table(connection, ScheduledCall._meta.db_table) else inf

@@ -1,0 +1,38 @@
+"""The wall clock of a test that runs commands inline. Times are microseconds since the epoch."""
+
+from __future__ import annotations
+
+import datetime
+
+from raftlog.utils import clock
+
+
+class FrozenClock:
+    """A context manager that stops this process's wall clock with time-machine."""
+
+    def __enter__(self) -> FrozenClock:
+        import time_machine  # it imports pytest, which most runs of `manage.py test` do not need
+
+        # time-machine would also change the process's time zone for a datetime, and a float is not exact.
+        self._seconds, self._microseconds = divmod(clock.wall_microseconds(), 1_000_000)
+        self._travel = time_machine.travel(self._seconds, tick=False)
+        self._traveller = self._travel.start()
+        self._travellers = time_machine.traveller_stack
+        self.reset()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._travel.stop()
+
+    def reset(self) -> None:
+        """Go back to the time at which the clock was stopped."""
+        self._traveller.move_to(self._seconds)
+        self._traveller.shift(datetime.timedelta(microseconds=self._microseconds))
+
+    def advance_to(self, time: int) -> None:
+        """Move the clock to `time`, unless it is later already. Raises RuntimeError if the clock does not follow."""
+        step = max(time - clock.wall_microseconds(), 0)
+        # If the test uses time-machine too, only the innermost traveller has an effect.
+        self._travellers[-1].shift(datetime.timedelta(microseconds=step))
+        if clock.wall_microseconds() < time:
+            raise RuntimeError("travel() cannot move a clock that another library has replaced. Use time-machine")
