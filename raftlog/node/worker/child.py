@@ -74,6 +74,7 @@ class CallWatch:
         self.is_interrupted = False
         self._progress = progress
         self._running: tuple[RunningCall, GroupPort] | None = None  # the heartbeat thread reads this too
+        self._calls_thread = threading.get_ident()
         self._stopping = threading.Event()
         signal.signal(TIME_LIMIT_SIGNAL, self._on_signal)
         # These write the stack from C, so they work even if a function never returns to the interpreter.
@@ -113,5 +114,8 @@ class CallWatch:
         while not self._stopping.wait(HEARTBEAT_INTERVAL):
             self._progress.beat()
             if (running := self._running) is not None and running[0].is_overdue(HEARTBEAT_INTERVAL):
+                # If the node is stalled, the cancelled statement's error must not pass for the function's own.
+                if not self.is_interrupted:
+                    signal.pthread_kill(self._calls_thread, TIME_LIMIT_SIGNAL)
                 with contextlib.suppress(Exception):  # the connection may have been closed
                     running[1].interrupt()

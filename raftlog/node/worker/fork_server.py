@@ -3,11 +3,15 @@
 A worker therefore starts within milliseconds, and has the code that the node was started with, even after a release
 has replaced the files. The fork server kills its workers when the node's process ends, however that happens, because a
 command in an endless loop would otherwise keep its locks.
+
+If the fork server itself is killed, its workers are killed too, and the node stops. The node cannot fork another one,
+because it has threads by then, and a newly started program might load another release.
 """
 
 from __future__ import annotations
 
 import contextlib
+import ctypes
 import os
 import signal
 import socket
@@ -15,6 +19,7 @@ import struct
 import sys
 import traceback
 from collections.abc import Callable
+from multiprocessing.connection import wait
 from typing import Final, NoReturn
 
 from django.db import connections
@@ -25,6 +30,7 @@ from raftlog.utils import forks
 _NUMBER: Final = struct.Struct("=q")  # each request and each response is one
 _START: Final = 0  # any other request is the ID of a process to end
 _MAX_DESCRIPTORS: Final = 8
+_PR_SET_PDEATHSIG: Final = 1
 
 
 class ForkServer:
@@ -36,6 +42,7 @@ class ForkServer:
 
     def __init__(self, main: Callable[[list[int]], None]) -> None:
         _close_database_connections()
+        self._workers: set[int] = set()
         self._socket, theirs = socket.socketpair()
         forks.in_child(self._socket.close)  # so that no other process hides the node's end
         with theirs:
@@ -46,6 +53,7 @@ class ForkServer:
         pid = self._request(_START, descriptors)
         if pid < 0:
             raise OSError(-pid, os.strerror(-pid))
+        self._workers.add(pid)
         return pid
 
     def end(self, pid: int) -> int:
@@ -55,21 +63,41 @@ class ForkServer:
 
         Until this call, no other process can get the worker's ID.
         """
-        return self._request(pid, [])
+        code = self._request(pid, [])
+        self._workers.remove(pid)
+        return code
+
+    def check(self) -> None:
+        """Check that the fork server still runs, without waiting."""
+        if wait([self._socket], 0):  # between requests, there is nothing to read but the end of the connection
+            self._fail()
 
     def close(self) -> None:
         """End the fork server and all workers."""
         self._socket.close()
-        with contextlib.suppress(ChildProcessError):
+        with contextlib.suppress(ChildProcessError, ProcessLookupError):
+            self._resume()
             os.waitpid(self._pid, 0)
 
     def _request(self, number: int, descriptors: list[int]) -> int:
         try:
+            self._resume()
             socket.send_fds(self._socket, [_NUMBER.pack(number)], descriptors)
             response: int = _NUMBER.unpack(self._socket.recv(_NUMBER.size, socket.MSG_WAITALL))[0]
-        except (OSError, struct.error) as error:
-            raise NodeUnavailable(f"process {self._pid}, which starts command workers, has ended") from error
+        except (OSError, struct.error):
+            self._fail()
         return response
+
+    def _resume(self) -> None:
+        """The node would wait forever for a fork server that somebody has suspended."""
+        os.kill(self._pid, signal.SIGCONT)
+
+    def _fail(self) -> NoReturn:
+        """Only Linux has killed the workers already, and even there not the programs that they have started."""
+        while self._workers:
+            with contextlib.suppress(OSError):
+                os.killpg(self._workers.pop(), signal.SIGKILL)
+        raise NodeUnavailable(f"process {self._pid}, which starts command workers, has ended")
 
 
 def _close_database_connections() -> None:
@@ -112,6 +140,7 @@ def _flush() -> None:
 
 def _serve(node: socket.socket, main: Callable[[list[int]], None]) -> None:
     os.setsid()  # Ctrl-C is for the node, which first lets its worker finish
+    _signal_at_parents_end(signal.SIGCONT)  # a suspended process would not notice the end of the connection
     os.environ.pop("NOTIFY_SOCKET", None)
     for number in (signal.SIGTERM, signal.SIGINT):  # systemd sends the first to all processes of the service
         signal.signal(number, lambda *_: None)  # unlike SIG_IGN, a handler is not inherited by the programs they run
@@ -128,7 +157,12 @@ def _serve(node: socket.socket, main: Callable[[list[int]], None]) -> None:
 
 
 def _start(node: socket.socket, main: Callable[[list[int]], None], descriptors: list[int], workers: set[int]) -> int:
+    fork_server = os.getpid()
+
     def run_worker() -> None:
+        _signal_at_parents_end(signal.SIGKILL)
+        if os.getppid() != fork_server:  # it has ended before the signal was requested
+            return
         node.close()
         os.setpgid(0, 0)  # so that _end() reaches the programs that a command has started
         for descriptor in descriptors:
@@ -143,6 +177,12 @@ def _start(node: socket.socket, main: Callable[[list[int]], None], descriptors: 
         for descriptor in descriptors:
             os.close(descriptor)
     return pid
+
+
+def _signal_at_parents_end(number: int) -> None:
+    """Unlike a thread that watches the parent, this works while C code holds the interpreter's lock."""
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(number))
 
 
 def _end(pid: int, workers: set[int]) -> int:

@@ -24,7 +24,7 @@ from raftlog.exceptions import CommandCrashed, CommandFailed, CommandTimedOut
 from raftlog.node.worker import child
 from raftlog.node.worker.fork_server import ForkServer
 from raftlog.node.worker.interface import Worker
-from raftlog.node.worker.progress import Progress, RunningCall
+from raftlog.node.worker.progress import Progress
 from raftlog.raft.consensus.entries import HEADER_BYTES
 from raftlog.raft.server.calls import CallBatch, Report
 from raftlog.utils import clock
@@ -118,6 +118,7 @@ class ProcessWorker(Worker):
         self._deadline = min(self._deadline, deadline)
 
     def tidy_up(self) -> None:
+        self._fork_server.check()
         for each in list(self._replaced):
             if len(self._replaced) > MAX_REPLACED or each.has_exited() or clock.monotonic() > each.kill_at:
                 self._replaced.remove(each)
@@ -134,29 +135,28 @@ class ProcessWorker(Worker):
         try:
             process.channel.send_bytes(msgspec.msgpack.encode(batch))
             while not process.channel.poll(CHECK_INTERVAL):
+                self._fork_server.check()
                 running = self.progress.running
                 if running is not None and running.is_overdue():
                     if running == overdue and running.is_overdue(GRACE):
-                        return self._after_end(process, batch, overdue, may_finish_hooks=False)
+                        return self._after_end(process, batch, may_finish_hooks=False)
                     if clock.monotonic() >= signal_at or running != overdue:
                         overdue, signal_at = running, clock.monotonic() + SIGNAL_INTERVAL
                         os.kill(process.pid, child.TIME_LIMIT_SIGNAL)
                 elif clock.monotonic() > self._deadline or (running is None and self.progress.silent_for > MAX_SILENCE):
                     self.progress.running = None  # the end of the process is not the call's fault
-                    return self._after_end(process, batch, None, may_finish_hooks=False)
+                    return self._after_end(process, batch, may_finish_hooks=False)
             report = _decode_report(process.channel.recv_bytes())
         except (EOFError, OSError, msgspec.DecodeError):
-            return self._after_end(process, batch, overdue, may_finish_hooks=True)
+            return self._after_end(process, batch, may_finish_hooks=True)
         if report.is_last:
             self._replace_child()
         return report
 
-    def _after_end(
-        self, process: _Child, batch: CallBatch, overdue: RunningCall | None, *, may_finish_hooks: bool
-    ) -> Report:
+    def _after_end(self, process: _Child, batch: CallBatch, *, may_finish_hooks: bool) -> Report:
         """The process has stopped answering. Fail the call that it was running, if any. The others are run again."""
         running, stack = self.progress.running, process.read_stack()
-        has_timed_out = running is not None and running == overdue
+        has_timed_out = running is not None and running.is_overdue()
         if has_timed_out and may_finish_hooks:
             self._replace_child()
             ending = ""
