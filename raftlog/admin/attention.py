@@ -27,6 +27,8 @@ ACTIVITY: Final = PageLink("activity/", _("View the activity"), "view_log")
 LOG: Final = PageLink("log/?kind=all", _("View the log"), "view_log")
 CONSISTENCY: Final = PageLink("consistency/", _("Compare the databases"), "view_cluster")
 FAILED_CALLS: Final = PageLink("../scheduledcall/?state=failed", _("View the failed calls"), "view_scheduledcall")
+RETRYING_CALLS: Final = PageLink("../scheduledcall/?state=retrying", _("View these calls"), "view_scheduledcall")
+OVERDUE_CALLS: Final = PageLink("../scheduledcall/?state=overdue", _("View the overdue calls"), "view_scheduledcall")
 
 BY_CONDITION: Final = {
     "election": ELECTIONS,
@@ -42,6 +44,8 @@ BY_CONDITION: Final = {
 BY_WARNING: Final = {
     r"scheduled calls? ha(s|ve) failed": FAILED_CALLS,
     r"^the command ": ACTIVITY,
+    r"scheduled calls? (is|are) being retried": RETRYING_CALLS,
+    r"scheduled calls? (is|are) overdue": OVERDUE_CALLS,
     r"MEDIA_ROOT": MEMBERS,  # the Consistency page compares rows, not files
     r"\bdiffer|diverged|outside the log": CONSISTENCY,
     r"^entry \d|writes may be lost": LOG,

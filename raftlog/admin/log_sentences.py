@@ -123,6 +123,8 @@ def worded(item: dict[str, Any], names: dict[str, str]) -> dict[str, Any]:
     sentence = changes_sentence(item.get("changes", ())) if item["kind"] != "schema" else ""
     if item.get("repeat"):
         sentence = _("Not run again, because its idempotency key had a result.")
+    elif item.get("will_retry"):
+        sentence = _("Postponed for another attempt.")
     elif not (is_call or sentence):
         sentence = ": ".join(filter(None, [capfirst(item["kind"]), summary_of(item)]))
     user = item["actor"]["user"] if item.get("actor") else ""

@@ -22,10 +22,18 @@ from raftlog.commands import codec, named, scheduled
 from raftlog.commands.context import EPOCH
 from raftlog.commands.registry import registry
 from raftlog.commands.schedule import cluster_time
+from raftlog.commands.scheduled_states import ORDERING, in_state, state_of
 from raftlog.conf import load_settings
+from raftlog.utils import clock
 
 LISTED_CHARACTERS: Final = 100  # of a call's arguments, in the list
 CONFIRMED_CALLS: Final = 20  # that the confirmation page names
+STATE_NAMES: Final = {
+    "waiting": _("Waiting"),
+    "retrying": _("Retrying"),
+    "overdue": _("Overdue"),
+    "failed": _("Failed"),
+}
 
 Calls = QuerySet[ScheduledCall]
 
@@ -35,11 +43,11 @@ class StateFilter(admin.SimpleListFilter):
     parameter_name = "state"
 
     def lookups(self, request: HttpRequest, model_admin: Any) -> list[tuple[str, Any]]:
-        return [("waiting", _("Waiting")), ("failed", _("Failed"))]
+        return list(STATE_NAMES.items())
 
     def queryset(self, request: HttpRequest, queryset: Calls) -> Calls:
-        states = {"waiting": queryset.filter(failed_at=0), "failed": queryset.filter(failed_at__gt=0)}
-        return states.get(self.value() or "", queryset)
+        state = self.value() or ""
+        return in_state(queryset, state, clock.wall_microseconds()) if state in STATE_NAMES else queryset
 
 
 class CommandFilter(admin.SimpleListFilter):
@@ -60,7 +68,7 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
 
     actions = ("run_now", "cancel")
     list_filter = (StateFilter, CommandFilter)
-    ordering = ("-failed_at", "run_after", "pk")  # the latest failure first, then the waiting calls as they are due
+    ordering = ORDERING
     sortable_by = ()
     show_full_result_count = False
     show_facets = admin.ShowFacets.NEVER
@@ -77,8 +85,8 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         return ("__str__", "due", "state", *(("key", "short_arguments") if _may_read_arguments(request) else ()))
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> tuple[str, ...]:
-        private = ("key", "arguments", "context", "actor", *(("traceback",) if obj and obj.failed_at else ()))
-        return ("command", "due", "state", *(private if _may_read_arguments(request) else ()))
+        private = ("key", "arguments", "context", "actor", *(("traceback",) if obj and obj.failure else ()))
+        return ("command", "due", "state", "failed_attempts", *(private if _may_read_arguments(request) else ()))
 
     def get_search_fields(self, request: HttpRequest) -> tuple[str, ...]:
         return ("key",) if _may_read_arguments(request) else ()
@@ -122,9 +130,17 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
 
     @admin.display(description=_("state"))
     def state(self, call: ScheduledCall) -> str:
-        if not call.failed_at:
-            return str(_("Waiting"))
+        state = STATE_NAMES[state_of(call, clock.wall_microseconds())]
+        if not call.failure:
+            return str(state)
         name = read_failure(bytes(call.failure)).name.rpartition(".")[2]
+        if not call.failed_at:
+            return _("%(state)s: attempt %(number)d of %(limit)d ended with %(error)s") % {
+                "state": state,
+                "number": call.failed_attempts,
+                "limit": len(scheduled.RETRY_PAUSES) + 1,
+                "error": name,
+            }
         text = _("Failed with %(error)s at %(time)s") % {"error": name, "time": _formatted(call.failed_at)}
         return format_html('<span class="rl-failed">{}</span>', text)
 

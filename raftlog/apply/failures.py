@@ -127,6 +127,8 @@ class Failure(msgspec.Struct, array_like=True, frozen=True):
     text: str
     traceback: str = ""
     state: bytes = b""  # of a declared exception (commands/exception_state.py)
+    is_transient: bool = False  # whether the worker has ended, or the leader's release could not run the call
+    retry_at: int = 0  # the log time of a scheduled call's next attempt, or 0 if there is none
 
 
 def read_failure(result: bytes) -> Failure:

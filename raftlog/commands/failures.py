@@ -82,16 +82,18 @@ def describe(
     if frames is not None:
         text = "".join(traceback.format_exception(type(error), error, frames))
         failure = replace(failure, traceback=storable(text[-MAX_TRACEBACK:]))
+    elif isinstance(error, CommandNotSupported):
+        failure = replace(failure, is_transient=True)
     if failure.name in _KEPT and not is_scheduled:
         return msgspec.msgpack.encode(failure), None
-    fix = "Run or cancel the scheduled call in the admin" if is_scheduled else _FIX_OR_DECLARE
+    fix = "Find the call with `manage.py raft scheduled`" if is_scheduled else _FIX_OR_DECLARE
     what = f"raised {failure.name} and was rolled back. {fix}"
     return msgspec.msgpack.encode(failure), partial(_report, command.name, failure.name, what, error, frames)
 
 
 def report_stopped(name: str, kind: type[CommandFailed], what: str, stack: str) -> bytes:
     """Log that the worker has ended during a call of the command `name`, and return the call's result."""
-    failure = Failure(type_name(kind), f"the command {name!r} {what}", stack[-MAX_TRACEBACK:])
+    failure = Failure(type_name(kind), f"the command {name!r} {what}", stack[-MAX_TRACEBACK:], is_transient=True)
     error = _exception_for(failure)
     error.add_note(stack)  # the frames were in another process
     fields = log_fields("command_failed", about=name, reason=failure.name)
@@ -120,6 +122,8 @@ def encode_failure(error: BaseException, declared: tuple[type[Exception], ...] =
     failure = describe_failure(error, declared)
     if isinstance(error, declared):
         failure = replace(failure, state=encode_state(error))
+    elif isinstance(error, CommandNotSupported):
+        failure = replace(failure, is_transient=True)
     return msgspec.msgpack.encode(failure)
 
 

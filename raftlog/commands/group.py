@@ -204,7 +204,7 @@ class Group:
     ) -> None:
         if call.is_scheduled and status == FAILED:
             with transaction.atomic(using=self._connection.alias):
-                scheduled.record_failure(self._connection.alias, call, result, self._batch.log_time)
+                result = scheduled.record_failure(self._connection.alias, call, result, self._batch.log_time)
                 port.end_call(len(self._records))
         header, body = call.payload[:HEADER_BYTES], call.payload[HEADER_BYTES:]
         name = name or codec.name_of_command(body)

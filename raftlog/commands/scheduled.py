@@ -12,12 +12,18 @@ from collections.abc import Iterable
 from math import inf
 from typing import Final
 
+import msgspec
 from django.db import connections, transaction
 from django.db.models import QuerySet
 
+from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, NO_SESSION, TRANSACTION, client_header, client_payload
 from raftlog.raft.server.calls import Call
+
+# Seconds before each retry after a transient failure, an hour in all. Attempts are counted instead of the time since
+# the first failure, so that neither an outage nor a wait for a lock uses any of them up.
+RETRY_PAUSES: Final = (1, 2, 4, 8, 15, 30, 60, 180) + (300,) * 11
 
 _TABLE: Final = ScheduledCall._meta.db_table.encode()
 
@@ -32,7 +38,7 @@ def store(alias: str, command: str, body: bytes, run_after: int, key: str | None
     if key is None:
         rows.bulk_create([row])
     else:
-        replaced = ["body", "run_after", "failed_at", "failure"]
+        replaced = ["body", "run_after", "failed_at", "failure", "failed_attempts"]
         rows.bulk_create(
             [row], update_conflicts=True, unique_fields=["command", "key", "namespace"], update_fields=replaced
         )
@@ -56,7 +62,7 @@ def _delete(alias: str, condition: str, *parameters: str | int) -> int:
 
 def run_now(rows: QuerySet[ScheduledCall], now: int) -> int:
     """Make waiting or failed calls due, and return their number."""
-    return rows.update(run_after=now, failed_at=0, failure=b"")
+    return rows.update(run_after=now, failed_at=0, failure=b"", failed_attempts=0)
 
 
 # The leader's scheduler
@@ -78,10 +84,6 @@ def due_calls(alias: str, log_time: int, limit: int, excluded: Iterable[Call] = 
     keys = [client_header(call.payload).sequence for call in excluded]
     rows = _waiting(alias).filter(run_after__lte=log_time).exclude(pk__in=keys).values_list("pk", "body")[:limit]
     return [Call(client_payload(COMMAND, NO_SESSION, pk, 0, bytes(body)), deadline=inf) for pk, body in rows]
-
-
-def count_failed(alias: str, limit: int) -> int:
-    return ScheduledCall.objects.using(alias).filter(failed_at__gt=0)[:limit].count()
 
 
 def _waiting(alias: str) -> QuerySet[ScheduledCall]:
@@ -108,8 +110,17 @@ def remove(alias: str, call: Call) -> None:
     _delete(alias, "id = %s", client_header(call.payload).sequence)
 
 
-def record_failure(alias: str, call: Call, failure: bytes, log_time: int) -> None:
-    _row_of(alias, call).update(failed_at=log_time, failure=failure)
+def record_failure(alias: str, call: Call, result: bytes, log_time: int) -> bytes:
+    """Postpone the call after a transient failure, or mark it as failed. Returns `result`, with any `retry_at`."""
+    row, failure = _row_of(alias, call), read_failure(result)
+    earlier_attempts = row.values_list("failed_attempts", flat=True).get()
+    if failure.is_transient and earlier_attempts < len(RETRY_PAUSES):
+        retry_at = log_time + RETRY_PAUSES[earlier_attempts] * 1_000_000
+        result = msgspec.msgpack.encode(msgspec.structs.replace(failure, retry_at=retry_at))
+        row.update(run_after=retry_at, failure=result, failed_attempts=earlier_attempts + 1)
+    else:
+        row.update(failed_at=log_time, failure=result, failed_attempts=earlier_attempts + 1)
+    return result
 
 
 def _row_of(alias: str, call: Call) -> QuerySet[ScheduledCall]:

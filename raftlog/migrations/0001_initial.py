@@ -47,13 +47,21 @@ class Migration(migrations.Migration):
                 ("run_after", models.BigIntegerField()),
                 ("failed_at", models.BigIntegerField(default=0)),
                 ("failure", models.BinaryField(default=b"")),
+                ("failed_attempts", models.IntegerField(default=0)),
             ],
             {
                 "default_permissions": ("change", "delete", "view"),
                 "constraints": [
                     models.UniqueConstraint(fields=["key", "command", "namespace"], name="raftlog_scheduledcall_key")
                 ],
-                "indexes": [models.Index(fields=["failed_at", "run_after", "id"], name="raftlog_scheduledcall_due")],
+                "indexes": [
+                    models.Index(fields=["-failed_at", "run_after", "id"], name="raftlog_scheduledcall_due"),
+                    models.Index(
+                        fields=["-failed_at", "run_after", "id"],
+                        condition=models.Q(failed_attempts__gt=0),
+                        name="raftlog_scheduledcall_retried",
+                    ),
+                ],
             },
         ),
         migrations.CreateModel(

@@ -197,6 +197,10 @@ def _counters(status: NodeStatus, counts: Mapping[str, int], refusals: Refused) 
     yield GaugeMetricFamily("raftlog_sessions", "Client sessions that are open.", counts["sessions"])
     text = "Scheduled calls that have failed, up to 1,000. Only the leader counts them."
     yield GaugeMetricFamily("raftlog_failed_scheduled_calls", text, counts["failed_scheduled_calls"])
+    text = "Scheduled calls that wait for another attempt, up to 1,000. Only the leader counts them."
+    yield GaugeMetricFamily("raftlog_retrying_scheduled_calls", text, counts["retrying_scheduled_calls"])
+    text = "Scheduled calls that are more than 10 s late, up to 1,000. Only the leader counts them."
+    yield GaugeMetricFamily("raftlog_overdue_scheduled_calls", text, counts["overdue_scheduled_calls"])
     yield from _snapshots(status.snapshots)
 
 

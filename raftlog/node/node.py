@@ -24,6 +24,7 @@ from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.changed_tables import marks_of_transaction
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, HAS_NOTIFICATIONS, NEEDS_ONLY_PRIMARY, has_flags
 from raftlog.commands import scheduled
+from raftlog.commands.scheduled_states import StateCounts
 from raftlog.conf import Settings
 from raftlog.exceptions import DirectoryInUse, DiskFull
 from raftlog.node import markers
@@ -291,9 +292,10 @@ class Node:
         }
 
     def counts(self) -> dict[str, int]:
-        """Return the counters since startup, and the numbers of client sessions and of failed scheduled calls."""
-        failed_calls = self._scheduler.failed_calls if self._scheduler is not None else 0
-        return self.history.counts | {"sessions": self._count_sessions(), "failed_scheduled_calls": failed_calls}
+        """Return the counters since startup, and the numbers of client sessions and of scheduled calls by state."""
+        states = self._scheduler.counts if self._scheduler is not None else StateCounts()
+        calls = {f"{state}_scheduled_calls": count for state, count in states._asdict().items()}
+        return self.history.counts | {"sessions": self._count_sessions()} | calls
 
     # Assembly
 

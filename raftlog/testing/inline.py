@@ -254,11 +254,9 @@ class Inline:
         hooks: list[Hook] = []
         with self._lock:
             try:
-                outcome = self.worker.run(lambda: self._run(call.payload, hooks))
+                self.worker.run(lambda: self._run(call.payload, hooks))
             except CommandNotSupported as error:
-                outcome = Outcome(call.key, FAILED, self._last_index, encode_failure(error))
-            if outcome.status == FAILED:
-                scheduled.record_failure(self.alias, call, outcome.result, self.log_time)
+                scheduled.record_failure(self.alias, call, encode_failure(error), self.log_time)
         self._run_hooks(hooks)
 
     def _run_hooks(self, hooks: list[Hook]) -> None:
@@ -275,6 +273,9 @@ class Inline:
             ended = run_call(self.alias, call, command, body, context, connections[self.alias].check_constraints)
         if isinstance(ended.error, KeyboardInterrupt):
             raise ended.error
+        if call.is_scheduled and ended.status == FAILED:
+            with self._commits.paused():
+                ended = ended._replace(result=scheduled.record_failure(self.alias, call, ended.result, self.log_time))
         hooks += ended.hooks
         header, encoded = payload[:HEADER_BYTES], payload[HEADER_BYTES:]
         record = CallRecord(header, command.name, encoded, ended.status, ended.result, ended.is_repeat)

@@ -35,6 +35,8 @@ def test_every_condition_has_a_link_and_keeps_the_banner_from_being_green():
     ("warning", "permission", "url"),
     [
         ("2 scheduled calls have failed.", "view_scheduledcall", "../scheduledcall/?state=failed"),
+        ("1 scheduled call is being retried.", "view_scheduledcall", "../scheduledcall/?state=retrying"),
+        ("2 scheduled calls are overdue by", "view_scheduledcall", "../scheduledcall/?state=overdue"),
         ("the rows of shop_order differ between hosts", "view_cluster", "consistency/"),
         ("entry 7 is applied on the other hosts", "view_log", "log/?kind=all"),
     ],

@@ -121,3 +121,13 @@ def test_a_cancellation_that_comes_too_late_says_so(as_staff, failed):
         "0 calls were cancelled.",
         "1 call had already run or been cancelled.",
     ]
+
+
+@pytest.mark.parametrize(("state", "seconds"), [("retrying", 3600), ("overdue", -3600)])
+def test_a_call_that_is_retried_shows_its_latest_attempt(as_staff, failed, state, seconds):
+    ScheduledCall.objects.filter(pk=failed).update(failed_at=0, run_after=clock.wall_microseconds() + seconds * 10**6)
+    client = as_staff("view_scheduledcall", "read_arguments")
+    page = client.get(LIST, {"state": state})
+    assert page.context["cl"].result_count == 1
+    assert f"{state.title()}: attempt 1 of 20 ended with OutOfStock" in page.text
+    assert "a-message" in client.get(f"{LIST}{failed}/change/").text

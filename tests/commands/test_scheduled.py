@@ -13,7 +13,8 @@ from django.utils import timezone, translation
 from raftlog.apply.failures import read_failure
 from raftlog.commands import codec, scheduled
 from raftlog.commands.context import EPOCH
-from raftlog.exceptions import InsideTransaction, InvalidArguments
+from raftlog.commands.scheduled_states import ORDERING, count_states, in_state
+from raftlog.exceptions import CommandCrashed, CommandNotSupported, InsideTransaction, InvalidArguments
 from raftlog.models import ScheduledCall
 from tests.apply.warehouse.commands import add_item, take
 from tests.apply.warehouse.models import Item
@@ -180,7 +181,7 @@ def test_a_call_that_fails_is_kept_and_the_others_run(leader, now, declare, capl
     travel(leader, 0)
     assert names() == ["before", "after"]
     row = ScheduledCall.objects.get()
-    assert row.failed_at == leader.log_time
+    assert row.failed_at == (0 if how == "unknown" else leader.log_time)
     failure = read_failure(bytes(row.failure))
     if how == "unknown":
         assert "has no command 'shop.removed'" in failure.text
@@ -188,7 +189,81 @@ def test_a_call_that_fails_is_kept_and_the_others_run(leader, now, declare, capl
         assert "in fails" in failure.traceback
         assert any(record.levelno == logging.ERROR and failing.name in record.message for record in caplog.records)
     assert due(leader) == []
-    assert scheduled.count_failed("default", 10) == 1
+    assert count_states("default", leader.log_time) == ((0, 1, 0) if how == "unknown" else (1, 0, 0))
+
+
+def schedule_unknown(now):
+    scheduled.store(
+        "default", "test.new", codec.encode_command("test.new", {}), (now - EPOCH) // now.resolution, "k", ""
+    )
+
+
+def test_a_transient_failure_is_retried_with_growing_pauses_for_an_hour(leader, now):
+    schedule_unknown(now)
+    travel(leader, 0)
+    pauses = []
+    while not (row := ScheduledCall.objects.get()).failed_at and len(pauses) < 100:
+        pauses.append((row.run_after - leader.log_time) / 1e6)
+        travel(leader, pauses[-1])
+    assert (pauses[0], sum(pauses), row.failed_attempts) == (1, 3600, 20)
+    assert pauses == sorted(pauses)
+    assert not read_failure(bytes(row.failure)).retry_at
+
+
+def test_neither_an_outage_nor_a_second_copy_uses_up_the_retries(leader, now, declare):
+    schedule_unknown(now)
+    calls = due(leader)
+    run(leader, calls)
+    run(leader, calls)
+    travel(leader, 7200)
+    assert ScheduledCall.objects.values_list("failed_at", "failed_attempts").get() == (0, 2)
+
+    def new():
+        Item.objects.create(name="new")
+
+    declare(new, name="test.new")
+    travel(leader, 2)
+    assert (names(), ScheduledCall.objects.count()) == (["new"], 0)
+
+
+def test_a_call_that_is_replaced_or_made_due_has_all_retries_again(leader, now):
+    schedule_unknown(now)
+    for renew in (lambda: schedule_unknown(now), lambda: scheduled.run_now(ScheduledCall.objects, leader.log_time)):
+        travel(leader, 0)
+        renew()
+        assert ScheduledCall.objects.get().failed_attempts == 0
+
+
+def test_an_argument_that_the_leader_lacks_is_a_transient_failure(leader, now):
+    add_item.with_options(run_after=now).schedule(name="tea")
+    ScheduledCall.objects.update(body=codec.encode_command(add_item.name, {"name": "tea", "colour": "green"}))
+    travel(leader, 0)
+    assert count_states("default", leader.log_time) == (0, 1, 0)
+
+
+def test_the_functions_own_exception_is_final_whatever_its_class(leader, now, declare):
+    @declare
+    def fails(crashed: bool):
+        raise CommandCrashed("name", "text") if crashed else CommandNotSupported("text")
+
+    for crashed in (False, True):
+        fails.with_options(run_after=now).schedule(crashed)
+    travel(leader, 0)
+    assert count_states("default", leader.log_time) == (2, 0, 0)
+
+
+def test_the_lists_of_calls_follow_an_index(now):
+    ScheduledCall.objects.bulk_create(ScheduledCall(run_after=number) for number in range(500))
+    calls = ScheduledCall.objects.order_by(*ORDERING)
+    with transaction.atomic(), connection.cursor() as cursor:
+        if connection.vendor == "postgresql":  # the table is small
+            cursor.execute("SET LOCAL enable_sort = off")
+        for query in (calls, scheduled._waiting("default"), in_state(calls, "failed", 0)):
+            plan = query[:100].explain()
+            assert "raftlog_scheduledcall_due" in plan
+            assert "Sort" not in plan
+            assert "TEMP B-TREE" not in plan
+        assert "raftlog_scheduledcall_retried" in in_state(ScheduledCall.objects, "retrying", 0).explain()
 
 
 def test_a_failed_call_runs_again_when_it_is_made_due_or_replaced(leader, now):

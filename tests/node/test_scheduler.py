@@ -9,7 +9,8 @@ from django.db import transaction
 
 import raftlog
 from raftlog.client.node_log import log_for
-from raftlog.commands import scheduled
+from raftlog.commands import codec, scheduled, scheduled_states
+from raftlog.commands.registry import registry
 from raftlog.exceptions.database import TransactionNotProposed
 from raftlog.models import ScheduledCall
 from raftlog.node.worker import scheduler
@@ -103,3 +104,37 @@ def test_the_leader_reports_failed_calls_until_they_are_cancelled(raft_cluster):
     wait_until(lambda: not leader.status().warnings)
     [call] = raftlog.history()
     assert (call.command, call.scheduled, call.actor.user) == (take.name, True, "7")
+    assert call.retry_at is None
+
+
+def test_retries_are_reported_and_continue_under_a_new_leader(raft_cluster, monkeypatch):
+    monkeypatch.setattr(scheduled, "RETRY_PAUSES", (1, 3600))
+    cluster = raft_cluster(nodes=3)
+    scheduled.store("default", "shop.new", codec.encode_command("shop.new", {}), 0, None, "")
+    wait_until(lambda: ScheduledCall.objects.get().failed_attempts)
+    cluster.kill_leader()
+    wait_until(lambda: ScheduledCall.objects.get().failed_attempts == 2)
+    leader = node_of(cluster, cluster.leader())
+    wait_until(lambda: "1 scheduled call is being retried" in str(leader.status().warnings))
+    assert leader.counts()["retrying_scheduled_calls"] == 1
+    first, second = raftlog.history()
+    assert first.retry_at <= second.time < second.retry_at
+
+
+def test_a_call_that_waits_in_the_queue_is_reported_as_overdue(raft_cluster, monkeypatch, request):
+    monkeypatch.setattr(scheduled_states, "OVERDUE_AFTER", 0.5)
+    may_end = threading.Event()
+
+    @raftlog.command(name="test.slow")
+    def slow():
+        assert may_end.wait(30)
+
+    request.addfinalizer(lambda: registry.remove(slow))
+    leader = node_of(raft_cluster(nodes=1), "a")
+    slow.schedule()
+    try:
+        wait_until(lambda: "1 scheduled call is overdue" in str(leader.status().warnings))
+        assert leader.counts()["overdue_scheduled_calls"] == 1
+    finally:
+        may_end.set()
+    wait_until(lambda: not leader.counts()["overdue_scheduled_calls"])

@@ -1,6 +1,7 @@
 """No command stops a cluster: only its own call fails, whatever it does to the worker (rule: commands run once)."""
 
 import json
+import os
 import signal
 from contextlib import ExitStack
 from pathlib import Path
@@ -72,15 +73,46 @@ def test_a_call_that_misbehaves_fails_alone_and_the_others_take_effect_once(clus
     assert marks(cluster, f"hook of {way}") == 0
 
 
-@pytest.mark.parametrize(("way", "error"), [("sleep", "CommandTimedOut"), ("exit", "CommandCrashed")])
-def test_a_scheduled_call_that_ends_its_worker_is_kept_as_failed(cluster, way, error):
-    run = cluster.followers[0].application.run
-    assert run(f"misbehave.with_options(key='k').schedule({way!r})") is None
-    assert run(f"add.schedule(name='after {way}')") is None
-    wait_until(lambda: count(cluster.followers[0], f"after {way}") == 1)
-    failures = "[bytes(each) for each, in run('SELECT failure FROM raftlog_scheduledcall')]"
-    assert error in run(f"str({failures})")
-    assert run("misbehave.cancel('k')") is True
+@pytest.mark.parametrize(
+    ("way", "error"), [("sleep", "CommandTimedOut"), ("kill", "CommandCrashed"), ("freeze", "CommandTimedOut")]
+)
+def test_a_scheduled_call_whose_worker_ends_is_retried(cluster, way, error):
+    host = cluster.followers[0]
+    assert host.application.run(f"misbehave_once.schedule({way!r})") is None
+    wait_until(lambda: count(host, f"once {way}") == 1)
+    assert host.application.run("run('SELECT id FROM raftlog_scheduledcall')") == []
+    retried = [line for line in host.manage("raft", "log").splitlines() if "[to be retried]" in line]
+    assert any(way in line and error in line for line in retried)
+
+
+def test_a_node_stops_if_its_fork_server_is_killed(cluster):
+    leader = cluster.leader
+    _, fork_server = leader.application.run("process_ids.propose()")
+    try:
+        os.kill(fork_server, signal.SIGKILL)
+        assert leader.wait(TIMEOUT) == 2
+        assert "which starts command workers, has ended" in leader.log_file.read_text()
+    finally:
+        leader.kill()
+        cluster.restart_stopped()
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP])
+def test_no_worker_outlives_its_node_whatever_has_happened_to_the_fork_server(cluster, number):
+    leader, caller = cluster.leader, cluster.followers[0]
+    worker, fork_server = caller.application.run("process_ids.propose()")
+    caller.application.send(f"wait_for.propose({number.name!r})")
+    try:
+        wait_until(lambda: marks(cluster, f"start of {number.name}"), "the command runs")
+        leader.send_signal(signal.SIGSTOP)  # so that the node cannot end the worker
+        os.kill(fork_server, number)
+        leader.kill()
+        wait_until(lambda: not Path(f"/proc/{worker}/exe").exists(), "the worker has ended")
+    finally:
+        release(cluster, number.name)
+        leader.kill()
+        cluster.restart_stopped()
+        caller.application.answer()
 
 
 def test_the_error_of_a_time_limit_names_the_limit_the_fix_and_the_line(cluster):

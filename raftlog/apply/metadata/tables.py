@@ -106,8 +106,10 @@ class ScheduledCall(models.Model):
     # Log times, in microseconds since the epoch. `failed_at` is 0 while the call waits.
     run_after: models.BigIntegerField[int, int] = models.BigIntegerField()
     failed_at: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
-    # The encoded Failure, or b"".
+    # The encoded Failure of the latest attempt, or b"".
     failure: models.BinaryField[bytes, bytes] = models.BinaryField(default=b"")
+    # How often the call has failed since it was scheduled, or made due by hand.
+    failed_attempts: models.IntegerField[int, int] = models.IntegerField(default=0)
 
     class Meta:
         app_label = "raftlog"
@@ -115,7 +117,14 @@ class ScheduledCall(models.Model):
         constraints = (
             models.UniqueConstraint(fields=["key", "command", "namespace"], name="raftlog_scheduledcall_key"),
         )
-        indexes = (models.Index(fields=["failed_at", "run_after", "id"], name="raftlog_scheduledcall_due"),)
+        indexes = (
+            models.Index(fields=["-failed_at", "run_after", "id"], name="raftlog_scheduledcall_due"),
+            models.Index(
+                fields=["-failed_at", "run_after", "id"],
+                condition=models.Q(failed_attempts__gt=0),
+                name="raftlog_scheduledcall_retried",
+            ),
+        )
 
     def __str__(self) -> str:
         return f"{self.command} #{self.pk}"

@@ -16,6 +16,7 @@ from django.db import Error, connections
 from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.commands import scheduled
+from raftlog.commands.scheduled_states import MAX_COUNTED, OVERDUE_AFTER, StateCounts, count_states, overdue_before
 from raftlog.operations.backup.cluster_ids import is_drill
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.server.component import Component
@@ -30,11 +31,18 @@ logger = logging.getLogger("raftlog.commands")
 
 MAX_QUEUED: Final = 16  # scheduled calls in the leader's queue
 MAX_BLOCKED: Final = 256  # further ones that wait there for locks, and that the others overtake
-MAX_COUNTED: Final = 1_000  # failed calls
+COUNT_INTERVAL: Final = 0.25  # seconds between two counts of the calls at least
 READ_INTERVAL: Final = 0.025  # seconds between two queries at least, however often the table changes
 QUEUE_INTERVAL: Final = 0.05  # seconds between checks of the queue, which a call may leave without an entry
 CLOCK_INTERVAL: Final = 1.0  # seconds between checks of the log time, which may jump
 REFRESH_INTERVAL: Final = 10.0  # seconds between two queries at most, because a migration or a snapshot gives no notice
+
+
+def _number_of_calls(count: int, singular_verb: str, plural_verb: str) -> str:
+    if count == 1:
+        return f"1 scheduled call {singular_verb}"
+    number = f"{count:,} or more" if count == MAX_COUNTED else f"{count:,}"
+    return f"{number} scheduled calls {plural_verb}"
 
 
 class Scheduler(Component):
@@ -44,22 +52,36 @@ class Scheduler(Component):
         super().__init__(server.state.raft.node_id, server.died)
         self._state = server.state
         self._alias = alias
-        self.failed_calls = 0  # as of the last query, and 0 on a follower. Any thread may read this
+        self.counts = StateCounts()  # all 0 on a follower. Any thread may read this
         # What the last query has found, and in which term. Only this thread uses these fields.
         self._next_time = inf  # log time of the earliest waiting call
         self._term = 0
         self._read_at = -inf
+        self._counted_at = -inf
         self._has_table = False
         self._has_changed = False  # whether an entry has changed the table since. The monitor guards this
         server.state.entry_watch = EntryWatch(scheduled.may_change, self._note_change)
         self.add_thread("scheduler", self._main)
 
     def status(self) -> dict[str, Any]:
-        if not (count := self.failed_calls):
-            return {}
-        number = f"{count:,} or more" if count == MAX_COUNTED else f"{count:,}"
-        calls = "scheduled call has" if count == 1 else "scheduled calls have"
-        return {"warnings": [f"{number} {calls} failed. Run or cancel each on the admin's page Scheduled calls"]}
+        failed, retrying, overdue = self.counts
+        warnings = []
+        if failed:
+            warnings.append(
+                f"{_number_of_calls(failed, 'has', 'have')} failed. Run or cancel each on the admin's page Scheduled "
+                "calls, or with `manage.py raft scheduled --state failed`"
+            )
+        if retrying:
+            warnings.append(
+                f"{_number_of_calls(retrying, 'is', 'are')} being retried. "
+                "See why with `manage.py raft scheduled --state retrying`"
+            )
+        if overdue:
+            warnings.append(
+                f"{_number_of_calls(overdue, 'is', 'are')} overdue by more than {OVERDUE_AFTER} s. See which with "
+                "`manage.py raft scheduled --state overdue`, and what is running with `manage.py raft activity`"
+            )
+        return {"warnings": warnings}
 
     def _note_change(self) -> None:
         self._has_changed = True
@@ -72,6 +94,8 @@ class Scheduler(Component):
                 set_status("looking for scheduled calls")
                 try:
                     timeout = self._check()
+                    if timeout is not None:
+                        timeout = min(timeout, self._update_counts())
                 except Error as error:
                     self._recover(error)
                     timeout = CLOCK_INTERVAL
@@ -93,7 +117,7 @@ class Scheduler(Component):
             must_read = is_outdated and now >= self._read_at + READ_INTERVAL
             self._has_changed &= not must_read
         if not term:
-            self._term = self.failed_calls = 0
+            self._term, self.counts = 0, StateCounts()
             connections.close_all()
             return None
         if must_read:
@@ -105,7 +129,6 @@ class Scheduler(Component):
     def _read(self, term: int) -> None:
         self._has_table = self._has_table or has_table(connections[self._alias], ScheduledCall._meta.db_table)
         self._next_time = scheduled.next_time(self._alias) if self._has_table else inf
-        self.failed_calls = scheduled.count_failed(self._alias, MAX_COUNTED) if self._has_table else 0
         self._term, self._read_at = term, clock.monotonic()
 
     def _queue_due_calls(self, term: int, log_time: int) -> float:
@@ -120,6 +143,19 @@ class Scheduler(Component):
         with self._state.monitor:
             self._state.queue_scheduled_calls(term, calls)
         return QUEUE_INTERVAL
+
+    def _update_counts(self) -> float:
+        """Count the calls, if their states may have changed. Returns the seconds until a postponed count, or inf."""
+        with self._state.monitor:
+            log_time = self._state.log_time(self._state.monitor.monotonic())
+            has_changed = self._has_changed or self._read_at > self._counted_at
+        if not (has_changed or self.counts.overdue or self._next_time < overdue_before(log_time)):
+            return inf
+        if (pause := self._counted_at + COUNT_INTERVAL - clock.monotonic()) > 0:
+            return pause
+        self.counts = count_states(self._alias, log_time) if self._has_table else StateCounts()
+        self._counted_at = clock.monotonic()
+        return inf
 
     def _recover(self, error: Error) -> None:
         if self._term:  # once for each outage

@@ -194,6 +194,7 @@ def _calls(
             "command": call.name,
             "bytes": entry["bytes"] // len(calls),
             "scheduled": call.is_scheduled,
+            "will_retry": call.status != APPLIED and bool(read_failure(call.result).retry_at),
             "repeat": call.is_repeat,
         }
         item |= _actor(actor_of(call), visible)
@@ -337,6 +338,8 @@ def plain(value: Any) -> Any:
 def line_of(entry: dict[str, Any]) -> str:
     """One line that says what the entry does, who has made it, and why the entry was rejected."""
     notes = ["scheduled"] if entry.get("scheduled") else []
+    if entry.get("will_retry"):
+        notes.append("to be retried")
     if entry.get("actor") and entry["actor"]["user"]:
         notes.append(f"user {shorten(entry['actor']['user'])}")
     if entry.get("repeat"):

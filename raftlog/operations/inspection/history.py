@@ -17,6 +17,7 @@ import msgspec
 from django.db import connections
 from django.utils import timezone
 
+from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.former_clusters import read_former_clusters
 from raftlog.apply.metadata.rejections import read_rejections
 from raftlog.apply.transactions.write_set import SKIPPED, Actor, CallRecord, actor_of
@@ -55,6 +56,8 @@ class RecordedCall:
         result: What the function returned, or None if the call failed.
         error: The exception that `propose()` raised for a failed call, or None.
         scheduled: Whether the command ran as a scheduled call.
+        retry_at: The time of the next attempt, in UTC, if this attempt at a scheduled call has failed and the call was
+            to be retried. Otherwise None.
     """
 
     index: int
@@ -67,6 +70,7 @@ class RecordedCall:
     result: Any
     error: Exception | None
     scheduled: bool
+    retry_at: datetime.datetime | None
 
 
 class History(Iterator[RecordedCall]):
@@ -182,6 +186,7 @@ def _time_of(log_time: int) -> datetime.datetime:
 
 def _recorded(position: Position, log_time: int, call: CallRecord) -> RecordedCall:
     has_succeeded = call.status == APPLIED
+    retry_at = 0 if has_succeeded else read_failure(call.result).retry_at
     return RecordedCall(
         index=position[0],
         position=position,
@@ -193,6 +198,7 @@ def _recorded(position: Position, log_time: int, call: CallRecord) -> RecordedCa
         result=_result(call.result) if has_succeeded else None,
         error=None if has_succeeded else decode_failure(call.result),
         scheduled=call.is_scheduled,
+        retry_at=_time_of(retry_at) if retry_at else None,
     )
 
 

@@ -116,6 +116,7 @@ WAYS = {
     "thread": wait_for_thread,
     "terminate": terminate_child,
     "generator": keep_generator,
+    "freeze": lambda: os.kill(os.getpid(), signal.SIGSTOP),
     "alarm": lambda: signal.alarm(1),
 }
 
@@ -124,6 +125,20 @@ WAYS = {
 def misbehave(way: str) -> None:
     add(name=way)
     WAYS[way]()
+
+
+@command(time_limit=0.5)
+def misbehave_once(way: str) -> None:
+    add(name=f"once {way}")
+    if not path_of(f"once {way}").exists():
+        leave_mark(f"once {way}")
+        WAYS[way]()
+
+
+@command
+def process_ids() -> list[int]:
+    """Those of the worker and the fork server."""
+    return [os.getpid(), os.getppid()]
 
 
 @command(time_limit=120)

@@ -1,0 +1,64 @@
+"""`raft scheduled` lists, runs and cancels scheduled calls."""
+
+import datetime
+import json
+
+import pytest
+from django.core.management import CommandError
+
+from raftlog.commands import failures, scheduled
+from raftlog.models import ScheduledCall
+from raftlog.utils import clock
+from tests.apply.warehouse.commands import add_item, take
+from tests.management.running import raft
+
+pytestmark = pytest.mark.django_db
+
+
+def store_failed(key):
+    take.with_options(key=key, run_after=-datetime.timedelta(days=1)).schedule(name="tea", quantity=1)
+    [call] = scheduled.due_calls("default", clock.wall_microseconds(), 1)
+    scheduled.record_failure("default", call, failures.encode_failure(KeyError("as told")), clock.wall_microseconds())
+    return str(ScheduledCall.objects.get(key=key).pk)
+
+
+@pytest.fixture(autouse=True)
+def failed():
+    """Store a call in each state, with that state as its key. Returns the ID of the failed one."""
+    for key, hours in [("waiting", 2), ("retrying", 1), ("overdue", -1)]:
+        add_item.with_options(run_after=datetime.timedelta(hours=hours), key=key).schedule(name="tea")
+    ScheduledCall.objects.filter(key="retrying").update(failed_attempts=1)
+    return store_failed("failed")
+
+
+def listed(*arguments):
+    return {call["key"]: call["state"] for call in json.loads(raft("scheduled", "--json", *arguments)[1])["calls"]}
+
+
+def test_the_list_and_its_filters(failed):
+    assert list(listed().items()) == [(state, state) for state in ("failed", "overdue", "retrying", "waiting")]
+    for state in ("failed", "overdue", "retrying"):
+        assert list(listed("--state", state)) == [state]
+    assert list(listed("--command", take.name)) == ["failed"]
+    assert "only the first 3" in raft("scheduled", "--limit", "3")[1]
+    assert "KeyError: 'as told'" in raft("scheduled", failed)[1]
+
+
+@pytest.mark.parametrize(("action", "state"), [("--run", "waiting"), ("--cancel", None)])
+def test_an_action_applies_only_to_the_calls_that_were_confirmed(monkeypatch, action, state):
+    def answer(question):
+        store_failed("meanwhile")
+        return "yes"
+
+    monkeypatch.setattr("builtins.input", answer)
+    raft("scheduled", action, "--state", "failed")
+    assert [listed().get(key) for key in ("failed", "meanwhile", "retrying")] == [state, "failed", "retrying"]
+
+
+@pytest.mark.parametrize("action", ["--run", "--cancel"])
+def test_an_action_requires_existing_calls_and_a_confirmation(failed, action):
+    before = listed()
+    for arguments, words in [(["--yes"], "No calls"), ([failed, "0", "--yes"], "ID 0"), ([failed], "Cannot prompt")]:
+        with pytest.raises(CommandError, match=words):
+            listed(action, *arguments)
+    assert listed() == before
