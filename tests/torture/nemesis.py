@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from raftlog.exceptions import RaftlogError
 from raftlog.testing.processes import NodeProcess, ProcessCluster, leader_of
 from raftlog.utils import clock
+from tests.torture import worker_faults
 from tests.torture.clients import Clients
 from tests.torture.disks import Disks
 from tests.torture.machines import Machines
@@ -97,6 +98,7 @@ class Nemesis:
             "kill": self._restart,
             "server_killed": lambda name: servers[name].start(),
             "server_paused": lambda name: servers[name].resume(),
+            "worker": lambda name: worker_faults.end(cluster[name]),
             "older_disk": self._put_back,
             "clone": machines.end_clone,
             "apply_blocked": lambda name: self._blockers.pop(name).close(),
@@ -138,7 +140,7 @@ class Nemesis:
             return "kill"
         if kind == "stutter":
             return "pause"
-        for family in ("pause", "clock_wrong", "disk_full", "disk_slow", "disk_stall", "fsync_fails"):
+        for family in ("pause", "worker", "clock_wrong", "disk_full", "disk_slow", "disk_stall", "fsync_fails"):
             if kind.startswith(family):
                 return family
         return "cut"
@@ -190,6 +192,9 @@ class Nemesis:
     def _start_pause(self, strike: Strike, rng: random.Random) -> None:
         for name in strike.victims:
             self._cluster[name].pause()
+
+    def _start_worker(self, strike: Strike, rng: random.Random) -> None:
+        worker_faults.start(self._cluster[strike.victims[0]], strike.kind, during_call=rng.random() < 0.75)
 
     def _start_transfer(self, strike: Strike, rng: random.Random) -> None:
         with suppress(RaftlogError):  # another fault may have struck the leader

@@ -21,7 +21,7 @@ from tests.torture.options import Options
 from tests.torture.random_commands import RandomCommands
 from tests.torture.recorded import Orm
 from tests.torture.report import Report
-from tests.torture.schedule import COMMON, SERVER_KINDS, SICK_PRIMARY_KINDS
+from tests.torture.schedule import COMMON, SERVER_KINDS, SICK_PRIMARY_KINDS, WORKER_FAULTS
 from tests.torture.scheduled import Scheduled
 from tests.torture.verify import STABLE_WITHIN
 from tests.torture.workload import Workload
@@ -71,11 +71,11 @@ class RandomCommandsOnPostgresql(OnPostgresql, RandomCommands):
 
 
 class ScheduledOnPostgresql(OnPostgresql, Scheduled):
-    kinds = (*_KINDS, "transfer")
+    kinds = (*_KINDS, *WORKER_FAULTS, "transfer")
 
 
 class MixedOnPostgresql(OnPostgresql, Mixed):
-    kinds = (*_KINDS, "transfer")
+    kinds = (*_KINDS, *WORKER_FAULTS, "transfer")
 
 
 class OrmOnPostgresql(OnPostgresql, Orm):

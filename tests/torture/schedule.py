@@ -79,6 +79,12 @@ LEASE_KINDS: Final = (
     Kind("kill_follower", 1, "SIGKILL of a follower, then a restart"),
     Kind("transfer", 0, "the leader asked to hand over", at_leader=True),
 )
+# Only the workloads `scheduled` and `mixed` have these.
+WORKER_KINDS: Final = (
+    Kind("worker_killed", 0, "SIGKILL of the leader's command worker, mostly during a call", at_leader=True),
+    Kind("worker_frozen", 0, "SIGSTOP of the leader's command worker, then SIGCONT", at_leader=True, longest=8.0),
+)
+WORKER_FAULTS: Final = tuple(kind.name for kind in WORKER_KINDS)
 # Only `--engine postgresql` has these.
 SERVER_KINDS: Final = (
     Kind("server_killed", 1, "SIGKILL of a host's PostgreSQL server, then a restart"),
@@ -98,7 +104,8 @@ SICK_PRIMARY_KINDS: Final = (
 # Seconds between two of them. Sooner than that, raftlog would take them for one fault that follows the primary.
 SICK_PRIMARY_SPACING: Final = 90.0
 BY_NAME: Final = {
-    kind.name: kind for kind in (*KINDS, *SICK_HOST_KINDS, *LEASE_KINDS, *SERVER_KINDS, *SICK_PRIMARY_KINDS)
+    kind.name: kind
+    for kind in (*KINDS, *SICK_HOST_KINDS, *LEASE_KINDS, *WORKER_KINDS, *SERVER_KINDS, *SICK_PRIMARY_KINDS)
 }
 COMMON: Final = tuple(kind.name for kind in KINDS)
 

@@ -11,7 +11,7 @@ from tests.torture.exactly_once_client import read_journal
 from tests.torture.nemesis import Strike
 from tests.torture.random_commands_client import RandomWork
 from tests.torture.report import Report
-from tests.torture.schedule import COMMON
+from tests.torture.schedule import COMMON, WORKER_FAULTS
 from tests.torture.verify import SHOWN, open_database
 from tests.torture.workload import SETUP_TIMEOUT, Workload
 
@@ -27,7 +27,7 @@ while ScheduledCall.objects.filter(failed_at=0).exists() and time.monotonic() < 
 class Scheduled(Workload):
     """Commands and transactions schedule calls, and cancel some of them just when they are due."""
 
-    kinds: ClassVar[tuple[str, ...]] = (*COMMON, "transfer")
+    kinds: ClassVar[tuple[str, ...]] = (*COMMON, *WORKER_FAULTS, "transfer")
     client_module: ClassVar[str] = "tests.torture.scheduled_client"
 
     def launch(self, name: str, slot: int) -> Launch:

@@ -23,6 +23,7 @@ from raftlog import CommandContext, command
 from tests.checkers.models import map_step
 from tests.torture.records import frozen
 from tests.torture.torture_site.models import Claim, Counter, Done, Entry, Improvised, Marker, Note, Pair
+from tests.torture.worker_faults import meet_worker_fault
 
 
 class Withdrawn(Exception):
@@ -120,10 +121,11 @@ def improvise(reference: str) -> str:
     return value
 
 
-@command(takes_context=True, time_limit=60)
+@command(takes_context=True)
 def ring(context: CommandContext, reference: str, due: datetime.datetime) -> None:
-    """Record how late the call is. A node that is paused must not make it fail, so its time limit is long."""
+    """Record how late the call is."""
     Improvised.objects.create(reference=reference, value=str((context.now - due).total_seconds()))
+    meet_worker_fault()
 
 
 @command
@@ -132,10 +134,11 @@ def set_alarms(times: dict[str, datetime.datetime]) -> None:
         ring.with_options(run_after=due, key=reference).schedule(reference, due)
 
 
-@command(time_limit=60)
+@command
 def take_number(reference: str) -> int:
     """Insert the next number. The locked row never changes, so an outdated snapshot would cause no conflict."""
     Counter.objects.select_for_update().get(name="numbers")
     number: int = (Done.objects.aggregate(last=Max("number"))["last"] or 0) + 1
     Done.objects.create(job=reference, number=number)
+    meet_worker_fault()
     return number
