@@ -3,10 +3,7 @@
 import re
 from pathlib import Path
 
-from raftlog import checks, conf
-from raftlog.backends.sqlite3 import checks as sqlite_checks
-from raftlog.checks import migrations, packages
-from raftlog.operations.status import conditions
+from raftlog import conf
 
 ROOT = Path(__file__).parents[1]
 
@@ -19,8 +16,7 @@ def test_every_setting_is_documented():
 
 
 def test_every_check_is_documented():
-    modules = (conf, checks, packages, migrations, sqlite_checks, conditions)
-    source = "".join(Path(module.__file__).read_text() for module in modules)
+    source = "".join(path.read_text() for path in (ROOT / "raftlog").rglob("*.py"))
     used = set(re.findall(r'"([EW]0\d\d)"', source))
     documented = set(re.findall(r"^## ([EW]\d+)$", (ROOT / "docs/reference/checks.md").read_text(), re.MULTILINE))
     assert used == documented

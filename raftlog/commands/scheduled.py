@@ -83,7 +83,7 @@ def due_calls(alias: str, log_time: int, limit: int, excluded: Iterable[Call] = 
     """Return the earliest calls that are due. A call's sequence number is the key of the call's row."""
     keys = [client_header(call.payload).sequence for call in excluded]
     rows = _waiting(alias).filter(run_after__lte=log_time).exclude(pk__in=keys).values_list("pk", "body")[:limit]
-    return [Call(client_payload(COMMAND, NO_SESSION, pk, 0, bytes(body)), deadline=inf) for pk, body in rows]
+    return [Call(client_payload(COMMAND, NO_SESSION, pk, 0, bytes(body))) for pk, body in rows]
 
 
 def _waiting(alias: str) -> QuerySet[ScheduledCall]:

@@ -1,5 +1,6 @@
 """The calls of a group share a transaction, and each behaves as if it were alone (rule: commands run once)."""
 
+import time
 from contextlib import suppress
 from math import inf
 
@@ -38,8 +39,20 @@ def test_waiting_calls_share_an_entry_and_run_in_order_of_arrival(leader, caller
     assert group_sizes(leader) == [1, 4]
 
 
+def test_a_group_may_last_as_long_as_it_has_waited_for_the_write_lock(leader, caller, monkeypatch):
+    def port_after_a_wait(connection):
+        time.sleep(1)
+        return connection
+
+    monkeypatch.setattr(group, "GROUP_TIME", 0)
+    monkeypatch.setattr(group, "port_of", port_after_a_wait)
+    caller.together(*(caller.call(commands.get_or_add, name=name) for name in "ab"))
+    assert group_sizes(leader) == [2]
+
+
 def test_a_group_ends_after_its_time(leader, caller, monkeypatch):
     monkeypatch.setattr(group, "GROUP_TIME", 0)
+    monkeypatch.setattr(group, "MAX_GROUP_TIME", 0)
     assert caller.together(*(caller.call(commands.get_or_add, name=name) for name in "abc")) == [True] * 3
     assert group_sizes(leader) == [1, 1, 1]
 

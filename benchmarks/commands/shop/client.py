@@ -17,9 +17,9 @@ ITEMS = 100
 STOCK = 10**9
 COPIED_AT_ONCE = 50_000
 COPY_CALL = """
-INSERT INTO raftlog_scheduledcall (command, key, body, run_after, failed_at, failure)
+INSERT INTO raftlog_scheduledcall (command, key, body, run_after, failed_at, failure, namespace, failed_attempts)
 WITH RECURSIVE numbers(n) AS (SELECT CAST(%s AS integer) UNION ALL SELECT n + 1 FROM numbers WHERE n < %s)
-SELECT command, 'key ' || n, body, run_after + n, 0, failure FROM numbers, raftlog_scheduledcall WHERE id = 1
+SELECT command, 'key ' || n, body, run_after + n, 0, failure, '', 0 FROM numbers, raftlog_scheduledcall WHERE id = 1
 """
 
 _pool = ThreadPoolExecutor(32)  # its threads keep their connections

@@ -23,7 +23,8 @@ from django.db.models import QuerySet
 
 from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import ScheduledCall
-from raftlog.commands import codec, scheduled
+from raftlog.commands import codec, named, scheduled
+from raftlog.commands.schedule import cluster_time
 from raftlog.commands.scheduled_states import ORDERING, STATES, in_state, state_of
 from raftlog.conf import load_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
@@ -52,7 +53,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         raise CommandError("No calls are selected. Pass their IDs, --state or --command.")
     if not 0 < limit <= MAX_LIMIT:
         raise CommandError(f"--limit is {limit}. Pass a number from 1 to {MAX_LIMIT}.")
-    now = clock.wall_microseconds()
+    now = clock.wall_microseconds()  # only to mark overdue calls, which must work without a leader
     selected = _select(options, now)
     calls = [_describe(call, now) for call in selected.order_by(*ORDERING)[: limit + 1]]
     calls, has_more = calls[:limit], len(calls) > limit
@@ -83,7 +84,7 @@ def _select(options: dict[str, Any], now: int) -> QuerySet[ScheduledCall]:
 def _describe(call: ScheduledCall, now: int) -> dict[str, Any]:
     failure = read_failure(bytes(call.failure)) if call.failure else None
     try:
-        arguments = plain(codec.decode_command(call.body).arguments)
+        arguments = plain(named.plain(codec.decode_command(call.body).arguments))
     except msgspec.DecodeError:  # a newer release has stored the call
         arguments = None
     return {
@@ -125,7 +126,7 @@ def _run_or_cancel(
     listed = selected.filter(pk__in=[call["id"] for call in calls])
     if options["run"]:
         confirm(output, f"Run {len(calls):,} call(s) now? That cannot be undone.", options)
-        count = scheduled.run_now(listed, clock.wall_microseconds())
+        count = scheduled.run_now(listed, cluster_time())
         output.line(f"{count:,} call(s) are now due", style="green")
     else:
         confirm(output, f"Cancel {len(calls):,} call(s)? They will never run.", options)
