@@ -11,13 +11,21 @@ from django.db import connection, transaction
 
 import raftlog
 from raftlog import contrib
+from raftlog.commands import propose as proposing
 from raftlog.commands.idempotency_key import next_key, numbered_keys
 from raftlog.contrib import locks
 from raftlog.contrib.locks import acquire as attempt
 from raftlog.contrib.locks import api, renew, tables
 from raftlog.contrib.locks.lease import Lease
 from raftlog.contrib.locks.models import Claim, NewestToken
-from raftlog.exceptions import InsideTransaction, NodeDiverged, NodeUnavailable, NotMigrated
+from raftlog.exceptions import (
+    CommandCrashed,
+    CommandTimedOut,
+    InsideTransaction,
+    NodeDiverged,
+    NodeUnavailable,
+    NotMigrated,
+)
 from raftlog.models import IdempotencyKey
 from raftlog.utils import clock
 from raftlog.utils.staleness import local_reads
@@ -274,6 +282,20 @@ def test_a_lock_without_a_node_fails_when_its_wait_is_over(lock_node):
     lock_node.refuse = lambda payloads: refusals.pop(0) if refusals else ""
     with raftlog.lock("x", wait=5):
         assert refusals == []
+
+
+@pytest.mark.parametrize("kind", [CommandCrashed, CommandTimedOut])
+def test_a_lock_is_requested_again_after_a_fault_of_the_worker(lock_node, monkeypatch, kind):
+    errors, original = [kind("", "the worker has ended")], proposing.propose
+
+    def propose(*arguments, **options):
+        if errors:
+            raise errors.pop()
+        return original(*arguments, **options)
+
+    monkeypatch.setattr(proposing, "propose", propose)
+    with raftlog.lock("x", wait=30):
+        assert (errors, HELD.count()) == ([], 1)
 
 
 def test_an_error_that_waiting_cannot_fix_is_raised_at_once(lock_node):

@@ -21,7 +21,15 @@ from typing import Any, Final
 from raftlog.contrib.locks.exceptions import LockNotAcquired
 from raftlog.contrib.locks.lease import SURE, Lease, microseconds
 from raftlog.contrib.locks.models import NAME_LENGTH, Claim
-from raftlog.exceptions import NodeUnavailable, NoLeader, NotLeader, OutcomeUnknown, Overloaded
+from raftlog.exceptions import (
+    CommandCrashed,
+    CommandTimedOut,
+    NodeUnavailable,
+    NoLeader,
+    NotLeader,
+    OutcomeUnknown,
+    Overloaded,
+)
 from raftlog.utils import clock
 
 # Seconds after which a silent waiter loses its place. The first FRONT waiters get less time, because a free lock waits
@@ -43,7 +51,7 @@ MAX_LIMIT: Final = 10_000
 MAX_SIGHTINGS: Final = 10_000
 
 # Errors after which a retry may succeed. Any other error is raised immediately.
-RETRYABLE: Final = (NoLeader, NotLeader, NodeUnavailable, Overloaded, OutcomeUnknown)
+RETRYABLE: Final = (NoLeader, NotLeader, NodeUnavailable, Overloaded, OutcomeUnknown, CommandCrashed, CommandTimedOut)
 
 _random = random.SystemRandom()
 
