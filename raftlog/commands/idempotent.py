@@ -25,6 +25,7 @@ from raftlog.commands.arguments import annotated_type, signature_of, without_def
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.commands.registry import MAX_RESULT_BYTES, decode_result, idempotent_result_types
+from raftlog.commands.schedule import cluster_time
 from raftlog.commands.values import ValueType, encode_result
 from raftlog.exceptions import InvalidArguments, ProposalError
 from raftlog.exceptions.database import TransactionConflict
@@ -96,7 +97,7 @@ class Request:
                 f"{MAX_RESULT_BYTES}. Record a primary key instead"
             )
         # Log time stands still between entries. After a quiet day, a key with that time would expire at its own commit.
-        now = max(self._log_time, clock.wall_microseconds())
+        now = max(self._log_time, cluster_time())
         idempotency.record(self._alias, self._keyed, self._before, log_time=now, result=self._recorded)
 
     def _decode_result(self) -> None:
