@@ -26,7 +26,10 @@ FULL_GROUP: Final = 32  # calls that share a commit at least, if they are short
 
 
 class RecentMean:
-    """A mean of the latest samples without the longest, so that one stall does not look like overload."""
+    """A mean of the latest samples without the longest, so that one stall does not look like overload.
+
+    It rises at once after two long samples in a row, because overload itself slows the worker down.
+    """
 
     def __init__(self) -> None:
         self.value = 0.0
@@ -39,7 +42,8 @@ class RecentMean:
     def add(self, seconds: float, count: int = 1) -> None:
         self._samples.append((seconds, count))
         kept = sorted(self._samples)[:-1] if self.is_reliable else self._samples
-        self.value = sum(seconds for seconds, _ in kept) / sum(count for _, count in kept)
+        mean = sum(seconds for seconds, _ in kept) / sum(count for _, count in kept)
+        self.value = max(mean, min(seconds / count for seconds, count in list(self._samples)[-2:]))
 
 
 @dataclass(eq=False)
