@@ -319,7 +319,7 @@ def test_a_repeated_proposal_of_an_expired_session_is_not_applied(nails):
 
 def test_the_limits_come_from_the_settings(node):
     with override_settings(RAFTLOG={"MAX_COMMAND_BYTES": 1024, "PROPOSAL_TIMEOUT": 3}):
-        assert propose.limits() == ("default", 3, 1024, 0)
+        assert propose.limits() == ("default", 3, 1024, 0, 86_400)
         with pytest.raises(PayloadTooLarge, match="the limit is 1024"):
             commands.add_item.propose(name="x" * 1024)
     assert propose.limits().timeout == 10

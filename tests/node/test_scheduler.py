@@ -138,3 +138,8 @@ def test_a_call_that_waits_in_the_queue_is_reported_as_overdue(raft_cluster, mon
     finally:
         may_end.set()
     wait_until(lambda: not leader.counts()["overdue_scheduled_calls"])
+
+
+def test_a_node_that_has_just_stopped_leading_counts_no_calls(raft_cluster):
+    cluster = raft_cluster(nodes=3)
+    assert node_of(cluster, cluster.followers()[0])._scheduler._update_counts() == float("inf")

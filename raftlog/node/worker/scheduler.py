@@ -147,6 +147,8 @@ class Scheduler(Component):
     def _update_counts(self) -> float:
         """Count the calls, if their states may have changed. Returns the seconds until a postponed count, or inf."""
         with self._state.monitor:
+            if self._state.raft.role is not Role.LEADER:  # since _check(). Only a leader has a log time
+                return inf
             log_time = self._state.log_time(self._state.monitor.monotonic())
             has_changed = self._has_changed or self._read_at > self._counted_at
         if not (has_changed or self.counts.overdue or self._next_time < overdue_before(log_time)):
