@@ -83,10 +83,11 @@ class Group:
         self._blocked: list[Call] = []  # the call that has ended the group by waiting for a lock, if any
         self._needs_new_connection = False
         self._durations: dict[bytes, float] = {}  # as in Report
+        self._lock_waits: dict[bytes, float] = {}  # likewise
         self._received_at = clock.monotonic()
 
     def run(self) -> Report:
-        return replace(self._attempt(), durations=self._durations)
+        return replace(self._attempt(), durations=self._durations, lock_waits=self._lock_waits)
 
     def _attempt(self) -> Report:
         try:
@@ -155,10 +156,12 @@ class Group:
         self._started.append(_Started(call, command))
         context = CommandContext(command=command.name, term=self._batch.term, log_time=self._batch.log_time)
         end_call = partial(port.end_call, len(self._records))
-        began_at = clock.monotonic()
+        began_at, waited_before = clock.monotonic(), port.waited
         with self._watch(call, command, port), closing_old_connections(exempt=self._connection):
             ended = run_call(self._connection.alias, call, command, body, context, end_call)
         self._durations[call.key] = clock.monotonic() - began_at
+        if port.waited > waited_before:
+            self._lock_waits[call.key] = port.waited - waited_before
         self._needs_new_connection |= port.has_changed_session()
         self._check_transaction(call, ended, port)
         if port.blocker:

@@ -143,7 +143,8 @@ class CallQueue:
         ending: list[Call] = []
         waiting: defaultdict[Lane, list[Call]] = defaultdict(list)
         for each in self._calls.values():
-            if each.was_rolled_back or each.call.failure or each.call.must_give_up(now):
+            # Even the failure of a scheduled call can be blocked, because it is stored in the call's row.
+            if each.was_rolled_back or (each.call.failure and not each.call.blocker) or each.call.must_give_up(now):
                 ending.append(each.call)
             elif not each.call.blocker or now >= self._paused_until:
                 waiting[each.lane].append(each.call)
@@ -186,8 +187,16 @@ class CallQueue:
         if not call.blocker:
             for each in earlier:
                 each.was_rolled_back = True
-        elif not earlier and self._taken_at >= self._paused_until:
+            return
+        self._give_up_behind(queued, now)
+        if not earlier and self._taken_at >= self._paused_until:
             self._pause(call.blocker, now)
+
+    def _give_up_behind(self, blocked: _Queued, now: float) -> None:
+        """Fail the lane's calls whose time is up. Trying each of them would take until after their deadlines."""
+        for each in self._calls.values():
+            if each.lane is blocked.lane and not each.call.blocker and now >= each.call.give_up_at:
+                each.call = replace(each.call, blocker=blocked.call.blocker)
 
     def _pause(self, blocker: str, now: float) -> None:
         """After a wait in vain, let the free calls run, and then the ones that have another blocker."""
@@ -203,8 +212,9 @@ class CallQueue:
         for key, seconds in report.durations.items():
             each = self._batch[key]
             each.lane.used += seconds
+            if key not in blocked or not each.lane.duration.is_reliable:  # part of a run is better than no estimate
+                samples[each.lane].append(seconds - report.lock_waits.get(key, 0.0))
             if key not in blocked:
-                samples[each.lane].append(seconds)
                 self.measures.note_run(each.command, self._taken_at - each.call.arrived_at, seconds, now)
         for lane, durations in samples.items():
             lane.duration.add(sum(durations), len(durations))
@@ -214,7 +224,9 @@ class CallQueue:
         first_lane = next(iter(self._batch.values())).lane
         first_lane.used += min(overhead, GROUP_TIME)  # a longer wait is not the lane's fault
         if samples and not report.problem:
-            self._lanes.overhead.add(overhead)
+            # A group waits only once for a lock, however many of its calls need that lock.
+            waited = sum(seconds for key, seconds in report.lock_waits.items() if key not in blocked)
+            self._lanes.overhead.add(overhead + waited)
         if first_lane.is_slow and samples:
             self._lanes.note_slow_group(busy, now)
         else:

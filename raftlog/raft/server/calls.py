@@ -67,3 +67,4 @@ class Report(msgspec.Struct, array_like=True):
     is_last: bool = False
     obsolete: list[bytes] = []  # the keys of scheduled calls that are no longer due
     durations: dict[bytes, float] = {}  # the key of each call whose function has run -> the seconds that it took
+    lock_waits: dict[bytes, float] = {}  # likewise -> how many of those seconds it has waited for locks, if any

@@ -54,7 +54,7 @@ class Lane:
     is_separate: bool = False  # whether its calls never share a group with those of other lanes
     length: int = 0
     used: float = 0.0  # the worker's time that it has had, in virtual time
-    duration: RecentMean = field(default_factory=RecentMean)  # of one call
+    duration: RecentMean = field(default_factory=RecentMean)  # of one call, without its waits for locks
 
     @property
     def is_slow(self) -> bool:
@@ -72,7 +72,7 @@ class Lanes:
     def __init__(self) -> None:
         self.locks = Lane(LOCKS_HEAD_START, is_separate=True)
         self.scheduled = Lane(is_separate=True)
-        self.overhead = RecentMean()  # of a group: its wait for the write lock, and its commit
+        self.overhead = RecentMean()  # of a group: its wait for locks, and its commit
         self.slow_lanes_from = -inf  # the monotonic time before which slow lanes leave the worker to others
         self._slow_lanes_by = -inf  # the latest value of that
         self._of_commands: dict[str, Lane] = {}

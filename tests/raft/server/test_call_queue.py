@@ -3,10 +3,10 @@
 import pytest
 from msgspec.structs import replace
 
-from raftlog.raft.consensus.entries import COMMAND, KEY, client_payload
+from raftlog.raft.consensus.entries import COMMAND, KEY, NO_SESSION, client_payload
 from raftlog.raft.server import call_queue, calls
 from raftlog.raft.server.call_queue import CallQueue
-from raftlog.raft.server.calls import Report
+from raftlog.raft.server.calls import Call, Report
 
 
 def payload(sequence, size=0):
@@ -100,3 +100,42 @@ def test_a_blocked_call_gives_up_before_its_deadline_even_during_a_pause(queue):
     assert queue.next_retry(8.9) == 9.0
     (call,) = queue.take(9.0)
     assert call.must_give_up(9.0)
+
+
+def test_calls_behind_a_blocked_one_give_up_in_time_without_an_attempt(queue):
+    queue.add(payload(4), 10.0, "", now=0.0)
+    queue.command_of = lambda payload: "another"
+    queue.add(payload(5), 10.0, "", now=0.0)
+    block(queue, 0, now=9.1)
+    assert [call.key[-1] for call in queue.take(9.1) if call.must_give_up(9.1)] == [1, 4]
+
+
+def test_a_scheduled_call_whose_failure_is_blocked_lets_the_others_run(queue):
+    queue.add_scheduled(Call(client_payload(COMMAND, NO_SESSION, 9, 0, b""), failure=b"timed out"), now=0.0)
+    assert take(queue) == [9]
+    block(queue, 0)
+    assert take(queue) == [1, 2, 3]
+
+
+def admits(queue, count, now):
+    for sequence in range(10, 10 + count):
+        if queue.refusal_of(payload(sequence), now + 10, now):
+            return False
+        queue.add(payload(sequence), now + 10, "", now)
+    return True
+
+
+def test_a_command_whose_first_calls_are_blocked_is_not_overloaded(queue):
+    for now, waited in enumerate([0.1, 0.498, 0.498]):  # a new worker's first call is slow
+        call = replace(queue.take(now)[0], blocker="a migration")
+        queue.update(Report([call], durations={call.key: 0.5}, lock_waits={call.key: waited}), now + 0.5)
+    assert admits(queue, 64, now=3.0)
+
+
+def test_a_wait_for_a_busy_row_is_expected_once_for_each_group(queue):
+    for now in range(3):
+        key = queue.take(now)[0].key
+        queue.answered([key])
+        queue.update(Report(durations={key: 0.8}, lock_waits={key: 0.798}), now + 0.8)
+    assert admits(queue, 64, now=3.0)
+    assert not admits(queue, 1000, now=3.0)

@@ -49,6 +49,13 @@ def test_the_calls_around_a_blocked_one_commit_and_it_runs_once_the_lock_is_free
     assert group_sizes(leader) == [1, 1, 1]
 
 
+def test_the_report_tells_a_wait_from_work(leader, caller):
+    with uncommitted(restock):
+        report = attempt(leader, caller.call(commands.take_blindly, name="nail", quantity=1))
+    (call,) = report.calls
+    assert 0 < report.lock_waits[call.key] < report.durations[call.key]
+
+
 def catch_in_python():
     with suppress(BaseException), transaction.atomic():
         restock()
