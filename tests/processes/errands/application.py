@@ -36,7 +36,8 @@ def waiting_for_hooks(command, count, **arguments):
     """Make `count` calls at once, which wait for their hooks for as long as those take. Return the results."""
 
     async def propose_all():
-        return await asyncio.gather(*(command.apropose(**arguments) for _ in range(count)))
+        bound = command.with_options(timeout=300)  # a slow machine would otherwise refuse some as overload
+        return await asyncio.gather(*(bound.apropose(**arguments) for _ in range(count)))
 
     with mock.patch("raftlog.client.propose.HOOKS_TIMEOUT", 3600):
         return asyncio.run(propose_all())
