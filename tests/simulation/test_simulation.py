@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.seeds import FIRST_SEED
-from tests.simulation.faults import OPERATIONS, PlannedFault
+from tests.simulation.faults import OPERATIONS, Operation, PlannedFault
 from tests.simulation.mutations import MUTATIONS, mutated
 from tests.simulation.shrink import shrink
 from tests.simulation.simulate import main, numbers
@@ -55,8 +55,25 @@ def test_hosts_read_by_their_leases_while_they_are_attacked():
 @pytest.mark.xfail(
     raises=AssertionError, strict=True, reason="the leader times a lease by its own clock, which runs at 5 % here"
 )
-def test_commits_resume_while_the_leaders_clock_almost_stands_still():
-    report = simulate(Options(700001467))
+def test_commits_resume_while_the_leaders_clock_almost_stands_still(monkeypatch):
+    def slow_down_leader(simulation, rng):
+        """The leader must then wait for the lease of a follower that is cut off."""
+        leader = next((node for node in simulation.nodes_in_order if node.is_up and node.raft.leadership), None)
+        if leader is None or simulation.profile.has_wrong_clocks:
+            return ""
+        holder = next(
+            (simulation.nodes[peer] for peer in leader.peers if any(simulation.nodes[peer].leases.valid_leases())), None
+        )
+        if holder is None:
+            return ""
+        simulation.profile.has_wrong_clocks = True
+        leader.clock.change(simulation.now, rate=0.05)
+        simulation.network.partition([[holder.node_id], holder.peers])
+        simulation.after(3.0, lambda: leader.clock.change(simulation.now, rate=1.0))
+        return leader.node_id
+
+    monkeypatch.setitem(OPERATIONS, "slow-leader", Operation("slow-leader", 1, slow_down_leader, "this test"))
+    report = simulate(Options(0, leases=True, fault="slow-leader"))
     if report.violation and report.invariant != "commits resume":
         pytest.fail(report.violation)  # only the wait is expected, and never a violation of safety
     assert not report.violation
