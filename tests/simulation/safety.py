@@ -34,6 +34,8 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from raftlog.raft.consensus.configuration import Configuration, decode_configuration
 from raftlog.raft.consensus.entries import CONFIGURATION
 from raftlog.raft.consensus.log_base import LogBase
@@ -399,6 +401,7 @@ class Safety:
             raise Violation("state machine safety", f"{node_id} applies another entry {index}, of term {term}")
 
     def answered(self, node_id: str, outcome: Outcome) -> None:
+        outcome = msgspec.structs.replace(outcome, has_hooks=False)  # a repeat does not wait for the hooks
         known = self.answers.setdefault((outcome.index, outcome.key), outcome)
         if known != outcome:
             text = f"{node_id} answers entry {outcome.index} with {outcome.result!r}, another with {known.result!r}"
