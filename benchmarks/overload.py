@@ -1,4 +1,4 @@
-"""Offer a cluster of three several times the calls that it can run, while each host holds a lock with `ttl=20`.
+"""Offer a cluster of three several times the calls that it can run, while each host holds a lock with `ttl=5`.
 
 The capacity is the rate of 63 callers that wait for their results. The command `buy` is README's, so callers and nodes
 compete for this machine's cores, and `buy_slowly` sleeps for 20 ms first. Requires Linux and a C compiler.

@@ -87,7 +87,7 @@ def offer(command, rate, seconds):
                 await asyncio.sleep(0.02)
 
     try:
-        with raftlog.lock(f"process {os.getpid()}", ttl=20):
+        with raftlog.lock(f"process {os.getpid()}", ttl=5):
             asyncio.run(start_calls())
     except LockLost:
         ends["LockLost"] += 1
