@@ -133,8 +133,7 @@ class Scheduler(Component):
 
     def _queue_due_calls(self, term: int, log_time: int) -> float:
         with self._state.monitor:
-            queue = self._state.proposals.calls
-            blocked = [call for call in queue.blocked() if call.is_scheduled]
+            blocked = [call for call in self._state.proposals.calls.blocked() if call.is_scheduled]
         if len(blocked) >= MAX_BLOCKED:
             return QUEUE_INTERVAL
         if not (calls := scheduled.due_calls(self._alias, log_time, MAX_QUEUED, excluded=blocked)):

@@ -258,7 +258,7 @@ class Proposals:
 
     def _appended(self, payloads: list[bytes]) -> None:
         self._locks.appended(payloads)
-        waiting_peers: Iterable[str] = self.calls.waiting_peers() if self.calls else ()  # it may be the worker's entry
+        waiting_peers: Iterable[str] = self.calls.waiting_peers()  # it may be the worker's entry
         if any(payload[0] == FILE for payload in payloads):  # a web server reads files without asking the leader
             waiting_peers = self._raft.progress
         for peer in waiting_peers:
