@@ -287,6 +287,14 @@ def test_the_first_key_after_a_quiet_day_does_not_expire_at_once(hosts, monkeypa
     assert add(hosts).is_repeat
 
 
+def test_a_host_whose_clock_is_behind_does_not_shorten_a_key(hosts, monkeypatch):
+    present = clock.wall_microseconds() + 2 * idempotency.lifetime()
+    monkeypatch.setattr(idempotent_module, "cluster_time", lambda: present)
+    add(hosts)
+    monkeypatch.setattr(idempotent_module, "log_time", lambda alias: present + idempotency.lifetime())
+    assert add(hosts).is_repeat
+
+
 def test_keys_expire_and_are_removed_by_a_transaction(hosts, monkeypatch):
     now = [clock.wall_microseconds() + 3600 * 1_000_000]  # ahead of the clock, so that the keys get this time
     monkeypatch.setattr(idempotent_module, "log_time", lambda alias: now[0])
