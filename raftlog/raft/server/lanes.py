@@ -20,7 +20,8 @@ LOCK_COMMANDS: Final = "raftlog_locks."  # begins the names of the commands of c
 LOCKS_HEAD_START: Final = 1.0  # their lane goes first unless it has had this much more time than another that waits
 SLOW_CALL: Final = 0.1  # a lane is slow if its calls take longer
 ANTICIPATION: Final = 0.05  # the longest time for which slow lanes wait for somebody else's next call or write
-SAMPLES: Final = 8  # groups from which a mean is taken
+SHORT_WINDOW: Final = 8  # groups from which a mean is taken
+LONG_WINDOW: Final = 64  # likewise. Under load, that is a few seconds
 MIN_SAMPLES: Final = 3  # with fewer, an outlier cannot be told from the rule
 FULL_GROUP: Final = 32  # calls that share a commit at least, if they are short
 
@@ -28,12 +29,13 @@ FULL_GROUP: Final = 32  # calls that share a commit at least, if they are short
 class RecentMean:
     """A mean of the latest samples without the longest, so that one stall does not look like overload.
 
-    It rises at once after two long samples in a row, because overload itself slows the worker down.
+    It rises at once after two long samples in a row, because overload itself slows the worker down. It falls slowly,
+    because under overload a moment of optimism is enough to admit more calls than the worker can finish.
     """
 
     def __init__(self) -> None:
         self.value = 0.0
-        self._samples: deque[tuple[float, int]] = deque(maxlen=SAMPLES)
+        self._samples: deque[tuple[float, int]] = deque(maxlen=LONG_WINDOW)
 
     @property
     def is_reliable(self) -> bool:
@@ -41,9 +43,13 @@ class RecentMean:
 
     def add(self, seconds: float, count: int = 1) -> None:
         self._samples.append((seconds, count))
-        kept = sorted(self._samples)[:-1] if self.is_reliable else self._samples
-        mean = sum(seconds for seconds, _ in kept) / sum(count for _, count in kept)
-        self.value = max(mean, min(seconds / count for seconds, count in list(self._samples)[-2:]))
+        samples = list(self._samples)
+        latest = min(seconds / count for seconds, count in samples[-2:])
+        self.value = max(latest, self._mean_of(samples[-SHORT_WINDOW:]), self._mean_of(samples))
+
+    def _mean_of(self, samples: list[tuple[float, int]]) -> float:
+        kept = sorted(samples)[:-1] if self.is_reliable else samples
+        return sum(seconds for seconds, _ in kept) / sum(count for _, count in kept)
 
 
 @dataclass(eq=False)

@@ -135,6 +135,17 @@ def test_under_overload_calls_are_refused_instead_of_expiring(leader, command):
     assert (leader.offer("expire"), leader.offer(RENEW), leader.offer(command, timeout=60)) == (None, None, None)
 
 
+def test_a_fast_moment_under_overload_does_not_admit_more_than_can_be_finished(leader, monkeypatch):
+    offered = 0
+    while leader.now < 40:
+        monkeypatch.setitem(DURATIONS, "buy", 0.004 if leader.now % 4 > 3 else 0.012)
+        while offered <= 1000 * leader.now:
+            offered += 1
+            leader.offer("buy")
+        leader.step()
+    assert not leader.queue.measures.outcomes["buy", "expired"]
+
+
 def test_one_stall_does_not_cause_refusals(leader, monkeypatch):
     for seconds in (0.002, 0.002, 3.0):
         monkeypatch.setitem(DURATIONS, "buy", seconds)
