@@ -35,6 +35,7 @@ IN_MEMORY = {
     "apply.transactions.write_set.Outline",  # these three read parts of a WriteSet and of a CommandBody
     "apply.transactions.write_set._CallBody",
     "apply.transactions.write_set._CallContext",
+    "apply.transactions.write_set.RowChanges",
     "apply.metadata.applied.Applied",
     "apply.metadata.running_hash.Link",
     "raft.log.record.Draft",

@@ -22,7 +22,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from raftlog.apply.administration import dialect_of
 from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import TableSchema
-from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, is_same
+from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, RowChanges
 
 # Operations on a table, beside INSERT, UPDATE and DELETE of its rows.
 TABLE: Final = 3  # rows changed, but there are too many to list or they have no key
@@ -113,25 +113,32 @@ class ChangeCollector:
             self._tables.add(table)
             self.groups.append(Group(TABLE, table, [], []))
 
-    def update(self, table_schema: TableSchema, old: Sequence[Any], new: Sequence[Any], columns: Sequence[int]) -> None:
-        """Add an update of `columns`. A change of the key counts as a delete and an insert."""
-        before, after = table_schema.key_of(old), table_schema.key_of(new)
-        if before == after:
-            self.add(UPDATE, table_schema, [before], columns)
-        else:
-            self.add(DELETE, table_schema, [before])
-            self.add(INSERT, table_schema, [after])
-
-    def captured(self, table_schema: TableSchema, operation: int, values: Sequence[Any]) -> None:
-        """Add a change in the form that capture gives: see write_set.Captured."""
-        if operation != UPDATE:
-            self.add(operation, table_schema, [table_schema.key_of(values)])
+    def update(
+        self,
+        table_schema: TableSchema,
+        old_keys: list[tuple[Any, ...]],
+        new_keys: list[tuple[Any, ...]],
+        columns: Sequence[int],
+    ) -> None:
+        """Add updates of `columns`. A change of the key counts as a delete and an insert."""
+        if old_keys == new_keys:
+            self.add(UPDATE, table_schema, list(old_keys), columns)
             return
-        width = len(table_schema.columns)
-        old, new = values[:width], values[width:]
-        changed = [position for position in range(width) if not is_same(old[position], new[position])]
-        if changed:
-            self.update(table_schema, old, new, changed)
+        for old_key, new_key in zip(old_keys, new_keys, strict=True):
+            if old_key == new_key:
+                self.add(UPDATE, table_schema, [old_key], columns)
+            else:
+                self.add(DELETE, table_schema, [old_key])
+                self.add(INSERT, table_schema, [new_key])
+
+    def captured(self, table_schema: TableSchema, changes: RowChanges) -> None:
+        """Add changes in the form that capture gives."""
+        if changes.operation != UPDATE:
+            self.add(changes.operation, table_schema, table_schema.keys_of(changes.old or changes.new))
+            return
+        for columns, old, new in changes.runs(changes.changed_columns()):
+            if columns:
+                self.update(table_schema, table_schema.keys_of(old), table_schema.keys_of(new), columns)
 
     def end_call(self, position: int) -> None:
         """Attribute the changes since the last call to the one at this position."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 
-from raftlog.apply.transactions.write_set import HASH_BYTES, row_hash
+from raftlog.apply.transactions.write_set import HASH_BYTES, row_hashes
 
 MODULUS: Final = 1 << (8 * HASH_BYTES)
 EMPTY: Final = bytes(HASH_BYTES)
@@ -34,9 +34,9 @@ class Remainder(NamedTuple):
 Unhashed = dict[str, tuple[int, bytes | None]]
 
 
-def row_hash_as_int(row: Sequence[Any]) -> int:
-    """Return a row's hash as the number that it adds to its table's fingerprint."""
-    return int.from_bytes(row_hash(row), "big")
+def total_of(rows: Iterable[Sequence[Any]]) -> int:
+    """Return the number that these rows add to their table's fingerprint."""
+    return sum(map(int.from_bytes, row_hashes(rows)))
 
 
 def as_sum(total: int) -> bytes:
@@ -45,7 +45,7 @@ def as_sum(total: int) -> bytes:
 
 
 def sum_of(rows: Iterable[Sequence[Any]]) -> bytes:
-    return as_sum(sum(map(row_hash_as_int, rows)))
+    return as_sum(total_of(rows))
 
 
 def add(fingerprint: bytes, difference: int) -> bytes:

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
+from itertools import chain
 from operator import length_hint
 from typing import Any, Final
 
 from raftlog.apply.transactions.column_names import column_names_of
 from raftlog.apply.transactions.fragments import Parts, encode_part
 from raftlog.apply.transactions.spool import Spool
-from raftlog.apply.transactions.table_schema import TableSchema
+from raftlog.apply.transactions.table_schema import TableSchema, values_at
 from raftlog.apply.transactions.write_set import (
     DELETE,
     HAS_NOTIFICATIONS,
@@ -17,14 +18,15 @@ from raftlog.apply.transactions.write_set import (
     HAS_STATEMENTS,
     INSERT,
     Addition,
-    Assigned,
     Captured,
     ColumnNames,
     Deletes,
     EndOfCall,
+    Images,
     Inserts,
     Notifications,
     Replay,
+    RowChanges,
     SearchPath,
     SequencePositions,
     SequenceSet,
@@ -32,29 +34,29 @@ from raftlog.apply.transactions.write_set import (
     Step,
     Updates,
     VirtualWrite,
-    is_same,
-    row_hash,
+    row_hashes,
 )
 
 PART_BYTES: Final = 2 << 20  # the memory that the changes of one part take, by size_of()
+VALUE_BYTES: Final = 32  # the memory that a value takes besides its length
 
 
 def size_of(change: Captured) -> int:
     """Estimate the bytes that a change takes in memory, without copying its values."""
-    if isinstance(change, tuple):
-        return sum(map(length_hint, change[2]), 32 * len(change[2]))
+    if isinstance(change, RowChanges):
+        values = list(chain(*change.old, *change.new))
+        return sum(map(length_hint, values), VALUE_BYTES * len(values))
     return len(encode_part(change))
 
 
-def columns_to_set(table_schema: TableSchema, values: Sequence[Any]) -> tuple[int, ...]:
-    """Return the columns to set when redoing an update: the changed ones, and any needed to fire the same triggers."""
-    width = len(table_schema.columns)
-    changed = {position for position in range(width) if not is_same(values[position], values[width + position])}
-    if isinstance(values, Assigned):
-        changed |= values.columns
-    if not changed and table_schema.watched is not None:  # `UPDATE … SET a = a` is used to refill an index
-        changed = {max(set(range(width)) - table_schema.watched, default=0)}
-    return tuple(sorted(changed))
+def columns_to_set(table_schema: TableSchema, updates: RowChanges) -> list[tuple[int, ...]]:
+    """Return the columns to set when redoing each update: the changed ones, and any that fire the same triggers."""
+    changed = updates.changed_columns()
+    if table_schema.watched is None:
+        return changed
+    # `UPDATE … SET a = a` is used to refill an index, so an update that changes nothing must still set a column.
+    unwatched = max(set(range(len(table_schema.columns))) - table_schema.watched, default=0)
+    return [tuple(sorted({*columns, *updates.assigned})) or (unwatched,) for columns in changed]
 
 
 class StepBuilder:
@@ -85,8 +87,8 @@ class StepBuilder:
             if self._size > PART_BYTES:
                 self._end_part()
             self._size += size_of(change)
-            if isinstance(change, tuple):
-                self._add_row(*change)
+            if isinstance(change, RowChanges):
+                self._add_rows(change)
             elif isinstance(change, VirtualWrite):
                 self._write_virtual(change)
             else:
@@ -113,15 +115,16 @@ class StepBuilder:
         self._mergeable.clear()
         self._touched.clear()
 
-    def _add_row(self, operation: int, number: int, values: tuple[Any, ...]) -> None:
-        table_schema = self._table_schemas[number]
-        table = self.table(number)
-        if operation == INSERT:
-            self._insert(table, table_schema, values)
-        elif operation == DELETE:
-            self._delete(table, table_schema, values)
+    def _add_rows(self, changes: RowChanges) -> None:
+        table_schema = self._table_schemas[changes.table]
+        table = self.table(changes.table)
+        if changes.operation == INSERT:
+            self._insert(table, table_schema, changes.new)
+        elif changes.operation == DELETE:
+            self._delete(table, table_schema, changes.old)
         else:
-            self._update(table, table_schema, values)
+            for columns, old, new in changes.runs(columns_to_set(table_schema, changes)):
+                self._update(table, table_schema, columns, old, new)
         if table_schema.watched is not None:  # a trigger has seen all rows as they are now
             self._mergeable.clear()
 
@@ -173,69 +176,68 @@ class StepBuilder:
             self.tables.append(described)
         return self.tables.index(described)
 
-    def _hash_of(self, row: tuple[Any, ...], image: Sequence[Any]) -> bytes:
-        if row in self._touched:
-            return b""
-        self._touched.add(row)
-        return row_hash(image)
-
-    def _insert(self, table: int, table_schema: TableSchema, values: Sequence[Any]) -> None:
+    def _insert(self, table: int, table_schema: TableSchema, new: Images) -> None:
         self.changes_anything = True
-        row = (table, table_schema.key_of(values))
-        self._touched.add(row)
-        image = list(values)
-        self._mergeable[row] = (None, image)
+        images = list(map(list, new))
+        for key, image in zip(table_schema.keys_of(new), images, strict=True):
+            row = (table, key)
+            self._touched.add(row)
+            self._mergeable[row] = (None, image)
         last = self.steps[-1] if self.steps else None
         if type(last) is Inserts and last.table == table:
-            last.rows.append(image)
+            last.rows += images
         else:
-            self.steps.append(Inserts(table, [image]))
+            self.steps.append(Inserts(table, images))
 
-    def _delete(self, table: int, table_schema: TableSchema, values: Sequence[Any]) -> None:
+    def _delete(self, table: int, table_schema: TableSchema, old: Images) -> None:
         self.changes_anything = True
-        key = table_schema.key_of(values)
-        row = (table, key)
-        self._mergeable.pop(row, None)
-        change = [*key, self._hash_of(row, values)]
+        changes = []
+        for key, old_hash in zip(table_schema.keys_of(old), row_hashes(old), strict=True):
+            row = (table, key)
+            changes.append([*key, b"" if row in self._touched else old_hash])
+            self._touched.add(row)
+            self._mergeable.pop(row, None)
         last = self.steps[-1] if self.steps else None
         if type(last) is Deletes and last.table == table:
-            last.rows.append(change)
+            last.rows += changes
         else:
-            self.steps.append(Deletes(table, [change]))
+            self.steps.append(Deletes(table, changes))
 
-    def _update(self, table: int, table_schema: TableSchema, values: Sequence[Any]) -> None:
-        width = len(table_schema.columns)
-        old, new = values[:width], values[width:]
-        changed = columns_to_set(table_schema, values)
-        if changed:
-            self.changes_anything = True
-        key = table_schema.key_of(old)
-        row = (table, key)
-        if table_schema.unique.isdisjoint(changed):
-            if self._merge(row, changed, new):
-                return
-        elif not set(table_schema.key).isdisjoint(changed):
-            self._mergeable.pop(row, None)
-        change = [*key, self._hash_of(row, old), *(new[position] for position in changed)]
-        new_row = (table, table_schema.key_of(new))
-        self._touched.add(new_row)
-        self._mergeable[new_row] = (changed, change)
+    def _update(
+        self, table: int, table_schema: TableSchema, columns: tuple[int, ...], old: Images, new: Images
+    ) -> None:
+        """Add updates that all set the same `columns`."""
+        self.changes_anything |= bool(columns)
+        may_merge = table_schema.watched is None and table_schema.unique.isdisjoint(columns)
+        changes_key = not set(table_schema.key).isdisjoint(columns)
+        changes = []
+        updates = zip(table_schema.keys_of(old), row_hashes(old), new, values_at(columns, new), strict=True)
+        for key, old_hash, image, values in updates:
+            row = (table, key)
+            if may_merge and row in self._mergeable and self._merge(row, columns, values):
+                continue
+            change = [*key, b"" if row in self._touched else old_hash, *values]
+            changes.append(change)
+            self._touched.add(row)
+            if changes_key:
+                self._mergeable.pop(row, None)
+                row = (table, table_schema.key_of(image))
+                self._touched.add(row)
+            self._mergeable[row] = (columns, change)
         last = self.steps[-1] if self.steps else None
-        if type(last) is Updates and last.table == table and last.columns == list(changed):
-            last.rows.append(change)
-        else:
-            self.steps.append(Updates(table, list(changed), [change]))
+        if type(last) is Updates and last.table == table and last.columns == list(columns):
+            last.rows += changes
+        elif changes:
+            self.steps.append(Updates(table, list(columns), changes))
 
-    def _merge(self, row: tuple[Any, ...], changed: tuple[int, ...], new: Sequence[Any]) -> bool:
-        earlier = self._mergeable.get(row)
-        if earlier is None:
-            return False
-        columns, change = earlier
-        if columns is None:  # an insert: its image holds every column
-            for position in changed:
-                change[position] = new[position]
+    def _merge(self, row: tuple[Any, ...], columns: tuple[int, ...], values: tuple[Any, ...]) -> bool:
+        """Put an update's values in the row's last change, and return whether that was possible."""
+        earlier_columns, change = self._mergeable[row]
+        if earlier_columns is None:  # an insert: its image holds every column
+            for position, value in zip(columns, values, strict=True):
+                change[position] = value
             return True
-        if columns != changed:
+        if earlier_columns != columns:
             return False
-        change[len(change) - len(changed) :] = [new[position] for position in changed]
+        change[len(change) - len(columns) :] = values
         return True

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from dataclasses import InitVar, dataclass, field
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from raftlog.apply.transactions.row_ids import id_at_zero
@@ -34,6 +35,14 @@ OWN_TRIGGER_PREFIX: Final = "raftlog_"
 
 def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
+
+
+def values_at(positions: Sequence[int], images: Sequence[Sequence[Any]]) -> list[tuple[Any, ...]]:
+    """Return the values at these positions of each image."""
+    if not positions:
+        return [()] * len(images)
+    values = map(itemgetter(*positions), images)
+    return list(zip(values) if len(positions) == 1 else values)  # for one position, itemgetter() returns no tuple
 
 
 def is_replicated(table: str) -> bool:
@@ -130,6 +139,9 @@ class TableSchema:
     def key_of(self, image: Sequence[object]) -> tuple[object, ...]:
         key = self.key
         return (image[key[0]],) if len(key) == 1 else tuple(image[position] for position in key)
+
+    def keys_of(self, images: Sequence[Sequence[Any]]) -> list[tuple[Any, ...]]:
+        return values_at(self.key, images)
 
 
 class Definition(NamedTuple):

@@ -12,8 +12,10 @@ Rules: bounded messages, certification, order of changes, net changes.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
+from itertools import compress, groupby
+from operator import ne
 from typing import Annotated, Any, Final, get_args
 
 import msgspec
@@ -43,26 +45,70 @@ MAX_USER: Final = 255
 MAX_REQUEST_ID: Final = 200
 
 _encode = msgspec.msgpack.Encoder().encode
+_new_hasher = blake2b(digest_size=HASH_BYTES).copy  # copying a hasher is faster than creating one
 
 Value = None | int | float | str | bytes
+Images = Sequence[tuple[Any, ...]]
+
+
+def row_hashes(images: Iterable[Sequence[Any]]) -> Iterator[bytes]:
+    for encoded in map(_encode, images):
+        hasher = _new_hasher()
+        hasher.update(encoded)
+        yield hasher.digest()
 
 
 def row_hash(image: Sequence[Any]) -> bytes:
-    return blake2b(_encode(image), digest_size=HASH_BYTES).digest()
+    (digest,) = row_hashes([image])
+    return digest
 
 
 # Captured changes, in the order in which they happened
 
-
-class Assigned(tuple[Any, ...]):
-    """Both images of an update that set some of TableSchema.watched, possibly to their existing values."""
-
-    columns: set[int]  # the watched positions that the update has set. Capture sets this once
-
-
 INSERT: Final = 0
 UPDATE: Final = 1
 DELETE: Final = 2
+
+
+class RowChanges(msgspec.Struct, frozen=True):
+    """One or more consecutive changes of one kind to one table, in order. A row may change several times among them.
+
+    Inserts have no `old` images, and deletes no `new` ones. The changes go in one part of a large write set, so whoever
+    captures them must limit their size.
+    """
+
+    operation: int
+    table: int  # the number that capture has given to the table
+    old: Images
+    new: Images
+    # SQLite: those of TableSchema.watched that each update has set, possibly to their existing values.
+    assigned: tuple[int, ...] = ()
+
+    def changed_columns(self) -> list[tuple[int, ...]]:
+        """Return, for each update, the positions of the values that differ in the sense of is_same().
+
+        A statement usually leaves most columns alone, so whole columns are compared first.
+        """
+        positions = []
+        differences = []  # for each of the positions, whether the value differs in each row
+        old_columns, new_columns = zip(*self.old, strict=True), zip(*self.new, strict=True)
+        for position, (old, new) in enumerate(zip(old_columns, new_columns, strict=True)):
+            if _encode(old) != _encode(new):
+                positions.append(position)
+                differences.append(map(ne, map(_encode, old), map(_encode, new)))
+        if not positions:
+            return [()] * len(self.old)
+        patterns = list(zip(*differences, strict=True))
+        columns = {pattern: tuple(compress(positions, pattern)) for pattern in set(patterns)}
+        return list(map(columns.__getitem__, patterns))
+
+    def runs(self, columns: Iterable[tuple[int, ...]]) -> Iterator[tuple[tuple[int, ...], Images, Images]]:
+        """Given the columns of each update, yield the columns, old images and new images of each run of equal ones."""
+        start = 0
+        for shared, run in groupby(columns):
+            stop = start + len(list(run))
+            yield shared, self.old[start:stop], self.new[start:stop]
+            start = stop
 
 
 class Altered(msgspec.Struct, array_like=True, frozen=True):
@@ -225,10 +271,8 @@ class EndOfCall(msgspec.Struct, array_like=True, frozen=True, tag=17):
     position: int
 
 
-# A changed row is a plain (operation, table, values). `values` is the new image for an insert, the old image for a
-# delete, and both for an update.
 Captured = (
-    tuple[Any, ...]
+    RowChanges
     | Statement
     | SequenceSet
     | SequencePositions

@@ -21,7 +21,7 @@ import msgspec
 
 from raftlog.apply.held import Held
 from raftlog.apply.metadata.running_hash import History, first_difference
-from raftlog.apply.transactions.fingerprint import EMPTY, Remainder, as_sum, row_hash_as_int, sum_of
+from raftlog.apply.transactions.fingerprint import EMPTY, Remainder, as_sum, sum_of, total_of
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.versions import TableVersions
 from raftlog.apply.transactions.write_set import ColumnNames, row_hash
@@ -185,7 +185,7 @@ def sum_rows(
         with open_snapshot() as snapshot:
             if images := snapshot.images(table, after, upto, limit):
                 after = snapshot.key_of(table, images[-1])
-        total += sum(map(row_hash_as_int, images))
+        total += total_of(images)
         count += len(images)
         on_chunk(len(images))
         if len(images) < limit:

@@ -1,5 +1,6 @@
 """Write sets have known hashes and keep the order of changes. They merge changes only if the result is the same."""
 
+import random
 import sqlite3
 
 import pytest
@@ -14,6 +15,7 @@ from raftlog.apply.transactions.write_set import (
     UPDATE,
     Deletes,
     Inserts,
+    RowChanges,
     Statement,
     Updates,
     WriteSet,
@@ -22,8 +24,10 @@ from raftlog.apply.transactions.write_set import (
     is_same,
     row_hash,
 )
+from raftlog.backends.sqlite3.capture.changes import Changes
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.exceptions import InvalidEntry
+from tests.apply.transactions.captured import as_captured
 
 # Snapshot -> BLAKE2b-128 of its msgpack array. They are part of the entry's format: a change here breaks clusters.
 VECTORS = [
@@ -52,7 +56,7 @@ def table_schema():
 def build(table_schema, *changes):
     """The steps of captured changes: (kind, TABLE, row). For an UPDATE, the row is the old one and then the new one."""
     builder = StepBuilder({TABLE: table_schema})
-    builder.add_all(changes)
+    builder.add_all(map(as_captured, changes))
     return builder
 
 
@@ -69,6 +73,8 @@ def test_a_row_always_has_the_same_hash(image, expected):
 def test_values_are_the_same_if_they_are_stored_identically(left, right, same):
     assert is_same(left, right) is same
     assert (row_hash([left]) == row_hash([right])) is same
+    updates = RowChanges(UPDATE, TABLE, old=[(1, left), (2, "a"), (3, "a")], new=[(1, right), (2, "a"), (4, "a")])
+    assert updates.changed_columns() == [() if same else (1,), (), (0,)]
 
 
 def test_neighbouring_changes_of_one_kind_are_one_step(table_schema):
@@ -147,6 +153,35 @@ def test_nothing_is_merged_across_a_schema_statement(table_schema):
         table_schema, (INSERT, TABLE, (1, "x", 1, "p")), statement, (UPDATE, TABLE, (1, "x", 1, "p", 1, "x", 2, "p"))
     )
     assert builder.steps == [Inserts(0, [[1, "x", 1, "p"]]), statement, Updates(0, [2], [[1, b"", 2]])]
+
+
+def random_changes(rng):
+    """Yield runs of changes of one kind, in which the same rows change again and again."""
+    rows = {key: (key, None, 0, "") for key in range(4)}
+    for operation in rng.choices([INSERT, UPDATE, UPDATE, DELETE], k=8):
+        columns = rng.sample(range(4), rng.randint(0, 2))
+        for key in rng.choices(range(8), k=8):
+            if operation == INSERT and key not in rows:
+                rows[key] = (key, None, 0, "")
+                yield INSERT, TABLE, rows[key]
+            elif operation == DELETE and key in rows:
+                yield DELETE, TABLE, rows.pop(key)
+            elif operation == UPDATE and key in rows:
+                new = tuple(rng.randrange(8) if at in columns else value for at, value in enumerate(rows[key]))
+                if new[0] == key or new[0] not in rows:
+                    yield UPDATE, TABLE, rows.pop(key) + new
+                    rows[new[0]] = new
+
+
+def test_rows_that_are_added_together_give_the_same_steps_as_one_by_one(table_schema):
+    for seed in range(200):
+        one_by_one = list(random_changes(random.Random(seed)))
+        changes = Changes()
+        for operation, table, values in one_by_one:
+            changes.append_row((operation, table, (), values))
+        together = list(changes)
+        assert len(together) <= 8
+        assert build(table_schema, *together).steps == build(table_schema, *one_by_one).steps
 
 
 def test_encoding_keeps_every_value_and_type(table_schema):

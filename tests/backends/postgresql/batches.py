@@ -22,6 +22,7 @@ from raftlog.raft.server.ports import APPLIED
 from tests.apply.conftest import default_database
 from tests.apply.log import SESSION, apply_all, opened
 from tests.apply.machines import new_machine
+from tests.apply.transactions.captured import as_captured
 from tests.backends import postgresql
 
 ORIGIN = Origin(0, "", {}, [], msgspec.msgpack.encode([]))
@@ -36,7 +37,7 @@ class Node:
 
     def entry(self, *changes, base):
         builder = NetStepBuilder(self.tables, "{public}")
-        builder.add_all(changes)
+        builder.add_all(map(as_captured, changes))
         steps = builder.all_steps()
         self.sequence += 1
         body = encode_write_set(WriteSet(FORMAT, base, 0, builder.tables, steps, [], [], origin=ORIGIN))

@@ -6,6 +6,7 @@ The changed modules are imported only when a bug is switched on, because they ne
 from __future__ import annotations
 
 from typing import Any
+from unittest import mock
 
 from tests.simulation.mutation import Patch, mutation
 from tests.simulation.workload import configure_django
@@ -61,10 +62,8 @@ def _capture_kept_after_rollback() -> list[Patch]:
     from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 
     def rollback_to(self: Any, *arguments: Any) -> None:
-        captured = list(self.capture.sink.changes)
-        original(self, *arguments)
-        for change in captured[len(self.capture.sink.changes) :]:
-            self.capture.sink.changes.append(change)
+        with mock.patch.object(self.capture.sink.changes, "truncate"):
+            original(self, *arguments)
 
     original = Transaction._rollback_to
     return [(Transaction, "_rollback_to", rollback_to)]

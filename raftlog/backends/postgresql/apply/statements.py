@@ -33,6 +33,7 @@ from raftlog.apply.transactions.write_set import (
     Captured,
     Deletes,
     Inserts,
+    RowChanges,
     Statement,
     Updates,
 )
@@ -159,9 +160,9 @@ class StatementRepeater:
         return table.is_view or adopt(self._rows, altered) == altered.sum
 
 
-def _inverse(change: Change, table: PostgreSQLTable) -> Captured:
+def _inverse(change: Change, table: PostgreSQLTable) -> RowChanges:
     if change.kind == "I":
-        return DELETE, change.number, table.image(change.after)
+        return RowChanges(DELETE, change.number, [table.image(change.after)], [])
     if change.kind == "D":
-        return INSERT, change.number, table.image(change.before)
-    return UPDATE, change.number, table.image(change.after) + table.image(change.before)
+        return RowChanges(INSERT, change.number, [], [table.image(change.before)])
+    return RowChanges(UPDATE, change.number, [table.image(change.after)], [table.image(change.before)])

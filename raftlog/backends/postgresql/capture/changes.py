@@ -30,6 +30,7 @@ from raftlog.apply.transactions.write_set import (
     EndOfCall,
     Notifications,
     Replay,
+    RowChanges,
     SearchPath,
     SequencePositions,
     Statement,
@@ -220,11 +221,11 @@ class Capture:
                 if change.path and change.path != path_of_apply:
                     path_of_apply = change.path
                     yield SearchPath(path_of_apply)
-                old = subject.image(change.before) if change.before else ()
-                new = subject.image(change.after) if change.after else ()
+                old = [subject.image(change.before)] if change.before else []
+                new = [subject.image(change.after)] if change.after else []
                 number = numbers.setdefault(subject, len(numbers))
                 table_schemas[number] = subject
-                yield _OPERATIONS[change.kind], number, old + new
+                yield RowChanges(_OPERATIONS[change.kind], number, old, new)
         sent = list(notified)
         for start in range(0, len(sent), _NOTIFICATIONS_PER_STEP):
             yield Notifications(sent[start : start + _NOTIFICATIONS_PER_STEP])

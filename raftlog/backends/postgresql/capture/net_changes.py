@@ -11,17 +11,17 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
+from itertools import zip_longest
 from operator import length_hint
 from typing import Any, Final
 
 from raftlog.apply.transactions.step_builder import StepBuilder
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.write_set import (
-    DELETE,
-    INSERT,
     Deletes,
     EndOfCall,
     Inserts,
+    RowChanges,
     SearchPath,
     Step,
     Updates,
@@ -88,19 +88,15 @@ class NetStepBuilder(StepBuilder):
         if not isinstance(step, EndOfCall):
             self._path_of_steps = None  # a statement is applied under its own search path
 
-    def _add_row(self, operation: int, number: int, values: tuple[Any, ...]) -> None:
+    def _add_rows(self, changes: RowChanges) -> None:
+        number = changes.table
         if number in self._pending and self._pending[number].search_path != self._path_of_rows:
             self._flush_table(number)
         if number not in self._pending:
             self._pending[number] = _NetChanges(self._path_of_rows)
-        changes = self._pending[number]
-        if operation == INSERT:
-            changes.change(None, values)
-        elif operation == DELETE:
-            changes.change(values, None)
-        else:
-            width = len(values) // 2  # an update has the old image, followed by the new one
-            changes.change(values[:width], values[width:])
+        pending = self._pending[number]
+        for old, new in zip_longest(changes.old, changes.new):
+            pending.change(old, new)
 
     def _flush(self) -> None:
         for number in list(self._pending):

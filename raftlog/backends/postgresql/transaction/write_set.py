@@ -4,22 +4,21 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from raftlog.apply.metadata.changes import ChangeCollector
 from raftlog.apply.transactions.column_names import column_names_of
-from raftlog.apply.transactions.fingerprint import as_sum, row_hash_as_int
+from raftlog.apply.transactions.fingerprint import as_sum, total_of
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.write_set import (
     FORMAT,
-    INSERT,
-    UPDATE,
     Captured,
     EndOfCall,
     Origin,
     Replay,
+    RowChanges,
     SequencePositions,
     WriteSet,
 )
@@ -106,18 +105,8 @@ class _Summary:
                 self.feed.add_table(change.table, change.count)
             elif isinstance(change, EndOfCall):
                 self.feed.end_call(change.position)
-            elif isinstance(change, tuple):
-                operation, table_number, values = change
-                self._add_row(self._table_schemas[table_number], operation, values)
+            elif isinstance(change, RowChanges):
+                table_schema = self._table_schemas[change.table]
+                self.feed.captured(table_schema, change)
+                self.differences[table_schema.name] += total_of(change.new) - total_of(change.old)
             yield change
-
-    def _add_row(self, table_schema: TableSchema, operation: int, values: tuple[Any, ...]) -> None:
-        self.feed.captured(table_schema, operation, values)
-        if operation == INSERT:
-            difference = row_hash_as_int(values)
-        elif operation == UPDATE:
-            width = len(table_schema.columns)
-            difference = row_hash_as_int(values[width:]) - row_hash_as_int(values[:width])
-        else:
-            difference = -row_hash_as_int(values)
-        self.differences[table_schema.name] += difference

@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol
 
 from raftlog.apply.metadata.changes import Group
 from raftlog.apply.transactions.entry import BaseEntry
-from raftlog.apply.transactions.fingerprint import Remainder, row_hash_as_int
+from raftlog.apply.transactions.fingerprint import Remainder, total_of
 from raftlog.apply.transactions.fragments import FragmentStore
 from raftlog.apply.transactions.results import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.apply.transactions.versions import NO_VERSIONS
@@ -186,7 +186,7 @@ class TransactionEntry(BaseEntry):
         changes.written_keys(name).update(keys)
         changes.feed.add(INSERT, table_schema, keys)
         changes.indexed_values.add(table_schema, rows)
-        changes.add_difference(name, sum(map(row_hash_as_int, rows)))
+        changes.add_difference(name, total_of(rows))
         if table_schema.foreign_keys and self.checks_references:
             for image in rows:
                 self.references.add_written_row(table_schema, image)
@@ -235,8 +235,8 @@ class TransactionEntry(BaseEntry):
                 new[position] = value
             keys.update((key, table_schema.key_of(new)))
             images += (old, new)
-            self.changes.feed.update(table_schema, old, new, changed)
-            difference += row_hash_as_int(new) - row_hash_as_int(old)
+            self.changes.feed.update(table_schema, [key], [table_schema.key_of(new)], changed)
+            difference += total_of([new]) - total_of([old])
             if may_break_references:
                 self.references.add_removed_row(table_schema, old, changed)
                 self.references.add_written_row(table_schema, new, changed)
@@ -259,7 +259,7 @@ class TransactionEntry(BaseEntry):
         changes.written_keys(name).update(keys)
         changes.feed.add(DELETE, table_schema, keys)
         changes.indexed_values.add(table_schema, images)
-        changes.add_difference(name, -sum(map(row_hash_as_int, images)))
+        changes.add_difference(name, -total_of(images))
 
     def _old_image(self, table_schema: SQLiteTable, key: list[Any], old_hash: bytes) -> tuple[Any, ...]:
         """Return the row that has this key. Raises Refused unless it is the one that the transaction saw."""

@@ -3,52 +3,51 @@
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Iterator
-from itertools import islice
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+from operator import itemgetter, length_hint
 from typing import Any, Final, cast
 
 import msgspec
 
 from raftlog.apply.transactions import step_builder
 from raftlog.apply.transactions.spool import Spool
-from raftlog.apply.transactions.step_builder import size_of
-from raftlog.apply.transactions.write_set import Assigned, Captured, Step
+from raftlog.apply.transactions.step_builder import VALUE_BYTES
+from raftlog.apply.transactions.write_set import DELETE, INSERT, Captured, RowChanges, Step
 
-# A change in the temporary file: (operation, table, values, extra). For a changed row, `extra` is Assigned.columns or
-# None. For a step, `extra` is the encoded step and the other items are unused.
-_Row = tuple[int, int, tuple[Any, ...], set[int] | bytes | None]
+# The change of one row: the operation, the table, RowChanges.assigned, and the old image followed by the new one.
+Row = tuple[int, int, tuple[int, ...], tuple[Any, ...]]
+_Change = Row | bytes  # a step is kept in its encoded form
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode_rows: Final = msgspec.msgpack.Decoder(list[_Row]).decode
+_decode_batch: Final = msgspec.msgpack.Decoder(list[_Change]).decode
 _decode_step: Final = msgspec.msgpack.Decoder(Step).decode
 
 
-def _as_row(change: Captured) -> _Row:
-    if not isinstance(change, tuple):
-        return 0, 0, (), _encode(change)
-    operation, table, values = change
-    return operation, table, values, getattr(values, "columns", None)
-
-
-def _from_row(row: _Row) -> Captured:
-    operation, table, values, extra = row
-    if extra is None:
-        return operation, table, values
-    if isinstance(extra, bytes):
-        return cast("Captured", _decode_step(extra))
-    assigned = Assigned(values)
-    assigned.columns = extra
-    return operation, table, assigned
+def _as_row_changes(rows: Iterable[Row]) -> Iterator[RowChanges]:
+    for (operation, table, assigned), run in groupby(rows, itemgetter(0, 1, 2)):
+        values = list(map(itemgetter(3), run))
+        if operation == INSERT:
+            yield RowChanges(operation, table, [], values)
+        elif operation == DELETE:
+            yield RowChanges(operation, table, values, [])
+        else:
+            width = len(values[0]) // 2
+            old, new = itemgetter(slice(width)), itemgetter(slice(width, None))
+            yield RowChanges(operation, table, list(map(old, values)), list(map(new, values)), assigned)
 
 
 class Changes:
-    """Changes in the order in which they happened. Callers hold the connection's lock."""
+    """Changes in the order in which they happened. Callers hold the connection's lock.
+
+    Each changed row and each step has a position of its own, so that a rollback can discard any number of them.
+    """
 
     def __init__(self) -> None:
         self._spool = Spool()  # the older changes, in encoded batches
         # The position of each batch's first change. The last item is for `_recent`, which counts as the last batch.
         self._starts = [0]
-        self._recent: list[Captured] = []
+        self._recent: list[_Change] = []
         self._size = 0  # the estimated bytes of `_recent`. truncate() does not reduce it
 
     def __len__(self) -> int:
@@ -58,19 +57,37 @@ class Changes:
         return self.between(0, len(self))
 
     def between(self, start: int, stop: int) -> Iterator[Captured]:
+        """Yield the changes at these positions, with consecutive rows together."""
         for number in range(bisect_right(self._starts, start) - 1, bisect_right(self._starts, stop)):
             first = self._starts[number]
-            yield from islice(self._batch(number), max(start - first, 0), stop - first)
+            for kind, run in groupby(self._batch(number)[max(start - first, 0) : stop - first], type):
+                if kind is bytes:
+                    yield from map(_decode_step, cast("Iterable[bytes]", run))
+                else:
+                    yield from _as_row_changes(cast("Iterable[Row]", run))
 
-    def append(self, change: Captured) -> None:
+    def append_row(self, row: Row) -> None:
         """Raises OperationalError if the temporary file cannot be written."""
-        if self._size > step_builder.PART_BYTES and self._recent:
-            self._spool.append(_encode(list(map(_as_row, self._recent))))
+        if self._size > step_builder.PART_BYTES:
+            self._end_batch()
+        self._recent.append(row)
+        values = row[3]
+        self._size += sum(map(length_hint, values), VALUE_BYTES * len(values))  # as in size_of()
+
+    def append(self, step: Step) -> None:
+        """Like append_row(), for any other change."""
+        if self._size > step_builder.PART_BYTES:
+            self._end_batch()
+        encoded = _encode(step)
+        self._recent.append(encoded)
+        self._size += len(encoded)
+
+    def _end_batch(self) -> None:
+        if self._recent:
+            self._spool.append(_encode(self._recent))
             self._starts.append(len(self))
             self._recent = []
             self._size = 0
-        self._recent.append(change)
-        self._size += size_of(change)
 
     def truncate(self, length: int) -> None:
         """Discard all but the first `length` changes."""
@@ -81,7 +98,7 @@ class Changes:
             del self._starts[number + 1 :]
         del self._recent[length - self._starts[-1] :]
 
-    def _batch(self, number: int) -> list[Captured]:
+    def _batch(self, number: int) -> list[_Change]:
         if number == len(self._spool):
             return self._recent
-        return list(map(_from_row, _decode_rows(self._spool[number])))
+        return _decode_batch(self._spool[number])

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from itertools import zip_longest
 from typing import Any
 
 from django.db.utils import OperationalError
 
-from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, Assigned, Captured, Value
+from raftlog.apply.transactions.write_set import DELETE, UPDATE, Captured, RowChanges, Value
 from raftlog.backends.sqlite3.capture.changes import Changes
 from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable
 from raftlog.backends.sqlite3.tables.references import Reference
@@ -70,9 +71,9 @@ class RowSink:
             self._parts = ()
         if table in self._preserved:
             values = self._restore(self._preserved[table], values)
+        assigned: tuple[int, ...] = ()
         if operation == UPDATE and table in self._assigned:
-            values = Assigned(values)
-            values.columns = self._assigned.pop(table)
+            assigned = tuple(sorted(self._assigned.pop(table)))
         try:
             if self.rows_left is not None:
                 if self.rows_left == 0:
@@ -80,8 +81,8 @@ class RowSink:
                 self.rows_left -= 1
             if self._conflicting and operation != DELETE:
                 for replaced in self._conflicting.pop(table, ()):
-                    self.changes.append((DELETE, table, replaced))
-            self.changes.append((operation, table, values))
+                    self.changes.append_row((DELETE, table, (), replaced))
+            self.changes.append_row((operation, table, assigned, values))
         except (RowLimitReached, OperationalError) as error:
             self.error = error
             raise
@@ -154,10 +155,6 @@ def changed_rows(
 ) -> Iterator[tuple[SQLiteTable, Any, Any]]:
     """Yield the table, old image and new image of each changed row. An insert has no old image, a delete no new one."""
     for change in changes:
-        if not isinstance(change, tuple):
-            continue
-        operation, number, values = change
-        width = len(table_schemas[number].columns)
-        old = None if operation == INSERT else values[:width]
-        new = None if operation == DELETE else values[-width:]
-        yield table_schemas[number], old, new
+        if isinstance(change, RowChanges):
+            for old, new in zip_longest(change.old, change.new):
+                yield table_schemas[change.table], old, new

@@ -61,8 +61,7 @@ def trigger_statements(number: int, table_schema: SQLiteTable) -> Iterator[str]:
 class Capture:
     """The ordered changes of one connection's transaction, and the triggers that record them.
 
-    `sink.changes` holds (operation, table number, values) tuples, interleaved with replayed statements. Callers hold
-    the connection's lock.
+    `sink.changes` holds the changed rows, interleaved with replayed statements. Callers hold the connection's lock.
     """
 
     def __init__(self, connection: sqlite3.Connection) -> None:

@@ -4,15 +4,22 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Mapping, Sequence
-from typing import Any
+from operator import add
 
 from raftlog.apply.transactions.step_builder import columns_to_set
-from raftlog.apply.transactions.table_schema import quoted
-from raftlog.apply.transactions.write_set import Addition, Captured, SequenceSet, VirtualWrite
+from raftlog.apply.transactions.table_schema import quoted, values_at
+from raftlog.apply.transactions.write_set import (
+    DELETE,
+    INSERT,
+    Addition,
+    Captured,
+    RowChanges,
+    SequenceSet,
+    VirtualWrite,
+)
 from raftlog.backends.sqlite3.apply.additions import constraints_as_conflicts, evaluate_addition
 from raftlog.backends.sqlite3.capture.changes import Changes
 from raftlog.backends.sqlite3.capture.savepoints import Savepoint
-from raftlog.backends.sqlite3.capture.sink import changed_rows
 from raftlog.backends.sqlite3.db_config import switch_triggers
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.schema.virtual_tables import TriggerCopies
@@ -41,8 +48,8 @@ def redo(
         for name, stop in [*savepoints, (None, len(changes))]:
             copies.create(schema.virtual_tables)
             for change in changes.between(start, stop):
-                if isinstance(change, tuple):
-                    _write_row(cursor, change, table_schemas)
+                if isinstance(change, RowChanges):
+                    _write_rows(cursor, table_schemas[change.table], change)
                 else:
                     _run_step(cursor, change, schema)
             copies.drop()  # first, because a rollback to the savepoint would otherwise restore the copies
@@ -58,14 +65,16 @@ def redo(
             switch_triggers(cursor.connection, on=True)
 
 
-def _write_row(cursor: sqlite3.Cursor, change: tuple[Any, ...], table_schemas: Mapping[int, SQLiteTable]) -> None:
-    [(table, old, new)] = changed_rows([change], table_schemas)
-    if new is None:
-        cursor.execute(table.delete_by_key(), table.key_of(old))
-    elif old is None:
-        cursor.execute(table.insert(), new)
-    elif changed := columns_to_set(table, change[2]):
-        cursor.execute(table.update_by_key(changed), [*(new[column] for column in changed), *table.key_of(old)])
+def _write_rows(cursor: sqlite3.Cursor, table: SQLiteTable, changes: RowChanges) -> None:
+    if changes.operation == DELETE:
+        cursor.executemany(table.delete_by_key(), table.keys_of(changes.old))
+    elif changes.operation == INSERT:
+        cursor.executemany(table.insert(), changes.new)
+    else:
+        for columns, old, new in changes.runs(columns_to_set(table, changes)):
+            if columns:
+                parameters = map(add, values_at(columns, new), table.keys_of(old))
+                cursor.executemany(table.update_by_key(columns), parameters)
 
 
 def _run_step(cursor: sqlite3.Cursor, step: Captured, schema: Schema) -> None:

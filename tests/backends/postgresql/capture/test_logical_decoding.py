@@ -7,11 +7,12 @@ import os
 import random
 from collections import Counter, defaultdict
 from contextlib import ExitStack, closing, suppress
+from itertools import zip_longest
 
 import pytest
 from django.db import IntegrityError, transaction
 
-from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE
+from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, RowChanges
 from raftlog.backends.postgresql.capture.changes import Capture
 from raftlog.client.transaction_log import InlineLog
 from tests.backends.postgresql import Replica, Running, connect, contents
@@ -102,7 +103,8 @@ def captured(monkeypatch):
     def recording(capture, *arguments):
         changes, table_schemas = parse(capture, *arguments)
         changes = list(changes)
-        if rows := [as_change(table_schemas, *each) for each in changes if isinstance(each, tuple)]:
+        row_changes = [each for each in changes if isinstance(each, RowChanges)]
+        if rows := [row for each in row_changes for row in as_changes(table_schemas, each)]:
             found.append(rows)
         return iter(changes), table_schemas
 
@@ -110,13 +112,10 @@ def captured(monkeypatch):
     return found
 
 
-def as_change(table_schemas, operation, number, values):
-    name, width = table_schemas[number].name, len(table_schemas[number].columns)
-    return {
-        INSERT: Change("I", name, (), values),
-        UPDATE: Change("U", name, values[:width], values[width:]),
-        DELETE: Change("D", name, values, ()),
-    }[operation]
+def as_changes(table_schemas, rows):
+    kind = {INSERT: "I", UPDATE: "U", DELETE: "D"}[rows.operation]
+    for old, new in zip_longest(rows.old, rows.new, fillvalue=()):
+        yield Change(kind, table_schemas[rows.table].name, old, new)
 
 
 def run_one(database, chance, statements):
