@@ -2,7 +2,7 @@
 
 An application on host a writes twice a second while hosts are added and during the backup. Adopting and restoring
 require a stopped site. A million rows take about 200 MB, and the run needs six times the database's size on disk.
-PostgreSQL must run on this machine, as for `python -m benchmarks.large`.
+PostgreSQL must run on this machine, where PGHOST and PGUSER say (by default 127.0.0.1 and postgres).
 """
 
 from __future__ import annotations
@@ -13,7 +13,8 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from benchmarks.large import TIMEOUT, Client, Site
+from benchmarks.adopted import TIMEOUT, Site
+from benchmarks.large.remote import Client
 from benchmarks.output import comma_separated, describe_machine, parser_for, print_table, tell
 
 

@@ -1,4 +1,4 @@
-"""Starts the processes of a measured system, reads their CPU time from proc(5), and ends them."""
+"""Starts the processes of a measured system, reads their CPU time, and ends them."""
 
 from __future__ import annotations
 
@@ -99,8 +99,14 @@ def family(pid: int) -> Iterator[int]:
 
 def cpu_seconds(pid: int, *, with_children: bool = False) -> float:
     """Return a process's CPU time, optionally with that of the children that it has waited for. Raises OSError."""
+    clock = ctypes.c_int()  # unlike /proc, which counts ticks of 10 ms, it counts nanoseconds
+    if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, os.strerror(error))
+    own = time.clock_gettime(clock.value)
+    if not with_children:
+        return own
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return sum(map(int, fields[11 : 15 if with_children else 13])) / os.sysconf("SC_CLK_TCK")
+    return own + sum(map(int, fields[13:15])) / os.sysconf("SC_CLK_TCK")
 
 
 def family_cpu_seconds(pid: int) -> float:

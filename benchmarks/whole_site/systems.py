@@ -83,6 +83,12 @@ class System(ABC):
     def analyze(self) -> None:  # noqa: B027
         """Update the planner's statistics after the tables have been filled."""
 
+    def vacuum(self, table: str) -> None:  # noqa: B027
+        """Do autovacuum's work on a table now, so that it does not fall into a measurement."""
+
+    def compare_hosts(self) -> None:  # noqa: B027
+        """Raise ProcessFailed if the system reports that its hosts have different rows."""
+
     def trouble(self) -> str:
         """Return why the measurements so far are not valid, or an empty string."""
         return ""
@@ -127,6 +133,11 @@ class WithPostgreSQL(System):
         sockets = str(self.directory / f"socket-{host}")
         return {"NAME": "postgres", "USER": "postgres", "HOST": sockets, "PORT": self.ports[host]}
 
+    def vacuum(self, table: str) -> None:
+        for host in HOSTS:
+            if f"postgres-{host}" in self.processes.running and not self.sql(host, "SELECT pg_is_in_recovery()"):
+                self.sql(host, f"VACUUM ANALYZE {table}")
+
     def sql(self, host: str, statement: str) -> Any:
         import psycopg
 
@@ -152,6 +163,20 @@ class Standbys(WithPostgreSQL):
 
     def database(self, host: str) -> dict[str, Any]:
         return {"ENGINE": "django.db.backends.postgresql", **self.local("a"), **({} if host == "a" else {"HOST": FAR})}
+
+    def analyze(self) -> None:
+        self.sql("a", "ANALYZE")
+
+
+class SingleServer(WithPostgreSQL):
+    """All applications use one server, which replicates nothing."""
+
+    def start(self) -> None:
+        self.create("a")
+        self.serve("a")
+
+    def database(self, host: str) -> dict[str, Any]:
+        return {"ENGINE": "django.db.backends.postgresql", **self.local("a")}
 
     def analyze(self) -> None:
         self.sql("a", "ANALYZE")
@@ -208,6 +233,9 @@ class Raftlog(WithPostgreSQL):
     def _status(self) -> Any:
         """Ask through the system's own build, whose messages may differ from this one's."""
         return json.loads(self._raft("status", "--json", "--timeout", "10"))
+
+    def compare_hosts(self) -> None:
+        self._raft("digest")
 
     def trouble(self) -> str:
         status = self._status()
@@ -315,7 +343,7 @@ def system_class(name: str) -> type[System]:
     """Raises KeyError if there is no system with this name."""
     if name.startswith("raftlog-") and RAFTLOG_WORDS.issuperset(name.partition("@")[0].split("-")):
         return Raftlog
-    return {"postgresql": Standbys, "sqlite": StockSQLite, "galera": Galera}[name]
+    return {"postgresql": Standbys, "postgresql-single": SingleServer, "sqlite": StockSQLite, "galera": Galera}[name]
 
 
 def started_systems(names: Iterable[str], settings_module: str, stack: ExitStack) -> dict[str, System]:

@@ -1,0 +1,1 @@
+"""The benchmark of migrations, test databases and bulk writes."""
