@@ -148,6 +148,10 @@ class GroupPort:
         """Return whether another call would find the transaction like a new one, apart from the earlier calls' rows."""
         raise NotImplementedError
 
+    def blocks_others(self) -> bool:
+        """Return whether another connection to this database is waiting for one of the transaction's locks."""
+        raise NotImplementedError
+
     def has_changed_session(self) -> bool:
         """Return whether the calls have left something in the connection that outlasts the transaction."""
         raise NotImplementedError

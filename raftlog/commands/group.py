@@ -30,7 +30,7 @@ from raftlog.commands.runner import Ended, UnbalancedAtomic, failed, find_comman
 from raftlog.exceptions import CommandBlocked, CommandNotSupported, RaftlogError
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.raft.consensus.entries import HEADER_BYTES, client_header
-from raftlog.raft.server.calls import GROUP_TIME, Call, CallBatch, Report
+from raftlog.raft.server.calls import GROUP_TIME, LONG_GROUP_TIME, Call, CallBatch, Report
 from raftlog.raft.server.ports import FAILED
 from raftlog.utils import clock
 from raftlog.utils.redaction import error_without_values
@@ -62,19 +62,32 @@ def unwatched(call: Call, command: CommandFunction, port: GroupPort) -> Iterator
     yield
 
 
-def run_group(alias: str, batch: CallBatch, watch: Watch = unwatched, commands: Registry = registry) -> Report:
-    """Run the first calls of `batch` and commit them, on this thread's connection. Raises only runner.Interrupted."""
-    return Group(alias, batch, watch, commands).run()
+def run_group(
+    alias: str,
+    batch: CallBatch,
+    watch: Watch = unwatched,
+    commands: Registry = registry,
+    may_extend: Callable[[], bool] = lambda: False,
+) -> Report:
+    """Run the first calls of `batch` and commit them, on this thread's connection. Raises only runner.Interrupted.
+
+    Args:
+        may_extend: Returns whether the leader knows of nobody who waits for the group (rule: fair queue).
+    """
+    return Group(alias, batch, watch, commands, may_extend).run()
 
 
 class Group:
     """One attempt at a batch."""
 
-    def __init__(self, alias: str, batch: CallBatch, watch: Watch, commands: Registry) -> None:
+    def __init__(
+        self, alias: str, batch: CallBatch, watch: Watch, commands: Registry, may_extend: Callable[[], bool]
+    ) -> None:
         self._connection: Any = connections[alias]
         self._batch = batch
         self._watch = watch
         self._commands = commands
+        self._may_extend = may_extend
         self._records: list[CallRecord] = []
         self._result_bytes = 0
         self._started: list[_Started] = []  # the calls whose functions have run
@@ -85,6 +98,7 @@ class Group:
         self._durations: dict[bytes, float] = {}  # as in Report
         self._lock_waits: dict[bytes, float] = {}  # likewise
         self._received_at = clock.monotonic()
+        self._checked_at = 0.0  # the group's age when the database last reported that nobody waits for its locks
 
     def run(self) -> Report:
         return replace(self._attempt(), durations=self._durations, lock_waits=self._lock_waits)
@@ -113,15 +127,15 @@ class Group:
         port = port_of(self._connection).begin_group(self._batch.term)
         began_at = clock.monotonic()
         # On SQLite, the worker is one of many writers. It may keep the write lock for as long as it has waited.
-        ends_at = began_at + max(GROUP_TIME, min(began_at - self._received_at, MAX_GROUP_TIME))
+        usual_time = max(GROUP_TIME, min(began_at - self._received_at, MAX_GROUP_TIME))
         log_time, wait_until = self._batch.log_time, self._batch.wait_until
         with read_sessions(self._connection) as sessions:
             for call in self._batch.calls:
                 # A wait does not count, so that the calls that have queued for the same lock can share it.
-                is_late = clock.monotonic() - port.waited > ends_at
-                if self._records and (is_late or self._result_bytes > MAX_RESULT_BYTES):
+                age = clock.monotonic() - port.waited - began_at
+                if self._records and (self._result_bytes > MAX_RESULT_BYTES or not port.can_continue()):
                     break
-                if self._records and not port.can_continue():
+                if self._records and age > usual_time and not self._can_extend(age, port):
                     break
                 if not call.is_scheduled and sessions.lookup(client_header(call.payload), log_time) is not None:
                     self._record(call, SKIPPED, b"", port)
@@ -134,6 +148,15 @@ class Group:
                 wait_until = 0.0  # a later call would wait while holding the locks of the earlier ones
         if self._records:
             port.attach(CallGroup(self._batch.term, self._records))
+
+    def _can_extend(self, age: float, port: GroupPort) -> bool:
+        """More calls in a group share the cost of its commit, but nobody else should wait for that."""
+        if age > LONG_GROUP_TIME or not self._may_extend():
+            return False
+        if age < self._checked_at + GROUP_TIME:
+            return True
+        self._checked_at = age
+        return not port.blocks_others()
 
     def _handle(self, call: Call, port: GroupPort) -> None:
         """Run a call, unless it has ended already. Raises _RollBack, and Blocked after rolling back a savepoint."""

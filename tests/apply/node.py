@@ -225,10 +225,10 @@ class Worker:
         self._jobs.put((function, future := Future()))
         return future.result(60)
 
-    def run(self, calls, term=1, wait_until=inf):
+    def run(self, calls, term=1, wait_until=inf, **options):
         """Make one attempt at these calls, and return the report."""
         self.batches.append(made := CallBatch(term, self._node.log_time, calls, wait_until))
-        return run_group("default", made, commands=self._commands)
+        return run_group("default", made, commands=self._commands, **options)
 
     def stop(self) -> None:
         self._is_stopping = True

@@ -28,8 +28,8 @@ def between_two_items(caller, command, **arguments):
     return between
 
 
-def attempt(leader, *calls, term=1):
-    return leader.worker.call(lambda: leader.worker.run(list(calls), term))
+def attempt(leader, *calls, term=1, **options):
+    return leader.worker.call(lambda: leader.worker.run(list(calls), term, **options))
 
 
 def test_waiting_calls_share_an_entry_and_run_in_order_of_arrival(leader, caller):
@@ -55,6 +55,50 @@ def test_a_group_ends_after_its_time(leader, caller, monkeypatch):
     monkeypatch.setattr(group, "MAX_GROUP_TIME", 0)
     assert caller.together(*(caller.call(commands.get_or_add, name=name) for name in "abc")) == [True] * 3
     assert group_sizes(leader) == [1, 1, 1]
+
+
+@pytest.fixture
+def only_extensions(leader, monkeypatch):
+    """A group has no time of its own, but may be extended for long."""
+    monkeypatch.setattr(group, "GROUP_TIME", 0)
+    monkeypatch.setattr(group, "MAX_GROUP_TIME", 0)
+    monkeypatch.setattr(group, "LONG_GROUP_TIME", 60)
+
+
+@pytest.mark.usefixtures("only_extensions")
+def test_a_group_is_extended_until_the_leader_knows_of_somebody_who_waits(leader, caller):
+    answers = iter([True, True, False])
+    attempt(
+        leader, *(Call(caller.call(commands.get_or_add, name=name)) for name in "abcde"), may_extend=answers.__next__
+    )
+    assert group_sizes(leader) == [3]
+
+
+@pytest.mark.usefixtures("only_extensions")
+def test_a_group_is_extended_only_up_to_a_limit(leader, caller, monkeypatch):
+    monkeypatch.setattr(group, "LONG_GROUP_TIME", 0)
+    attempt(leader, *(Call(caller.call(commands.get_or_add, name=name)) for name in "ab"), may_extend=lambda: True)
+    assert group_sizes(leader) == [1]
+
+
+@pytest.mark.usefixtures("only_extensions")
+@pytest.mark.parametrize("leader", ["postgresql"], indirect=True)
+def test_a_group_is_not_extended_while_a_transaction_waits_for_its_row(leader, caller, declare):
+    from tests.backends.postgresql.transaction.beside import in_thread, wait_for_lock_wait  # it needs psycopg
+
+    Item.objects.create(name="nail", stock=5)
+    updates = []
+
+    @declare
+    def block_an_update():
+        Item.objects.filter(name="nail").update(stock=4)
+        updates.append(in_thread(Item.objects.filter(name="nail").update, stock=3))
+        wait_for_lock_wait()
+
+    first, last = (Call(caller.call(commands.get_or_add, name=name)) for name in "az")
+    attempt(leader, first, Call(caller.call(block_an_update)), last, may_extend=lambda: True)
+    assert updates[0].result(60) == 1
+    assert group_sizes(leader) == [2]
 
 
 def test_a_deferred_constraint_fails_its_call_although_the_next_one_would_repair_it(caller):

@@ -51,7 +51,8 @@ def main(settings: Settings, progress: Progress, descriptors: list[int]) -> None
     try:
         with contextlib.suppress(EOFError, ConnectionError, Interrupted):
             while not watch.is_interrupted:
-                report = run_group(settings.database, _decode_batch(channel.recv_bytes()), watch.watching)
+                batch = _decode_batch(channel.recv_bytes())
+                report = run_group(settings.database, batch, watch.watching, may_extend=progress.may_extend)
                 if not watch.is_interrupted:  # another exception may have replaced Interrupted
                     channel.send_bytes(msgspec.msgpack.encode(report))
     finally:

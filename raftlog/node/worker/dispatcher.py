@@ -133,12 +133,16 @@ class CommandDispatcher(Component):
     def _run(self, batch: CallBatch) -> str:
         """Returns why no call can commit at the moment, or ""."""
         self._batch = batch
-        report = self._worker.run(batch)
+        report = self._worker.run(batch, self._may_extend_group)
         self._batch = None
         with self._state.monitor:
             self._queue.update(report, now := self._state.monitor.monotonic())
         self._note_blocked(report.calls, now)
         return report.problem
+
+    def _may_extend_group(self) -> bool:
+        with self._state.monitor:
+            return self._state.proposals.may_extend_group()
 
     def _note_blocked(self, calls: list[Call], now: float) -> None:
         for call in calls:

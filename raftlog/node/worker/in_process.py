@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import decimal
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -40,8 +40,8 @@ class InProcessWorker(Worker):
             finally:
                 connections.close_all()
 
-    def run(self, batch: CallBatch) -> Report:
-        return run_group(self._alias, batch, self._watch)
+    def run(self, batch: CallBatch, may_extend: Callable[[], bool]) -> Report:
+        return run_group(self._alias, batch, self._watch, may_extend=may_extend)
 
     @contextmanager
     def _watch(self, call: Call, command: CommandFunction, port: GroupPort) -> Iterator[None]:

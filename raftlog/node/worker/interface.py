@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 
 from raftlog.node.worker.progress import Progress
@@ -19,8 +20,8 @@ class Worker(ABC):
         """Return a context manager around all calls of run()."""
 
     @abstractmethod
-    def run(self, batch: CallBatch) -> Report:
-        """Make one attempt at a batch, and wait for its end."""
+    def run(self, batch: CallBatch, may_extend: Callable[[], bool]) -> Report:
+        """Make one attempt at a batch, and wait for its end. run_group() documents `may_extend`."""
 
     def tidy_up(self) -> None:  # noqa: B027
         """Called between batches, and about once a second without any."""

@@ -8,7 +8,7 @@ import os
 import signal
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from math import inf
 from multiprocessing.connection import Connection, wait
@@ -32,7 +32,7 @@ from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.commands")
 
-CHECK_INTERVAL: Final = 0.05  # seconds between checks of a running call
+CHECK_INTERVAL: Final = 0.025  # seconds between checks of a running call, and of who waits for its group
 GRACE: Final = 1.0  # seconds after a time limit in which the worker may release its locks, before being killed
 SIGNAL_INTERVAL: Final = 0.4  # seconds after which the function is interrupted again, because its cleanup may wait too
 # Seconds for which none of the worker's threads may run between two calls, for example because of a hook.
@@ -124,8 +124,9 @@ class ProcessWorker(Worker):
                 self._replaced.remove(each)
                 _end_replaced(each)
 
-    def run(self, batch: CallBatch) -> Report:
+    def run(self, batch: CallBatch, may_extend: Callable[[], bool]) -> Report:
         self.progress.beat()
+        self.progress.set_may_extend(may_extend())
         if self._child is None:
             try:
                 self._child = _Child(self._fork_server)
@@ -136,6 +137,7 @@ class ProcessWorker(Worker):
             process.channel.send_bytes(msgspec.msgpack.encode(batch))
             while not process.channel.poll(CHECK_INTERVAL):
                 self._fork_server.check()
+                self.progress.set_may_extend(may_extend())
                 running = self.progress.running
                 if running is not None and running.is_overdue():
                     if running == overdue and running.is_overdue(GRACE):

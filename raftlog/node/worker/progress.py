@@ -10,6 +10,7 @@ from raftlog.utils import clock
 
 _CALL: Final = struct.Struct("=24sddd")
 _HEARTBEAT: Final = struct.Struct("=d")
+_MAY_EXTEND_OFFSET: Final = _CALL.size + _HEARTBEAT.size
 
 
 class RunningCall(NamedTuple):
@@ -23,7 +24,7 @@ class RunningCall(NamedTuple):
 
 
 class Progress:
-    """Forked children share the memory. One worker at a time writes it.
+    """Forked children share the memory. One worker at a time writes it, apart from one flag of the node's.
 
     There is no lock, so a reader may see half of a change. The worker therefore checks a signal against its own state.
     """
@@ -43,6 +44,13 @@ class Progress:
     def beat(self) -> None:
         """Record that the worker's threads can still run."""
         self._memory[_CALL.size : _CALL.size + _HEARTBEAT.size] = _HEARTBEAT.pack(clock.monotonic())
+
+    def may_extend(self) -> bool:
+        """Return the node's latest answer to whether the running group may last longer than usual."""
+        return bool(self._memory[_MAY_EXTEND_OFFSET])
+
+    def set_may_extend(self, value: bool) -> None:
+        self._memory[_MAY_EXTEND_OFFSET] = value
 
     @property
     def silent_for(self) -> float:

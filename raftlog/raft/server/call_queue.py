@@ -161,6 +161,16 @@ class CallQueue:
         times = [self._paused_until, self._lanes.slow_lanes_from, *(call.give_up_at for call in self.blocked())]
         return min((time for time in times if time > now), default=inf)
 
+    def may_extend_group(self, arriving: Iterable[bytes] = ()) -> bool:
+        """Return whether the running batch has only short calls, and no other lane waits (rule: fair queue).
+
+        `arriving` are the payloads of calls that have not been added yet.
+        """
+        running = {each.lane for each in self._batch.values()}
+        if any(lane.is_slow or not lane.duration.is_reliable for lane in running) or self._lanes.others_wait(running):
+            return False
+        return all(self._lanes.of_command(self.command_of(payload)) in running for payload in arriving)
+
     def waiting_peers(self) -> set[str]:
         """Return the peers whose callers wait for the entry of the running batch."""
         return {each.peer for key, each in self._batch.items() if key in self._calls} - {""}

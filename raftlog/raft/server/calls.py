@@ -13,9 +13,9 @@ import msgspec
 
 from raftlog.raft.consensus.entries import KEY, is_scheduled
 
-# Seconds after which no further call joins a group. The group's first callers, and on SQLite all writers, wait that
-# long.
+# Seconds after which no further call joins a group, if anybody else waits for the worker or for the group's locks.
 GROUP_TIME: Final = 0.05
+LONG_GROUP_TIME: Final = 0.2  # likewise, if nobody does. The group's first callers wait that long
 # Seconds before its deadline at which a blocked call fails, so that the failure reaches the caller in time. A short
 # timeout has a margin of a third.
 GIVE_UP_MARGIN: Final = 1.0

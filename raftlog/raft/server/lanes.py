@@ -111,11 +111,16 @@ class Lanes:
     def note_other_work(self, now: float) -> None:
         self.slow_lanes_from = min(now + ANTICIPATION, self._slow_lanes_by)
 
+    def others_wait(self, running: Collection[Lane]) -> bool:
+        return any(lane.length and lane not in running for lane in self._all())
+
+    def _all(self) -> list[Lane]:
+        return [self.locks, self.scheduled, *self._of_commands.values()]
+
     def expected_wait(self, lane: Lane) -> float:
         """While the calls in `lane` run, every other lane gets as much time, if it can use that."""
         own = self._backlog(lane)
-        lanes = (self.locks, self.scheduled, *self._of_commands.values())
-        return sum(min(self._backlog(each), own) for each in lanes if each.length)
+        return sum(min(self._backlog(each), own) for each in self._all() if each.length)
 
     def _backlog(self, lane: Lane) -> float:
         share_of_group = min(max(lane.duration.value / GROUP_TIME, 1 / FULL_GROUP), 1.0)

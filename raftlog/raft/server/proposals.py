@@ -119,6 +119,13 @@ class Proposals:
     def is_awaited(self, key: bytes) -> bool:
         return key in self.waiters or key in self.responses
 
+    def may_extend_group(self) -> bool:
+        """Return whether nothing that this leader knows of waits for the worker's group, except more of its calls."""
+        held_back = [payload for each in self._locks.held_back for payload in each.payloads]
+        if self._locks.waiting or not all(map(self._is_call, held_back)):
+            return False
+        return self.calls.may_extend_group(held_back)
+
     def _is_call(self, payload: bytes) -> bool:
         return payload[0] == COMMAND
 

@@ -90,6 +90,27 @@ def test_the_commands_of_locks_go_first_in_their_order(leader):
     assert leader.step() == [RENEW, RELEASE, RENEW]
 
 
+@pytest.mark.parametrize(
+    ("running", "waiting", "may_extend"),
+    [
+        ("buy", "buy", True),
+        ("buy", RENEW, False),
+        ("buy", "pay", False),
+        ("buy", "expire", False),
+        ("report", "report", False),
+    ],
+)
+def test_only_a_group_of_short_calls_that_no_other_lane_waits_for_may_be_extended(leader, running, waiting, may_extend):
+    for _ in range(3):
+        leader.offer(running)
+        leader.now += 1
+        leader.step()
+    leader.offer(running)
+    assert leader.queue.take(leader.now + 1)
+    leader.fill(waiting, 2)
+    assert leader.queue.may_extend_group() is may_extend
+
+
 def test_short_commands_share_a_group(leader):
     leader.offer("buy")
     leader.offer("pay")

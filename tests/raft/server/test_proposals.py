@@ -6,6 +6,7 @@ import pytest
 from raftlog.exceptions import LeaderBusy, NodeUnavailable, Overloaded
 from raftlog.raft.consensus.entries import COMMAND, KEY, PLAIN, TRANSACTION, client_payload
 from raftlog.raft.coordinator.lock_table import LockTable
+from raftlog.raft.coordinator.messages import WriteLockClaim
 from raftlog.raft.server.ports import (
     APPLIED,
     NOT_PROPOSED,
@@ -323,3 +324,18 @@ def test_the_leaders_own_call_is_refused_at_once_or_after_half_of_its_timeout(pr
     assert proposals.next_deadline == 0.0
     ends = {now: found for now in range(11) if (found := ended(proposals.expire(now)))}
     assert ends == {ends_at: [(payload(1)[KEY], NOT_PROPOSED)]}
+
+
+@pytest.mark.parametrize("waiting", ["claim", "entry", "call"])
+def test_a_group_is_not_extended_while_the_write_lock_keeps_anything_else_waiting(raft, waiting):
+    locks = LockTable()
+    proposals = Proposals(raft, locks, lambda now: 0, max_waiting=3)
+    claims = [WriteLockClaim(payload(sequence)[KEY], "a process", 5.0, 5.0) for sequence in (1, 2)]
+    locks.update("b", claims[:1], lambda claim: True, 0.0)
+    locks.grant(1, 0.0)
+    assert proposals.may_extend_group()
+    if waiting == "claim":
+        locks.update("b", claims, lambda claim: True, 0.0)
+    else:
+        locks.hold([payload(3, TRANSACTION if waiting == "entry" else COMMAND)], "c", 1, 0.0)
+    assert not proposals.may_extend_group()

@@ -44,6 +44,7 @@ HAS_ROWS: Final = _SQL["has_rows"]
 UNKNOWN_VERSION: Final = -1  # see Schema.version
 
 _DEFERRABLE_TRIGGERS: Final = "SELECT tgname FROM pg_trigger WHERE tgdeferrable AND NOT tgisinternal"
+_INITIALLY_IMMEDIATE: Final = "SELECT tgname FROM pg_trigger WHERE tgdeferrable AND NOT tginitdeferred"
 
 
 class _Column(NamedTuple):
@@ -239,6 +240,10 @@ class Schema:
 
     def has_deferrable_triggers(self) -> bool:
         return bool(self._names(_DEFERRABLE_TRIGGERS))
+
+    def has_initially_immediate(self) -> bool:
+        """Return whether any constraint or trigger is DEFERRABLE INITIALLY IMMEDIATE."""
+        return bool(self._names(_INITIALLY_IMMEDIATE))
 
     def _names(self, sql: str) -> frozenset[str]:
         """Return the names that a query selects. The query runs only once for each version of the schema."""

@@ -21,7 +21,9 @@ MAX_SAVEPOINTS: Final = 32
 # then.
 _WATCH_CLIENT: Final = "SET LOCAL client_connection_check_interval = 250"
 _CHECK_DEFERRED: Final = "SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED"
-_HAS_INITIALLY_IMMEDIATE: Final = "SELECT EXISTS (SELECT FROM pg_trigger WHERE tgdeferrable AND NOT tginitdeferred)"
+_BLOCKS_OTHERS: Final = (
+    "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))"
+)
 
 
 class PostgreSQLGroup(GroupPort):
@@ -30,9 +32,6 @@ class PostgreSQLGroup(GroupPort):
     def __init__(self, wrapper: Any, term: int) -> None:
         self._wrapper = wrapper
         self._transaction: Transaction = wrapper.local_transaction
-        # Whether _CHECK_DEFERRED leaves a constraint in another mode than a new transaction has. None until it is
-        # needed.
-        self._changes_modes: bool | None = None
         with self._request():
             self._transaction.ensure_open(writes=True, modes=f"READ WRITE; {_WATCH_CLIENT}; {gate.locking_group(term)}")
         self._current = self._transaction.current
@@ -80,10 +79,12 @@ class PostgreSQLGroup(GroupPort):
         # PostgreSQL sends equal notifications only once in each transaction.
         if current.altering is not None or current.session.capture.has_notifications:
             return False
-        if self._changes_modes is None:
-            with self._request():
-                self._changes_modes = bool(current.session.fetch_value(_HAS_INITIALLY_IMMEDIATE))
-        return not self._changes_modes
+        with self._request():  # _CHECK_DEFERRED leaves such a constraint in another mode than a new transaction has
+            return not current.session.schema.has_initially_immediate()
+
+    def blocks_others(self) -> bool:
+        with self._request():
+            return bool(self._current.session.fetch_value(_BLOCKS_OTHERS))
 
     def has_changed_session(self) -> bool:
         effects = self._current.effects

@@ -110,10 +110,7 @@ class WriteLock:
         return is_taken
 
     def _try_take_unless_node_waits(self) -> bool:
-        if not self._priority.try_take(fcntl.LOCK_SH):  # the state machine is waiting
-            return False
-        self._priority.release()
-        return self._write_lock.try_take()
+        return not self._priority.is_taken() and self._write_lock.try_take()
 
     def _take_with_priority(self) -> None:
         if self._write_lock.try_take():
@@ -138,6 +135,10 @@ class WriteLock:
         if self._holds_queue:
             self._holds_queue = False
             self._queue.release()
+
+    def has_waiters(self) -> bool:
+        """Return whether a writer or the state machine may be waiting. Only a holder that skips the queue can tell."""
+        return self._in_memory or self._holds_queue or self._queue.is_taken() or self._priority.is_taken()
 
     def holder_pid(self) -> int:
         """Return the PID that last took the write lock, or 0 if unknown.
@@ -211,6 +212,13 @@ class _FileLock:
         except BlockingIOError:
             return False
         return True
+
+    def is_taken(self) -> bool:
+        """Return whether another connection has the lock. This one must not have it."""
+        if not self.try_take(fcntl.LOCK_SH):
+            return True
+        self.release()
+        return False
 
     def release(self) -> None:
         fcntl.flock(self._descriptor, fcntl.LOCK_UN)

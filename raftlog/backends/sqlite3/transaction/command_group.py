@@ -39,6 +39,9 @@ class SQLiteGroup(GroupPort):
         # Only the commit checks all that a statement has done, if that is replicated as SQL.
         return not (self.has_changed_session() or sink.statement_positions or sink.references_to_check)
 
+    def blocks_others(self) -> bool:
+        return self._transaction.write_lock.has_waiters()
+
     def has_changed_session(self) -> bool:
         return self._transaction.connection.has_own_settings
 

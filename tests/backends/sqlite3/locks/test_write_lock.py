@@ -245,3 +245,19 @@ def test_a_user_without_write_permission_gets_a_clear_error(tmp_path, monkeypatc
     monkeypatch.setattr(write_lock, "open_beside", refused)
     with pytest.raises(sqlite3.OperationalError, match=r"readonly database: .*db-write-lock-queue.*chmod g\+w"):
         write_lock.WriteLock(f"{tmp_path}/db", in_memory=False).take()
+
+
+@pytest.mark.parametrize("is_state_machine", [False, True])
+def test_a_holder_can_tell_whether_anybody_waits(tmp_path, is_state_machine):
+    (database := tmp_path / "db.sqlite3").touch()
+    holder, other = (WriteLock(str(database), in_memory=False) for _ in range(2))
+    other.goes_first = is_state_machine
+    assert holder.take(skip_queue=True)
+    assert not holder.has_waiters()
+    waiting = threading.Thread(target=other.take, daemon=True)
+    waiting.start()
+    wait_until(holder.has_waiters)
+    holder.close()
+    waiting.join(60)
+    assert other.held
+    other.close()
