@@ -133,3 +133,15 @@ def test_long_lists_of_any_length_have_the_same_short_text(placeholder):
 
     assert shorten_lists(query(5_000)) == shorten_lists(query(5_001)) == query(2)
     assert shorten_lists(query(3)) == query(3)
+
+
+@pytest.mark.parametrize("placeholder", ["%s", "?"])
+def test_the_branches_of_a_bulk_update_of_any_length_have_the_same_short_text(placeholder):
+    def update(*values):
+        branches = "".join(f'WHEN ("t"."id" = {placeholder}) THEN {value} ' for value in values)
+        return f'UPDATE "t" SET "a" = CASE {branches}ELSE NULL END'
+
+    short = update(placeholder, placeholder)
+    assert shorten_lists(update(*[placeholder] * 500)) == shorten_lists(update(*[placeholder, "NULL"] * 300)) == short
+    with_call = update(*[placeholder] * 50, "nextval('s')", *[placeholder] * 50)
+    assert shorten_lists(with_call) == update(placeholder, placeholder, "nextval('s')", placeholder, placeholder)

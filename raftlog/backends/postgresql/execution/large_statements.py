@@ -31,6 +31,7 @@ from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.sql import large_statements
 from raftlog.sql.conditions import Equal, analyse
 from raftlog.sql.files import load_sql
+from raftlog.sql.tokens import shorten_lists
 
 _SQL: Final = load_sql(__name__)
 _END_LIMIT: Final = ("RELEASE raftlog_large", "SET LOCAL raftlog.rows_left = ''")
@@ -58,7 +59,7 @@ def may_be_large(schema: Schema, call: Call) -> bool:
         table = schema.find(table_name)
         return table is not None and (not table.autoincrement or table.autoincrement in given_columns)
 
-    analysis = analyse(call.sql, "%s")
+    analysis = analyse(shorten_lists(call.sql), "%s")
     table = None if analysis is None else schema.find(analysis.sources[0].table)
     if analysis is None or table is None:
         return info.word != "INSERT"

@@ -9,7 +9,7 @@ from django.test.utils import CaptureQueriesContext
 
 from raftlog.apply.transactions.write_set import Replay, decode_write_set
 from raftlog.backends.postgresql.execution import single_write
-from raftlog.sql import large_statements
+from raftlog.sql import large_statements, tokens
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect, require_prepared_transactions
 from tests.waiting import wait_until
 
@@ -182,3 +182,17 @@ def test_a_sequence_goes_back_on_all_hosts_although_the_primarys_metadata_is_beh
         current.begun = current.begun._replace(base=1)
         follower.run("SELECT setval('child_id_seq', 50)")
     assert follower.replica.connection.execute("SELECT last_value FROM child_id_seq").fetchall() == [(50,)]
+
+
+def test_a_bulk_update_of_a_new_length_is_not_tokenized(follower, monkeypatch):
+    def update(length):
+        branches = 'WHEN ("worded"."word" = %s) THEN %s ' * length
+        condition = f'"worded"."word" IN ({", ".join(["%s"] * length)})'
+        sql = f'UPDATE "worded" SET "n" = CASE {branches}ELSE NULL END WHERE {condition}'
+        assert follower.run(sql, *["a", length] * length, *["a"] * length) == 1
+
+    update(60)
+    texts, tokenize = [], tokens._tokens
+    monkeypatch.setattr(tokens, "_tokens", lambda sql, pattern: texts.append(sql) or tokenize(sql, pattern))
+    update(61)
+    assert [sql for sql in texts if "CASE" in sql] == []
