@@ -40,9 +40,9 @@ _UNDO: Final = "ROLLBACK TO raftlog_large; RELEASE raftlog_large"
 _DEFAULT_SELECTIVITY: Final = 200
 
 
-def row_limit() -> str:
-    """Return the SQL after which the triggers fail a large statement with MANY_ROWS."""
-    return f"SET LOCAL raftlog.rows_left = {large_statements.LARGE_ROWS}"
+def row_limit(rows: int) -> str:
+    """Return the SQL after which the triggers fail a statement with MANY_ROWS if it changes more rows, or is large."""
+    return f"SET LOCAL raftlog.rows_left = {min(rows, large_statements.LARGE_ROWS)}"
 
 
 def may_be_large(schema: Schema, call: Call) -> bool:
@@ -99,7 +99,7 @@ def _is_planned_small(session: Session, call: Call) -> bool:
 
 def _run_with_limit(session: Session, call: Call) -> None:
     """Run a statement in a savepoint, which remains if the error is MANY_ROWS."""
-    begin_limit = f"SAVEPOINT raftlog_large; {row_limit()}"
+    begin_limit = f"SAVEPOINT raftlog_large; {row_limit(large_statements.LARGE_ROWS)}"
     if call.can_share_message and not call.info.is_rewritten:
         call.cursor.use_session(session)
         try:

@@ -26,6 +26,9 @@ from raftlog.sql.statements import StatementKind
 # The limit for a statement's text together with its parameters, in characters. A longer one may make the transaction
 # too large to be prepared at once, which try_to_run() cannot undo for an INSERT.
 MAX_LENGTH: Final = 32 << 10
+# An UPDATE or DELETE is stopped after this many rows. More may be too large to be prepared at once, and finding that
+# out at the statement's end would have them all captured twice.
+MAX_ROWS: Final = 250
 MAX_UNMATCHED: Final = 1_000  # _unmatched is emptied at this size
 _SEQUENCE_FUNCTIONS: Final = frozenset({"nextval", "setval"})
 
@@ -100,6 +103,13 @@ def _runs_no_code(info: StatementInfo, schema: Schema) -> bool:
     return info.words.isdisjoint(schema.views()) and schema.session_effects(info.words) == NO_EFFECTS
 
 
+def _may_exceed_row_limit(schema: Schema, call: Call) -> bool:
+    if call.info.word == "INSERT":  # it is never restarted
+        return False
+    may_list_many_keys = len(call.parameters or ()) > MAX_ROWS
+    return may_list_many_keys or large_statements.may_be_large(schema, call)
+
+
 def _send(transaction: Transaction, call: Call) -> bool:
     """Send the message.
 
@@ -107,8 +117,8 @@ def _send(transaction: Transaction, call: Call) -> bool:
     """
     session = transaction.session
     beginning = [f"{session.discard_sequences_sql(session.epoch)}BEGIN", START]
-    if large_statements.may_be_large(session.schema, call):
-        beginning.append(large_statements.row_limit())
+    if _may_exceed_row_limit(session.schema, call):
+        beginning.append(large_statements.row_limit(MAX_ROWS))
     beginning.append(f"SELECT raftlog.admit({session.epoch}, {session.schema.version})")
 
     call.cursor.use_session(session)

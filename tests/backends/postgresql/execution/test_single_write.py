@@ -196,3 +196,15 @@ def test_a_bulk_update_of_a_new_length_is_not_tokenized(follower, monkeypatch):
     monkeypatch.setattr(tokens, "_tokens", lambda sql, pattern: texts.append(sql) or tokenize(sql, pattern))
     update(61)
     assert [sql for sql in texts if "CASE" in sql] == []
+
+
+@pytest.mark.parametrize("lists_keys", [False, True])
+def test_a_write_that_is_too_large_for_one_message_is_not_captured_twice(follower, tmp_path, round_trips, lists_keys):
+    keys = list(range(1_000, 3_000))
+    follower.run("INSERT INTO child (id, note) SELECT unnest(%s), repeat('x', 100)", keys)
+    condition = f"IN ({', '.join(['%s'] * len(keys))})" if lists_keys else "BETWEEN %s AND %s"
+    sql = f'UPDATE "child" SET "note" = \'new\' || \'note\' WHERE "child"."id" {condition}'
+    round_trips(on_primary(follower), lambda: follower.run(sql, *(keys if lists_keys else [keys[0], keys[-1]])))
+    captured = (tmp_path / "trace").read_text(errors="replace").count("newnote")
+    assert len(keys) <= captured <= len(keys) + single_write.MAX_ROWS
+    assert follower.run("DELETE FROM child WHERE note = 'newnote'") == len(keys)
