@@ -43,12 +43,17 @@ from raftlog.backends.postgresql.apply.materialized_views import refilling
 from raftlog.backends.postgresql.apply.row_writer import RowWriter
 from raftlog.backends.postgresql.apply.session_settings import SessionSettings
 from raftlog.backends.postgresql.apply.table_rows import TableRows
-from raftlog.backends.postgresql.capture.changes import BEGIN_SCHEMA_STATEMENT, END_SCHEMA_STATEMENT, START, Capture
+from raftlog.backends.postgresql.capture.changes import (
+    BEGIN_SCHEMA_STATEMENT,
+    END_SCHEMA_STATEMENT,
+    START,
+    Capture,
+    rows_of,
+)
 from raftlog.backends.postgresql.capture.net_changes import NetStepBuilder
-from raftlog.backends.postgresql.capture.stack import Change
 from raftlog.backends.postgresql.capture.triggers import install
 from raftlog.backends.postgresql.catalog.definitions import Tracker
-from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.catalog.table_schema import Schema
 from raftlog.backends.postgresql.sql import rewriting
 
 _FIRE_DEFERRED: Final = "SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED"
@@ -136,7 +141,7 @@ class StatementRepeater:
                     truncated.add(table.name)
                 else:
                     tables[change.number] = table
-                    yield _inverse(change, table)
+                    yield _inverse(rows_of(change, table, change.number))
 
         builder = NetStepBuilder(tables, self._schema.default_path)
         builder.add_all(inverses())
@@ -160,9 +165,7 @@ class StatementRepeater:
         return table.is_view or adopt(self._rows, altered) == altered.sum
 
 
-def _inverse(change: Change, table: PostgreSQLTable) -> RowChanges:
-    if change.kind == "I":
-        return RowChanges(DELETE, change.number, [table.image(change.after)], [])
-    if change.kind == "D":
-        return RowChanges(INSERT, change.number, [], [table.image(change.before)])
-    return RowChanges(UPDATE, change.number, [table.image(change.after)], [table.image(change.before)])
+def _inverse(changes: RowChanges) -> RowChanges:
+    """Return the changes that undo these, beginning with the newest row."""
+    operation = {INSERT: DELETE, UPDATE: UPDATE, DELETE: INSERT}[changes.operation]
+    return RowChanges(operation, changes.table, changes.new[::-1], changes.old[::-1])

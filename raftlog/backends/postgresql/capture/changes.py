@@ -45,13 +45,12 @@ Note = Statement | Replay | Notifications | EndOfCall | SequencePositions
 BEGIN_SCHEMA_STATEMENT: Final = "SET LOCAL raftlog.rows_left = 'schema'"
 END_SCHEMA_STATEMENT: Final = "SET LOCAL raftlog.rows_left = ''"
 START: Final = f"SET LOCAL raftlog.capture = '{EMPTY}'"  # begins capture, without fixing the transaction's snapshot
-# All notifications are reported as the note with this number, with the channel in `before` and the payload in `after`.
+# All notifications are reported as the note with this number, with the channel in `content`.
 _NOTIFICATION: Final = 0
 _END_OF_STATEMENT: Final = 1  # the note that follows the rows of each schema statement
 _NOTIFICATIONS_PER_STEP: Final = 250  # each has up to 8 kB
 _NOTE: Final = "S"  # values of Change.kind
 _TRUNCATE: Final = "T"
-_OPERATIONS: Final = {"I": INSERT, "U": UPDATE, "D": DELETE}
 _CAPTURED: Final = CAPTURED.encode()
 _NOT_WRITTEN: Final = (
     "the transaction was rolled back, because it has reported more changes to table {table} ({reported}) than "
@@ -115,10 +114,11 @@ class Capture:
             self._failure = self._failure or error
 
     def _add(self, notice: PGresult) -> None:
-        previous_top, top, kind, number, path = _text(notice, DiagnosticField.MESSAGE_PRIMARY).split(" ", 4)
-        before = _text(notice, DiagnosticField.MESSAGE_DETAIL)
-        after = _text(notice, DiagnosticField.MESSAGE_HINT)
-        change = Change(top, kind, int(number), before, after, path)
+        previous_top, top, kind, subject = _text(notice, DiagnosticField.MESSAGE_PRIMARY).split(" ", 3)
+        number, _, path = subject.partition(" ")
+        content = _text(notice, DiagnosticField.MESSAGE_DETAIL)
+        payload = _text(notice, DiagnosticField.MESSAGE_HINT)
+        change = Change(top, kind, int(number), content, payload, path)
         is_notification = change.kind == _NOTE and change.number == _NOTIFICATION
         self.has_writes |= not is_notification
         self.has_notifications |= is_notification
@@ -129,7 +129,7 @@ class Capture:
 
     @property
     def is_small(self) -> bool:
-        """Whether the changes are certain to fit in one entry."""
+        """Whether the changes are certain to fit in one entry, including the few rows that may still be buffered."""
         return self._stack.size < FRAGMENT_BYTES // 8  # a character may take four bytes
 
     def note(self, what: Note) -> None:
@@ -170,7 +170,9 @@ class Capture:
         self._cursor.execute(f"SET LOCAL raftlog.capture = {quote(top)}".encode())
 
     def _read_top(self) -> str:
-        return str(self._cursor.execute("SHOW raftlog.capture").fetchall()[0][0])
+        # No row is buffered before the first message, and SHOW does not fix the transaction's snapshot.
+        sql = "SELECT raftlog.flush()" if self.has_changes else "SHOW raftlog.capture"
+        return str(self._cursor.execute(sql).fetchall()[0][0])
 
     def before_statement(self) -> None:
         """Resolve the schemas of the rows captured so far, because the next statement may change them."""
@@ -188,7 +190,7 @@ class Capture:
         return (change for change in self._stack.take_backwards() if change.kind != _NOTE)
 
     def verify(self, top: str) -> None:
-        """Discard what was rolled back, given the value of raftlog.capture. Raises an error if changes are missing."""
+        """Discard what was rolled back, given the result of raftlog.flush(). Raises an error if changes are missing."""
         if self._failure is not None:
             raise self._failure
         if top or self.has_changes:  # after a RESET ALL in stored code, the triggers have rejected any write
@@ -211,21 +213,20 @@ class Capture:
         path_of_apply = self._schema.default_path  # the search path that the other hosts will have at this point
         for change, subject in self._with_schemas():
             if isinstance(subject, Notifications):
-                notified[change.before, change.after] = None
+                notified[change.content, change.payload] = None
             elif not isinstance(subject, PostgreSQLTable):
                 path_of_apply = ""  # apply continues under the statement's own path
                 yield subject
             elif change.kind != _TRUNCATE:
-                reported[change.number, change.kind] += 1
+                number = numbers.setdefault(subject, len(numbers))
+                table_schemas[number] = subject
+                rows = rows_of(change, subject, number)
+                reported[change.number, change.kind] += len(rows.old or rows.new)
                 _check_count(subject, change, reported[change.number, change.kind], counts)
                 if change.path and change.path != path_of_apply:
                     path_of_apply = change.path
                     yield SearchPath(path_of_apply)
-                old = [subject.image(change.before)] if change.before else []
-                new = [subject.image(change.after)] if change.after else []
-                number = numbers.setdefault(subject, len(numbers))
-                table_schemas[number] = subject
-                yield RowChanges(_OPERATIONS[change.kind], number, old, new)
+                yield rows
         sent = list(notified)
         for start in range(0, len(sent), _NOTIFICATIONS_PER_STEP):
             yield Notifications(sent[start : start + _NOTIFICATIONS_PER_STEP])
@@ -253,8 +254,20 @@ class Capture:
             yield change, self._old_schemas[last_statement, change.number]
 
 
+def rows_of(change: Change, table: PostgreSQLTable, number: int) -> RowChanges:
+    """Parse the rows of a change. `number` is the one by which the result refers to the table."""
+    images = table.captured_images(change.content)
+    if change.kind == "I":
+        return RowChanges(INSERT, number, [], images)
+    if change.kind == "D":
+        return RowChanges(DELETE, number, images, [])
+    if change.kind != "U" or len(images) % 2:  # any role can send a message
+        raise NotReplicable(INCOMPLETE)
+    return RowChanges(UPDATE, number, images[::2], images[1::2])
+
+
 def _report(note: int) -> str:
-    return f"SELECT raftlog.add('S', {note}, NULL, NULL)"
+    return f"SELECT raftlog.add('{_NOTE} {note}')"
 
 
 def _text(notice: PGresult, field: DiagnosticField) -> str:

@@ -13,6 +13,6 @@ BEGIN
     ELSIF top = '' OR coalesce(octet_length($1), 0) NOT BETWEEN 1 AND 63 OR octet_length($2) >= 8000 THEN
         PERFORM pg_catalog.pg_notify($1, $2);
     ELSE
-        PERFORM raftlog.add('S', 0, $1, $2);
+        PERFORM raftlog.add('S 0', $1, coalesce($2, ''));
     END IF;
 END $$;

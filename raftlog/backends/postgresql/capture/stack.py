@@ -18,11 +18,12 @@ from typing import Final
 import msgspec
 
 from raftlog.apply.transactions.spool import Spool
+from raftlog.backends.postgresql.sql.row_text import count_records
 from raftlog.exceptions.database import NotReplicable
 
 EMPTY: Final = "0:0"  # the top of a stack without changes
 PAGE_BYTES: Final = 64 << 10
-_OVERHEAD: Final = 40  # approximate bytes of an encoded change without its rows
+_OVERHEAD: Final = 40  # approximate bytes that a row takes in an entry besides its text
 INCOMPLETE: Final = (
     "the transaction was rolled back, because raftlog has not captured all of its changes. Remove RESET ALL, and any "
     "change to the settings raftlog.*, from the functions that it calls"
@@ -33,11 +34,11 @@ class Change(msgspec.Struct, array_like=True, gc=False):
     """One message of raftlog.add() in triggers.sql."""
 
     top: str  # the value of the setting after this change
-    kind: str  # I, U or D for a row, T for a truncated table, S for a note about a statement
+    kind: str  # I, U or D for rows, T for a truncated table, S for a note about a statement
     number: int  # the table's OID or, for S, the number of the note
-    before: str  # the text of the old row, or "" if there is none
-    after: str  # the text of the new row, or "" if there is none
-    path: str  # the search path under which the row was written
+    content: str  # the rows (row_text.py), with the old and the new one for each update; or a notification's channel
+    payload: str  # of a notification
+    path: str  # the search path under which the rows were written
 
 
 _decode_page = msgspec.msgpack.Decoder(list[Change]).decode
@@ -102,4 +103,5 @@ class ChangeStack:
 
 
 def _bytes_of(change: Change) -> int:
-    return _OVERHEAD + len(change.before) + len(change.after) + len(change.path)
+    rows = count_records(change.content)
+    return _OVERHEAD * rows + len(change.content) + len(change.payload) + len(change.path)

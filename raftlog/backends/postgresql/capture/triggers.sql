@@ -1,46 +1,72 @@
 -- name: add
--- Reports one change, and returns false. The kinds are I, U and D for a row, T for a truncated table, and S for a note,
--- whose number takes the place of the table. `path` is the search path under which a row was written.
--- The message is in UTF-8, because the session's own encoding may lack some of the row's characters.
-CREATE OR REPLACE FUNCTION raftlog.add(kind text, relation oid, before text, after text, path text DEFAULT '')
+-- Reports one change, after any rows that are buffered, and returns false. `change` has the kind, the number and the
+-- path of a Change (stack.py), separated by spaces. Only rows have a path.
+-- The message is in UTF-8, because the session's own encoding may lack some of the rows' characters.
+CREATE OR REPLACE FUNCTION raftlog.add(change text, content text DEFAULT '', payload text DEFAULT '')
 RETURNS boolean
 LANGUAGE plpgsql SET client_encoding = 'UTF8' AS $$
 DECLARE
     top text := coalesce(current_setting('raftlog.capture', true), '');
-    change text := concat_ws(' ', kind, relation, path);
     new_top text;
 BEGIN
     IF top = '' THEN
         RAISE EXCEPTION USING ERRCODE = '{{ not_capturing }}', MESSAGE = format(
             'table %s is replicated by raftlog: write to it through Django, with the raftlog backend, and not after '
-            'a RESET ALL in stored code', relation::regclass);
-    END IF;
-    IF top = 'off' THEN
+            'a RESET ALL in stored code', split_part(change, ' ', 2)::oid::regclass);
+    ELSIF top = 'off' THEN
         RETURN false;
+    ELSIF strpos(top, {{ separator }}) > 0 THEN
+        top := raftlog.flush();
     END IF;
     new_top := concat_ws(':', split_part(top, ':', 1)::bigint + 1,
-                         hashtextextended(concat(top, change, before, after), 0));
+                         hashtextextended(concat(top, change, content, payload), 0));
     RAISE INFO USING ERRCODE = '{{ captured }}', MESSAGE = concat_ws(' ', top, new_top, change),
-        DETAIL = coalesce(before, ''), HINT = coalesce(after, '');
-    RETURN set_config('raftlog.capture', new_top, true) IS NULL;
+        DETAIL = content, HINT = payload;
+    RETURN set_config('raftlog.capture', new_top, true) IS NULL
+        OR set_config('raftlog.last_change', change, true) IS NULL;
+END $$;
+
+-- name: flush
+-- Reports the buffered rows as one change, and returns the top of the stack.
+CREATE OR REPLACE FUNCTION raftlog.flush()
+RETURNS text
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    state text := current_setting('raftlog.capture');
+    top text := split_part(state, {{ separator }}, 1);
+BEGIN
+    IF top = state THEN
+        RETURN top;
+    END IF;
+    top := set_config('raftlog.capture', top, true);
+    PERFORM raftlog.add(current_setting('raftlog.last_change'), right(state, -length(top) - 1));
+    RETURN current_setting('raftlog.capture');
 END $$;
 
 -- name: capture_row
--- The WHEN clause. It stops a statement that exceeds `raftlog.rows_left`, so that it can be replicated as SQL.
+-- The WHEN clause, which is always false. It stops a statement that exceeds `raftlog.rows_left`, so that it can be
+-- restarted. The row is buffered if the last change that was reported is of the same kind, table and search path.
 CREATE OR REPLACE FUNCTION raftlog.capture_row(
     kind text, relation oid, before anyelement, after anyelement, path name[]
 ) RETURNS boolean
 LANGUAGE plpgsql {{ canonical_text }} SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     rows_left text := current_setting('raftlog.rows_left', true);
+    state text := current_setting('raftlog.capture', true);
+    change text := concat_ws(' ', kind, relation, path);
+    images text := CASE WHEN kind = 'I' THEN after::text WHEN kind = 'D' THEN before::text
+                        ELSE before::text || {{ separator }} || after::text END;
 BEGIN
     IF rows_left = '0' THEN
         RAISE EXCEPTION USING ERRCODE = '{{ many_rows }}', MESSAGE = 'raftlog restarts this statement, which is large';
     ELSIF rows_left NOT IN ('', 'schema') THEN
         rows_left := set_config('raftlog.rows_left', (rows_left::int - 1)::text, true);
     END IF;
-    RETURN raftlog.add(kind, relation, CASE WHEN kind <> 'I' THEN before::text END,
-                       CASE WHEN kind <> 'D' THEN after::text END, path::text);
+    IF change = current_setting('raftlog.last_change', true) AND state NOT IN ('', '{{ empty }}') THEN
+        state := set_config('raftlog.capture', state || {{ separator }} || images, true);
+        RETURN octet_length(state) > {{ buffer_bytes }} AND raftlog.flush() IS NULL;
+    END IF;
+    RETURN raftlog.add(change, images);
 END $$;
 
 -- name: no_op
@@ -53,20 +79,17 @@ LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
 -- It keeps the caller's search_path, because planning its query reads the functions in the table's indexes.
 CREATE OR REPLACE FUNCTION raftlog.capture_truncate()
 RETURNS trigger
-LANGUAGE plpgsql {{ canonical_text }} AS $$
-DECLARE
-    image text;
+LANGUAGE plpgsql AS $$
 BEGIN
     IF 'off' IN (current_setting('raftlog.capture', true), current_setting('raftlog.rows_left', true)) THEN
         RETURN NULL;
     END IF;
-    PERFORM raftlog.add('T', TG_RELID, NULL, NULL);
+    PERFORM raftlog.add(concat('T ', TG_RELID));
     IF current_setting('raftlog.rows_left', true) = 'schema' THEN
         RETURN NULL;
     END IF;
-    FOR image IN EXECUTE format('SELECT raftlog.row_text(t.*) FROM ONLY %s AS t', TG_RELID::regclass) LOOP
-        PERFORM raftlog.add('D', TG_RELID, image, NULL);
-    END LOOP;
+    EXECUTE format('SELECT count(raftlog.capture_row(''D'', $1, t.*, t.*, NULL)) FROM ONLY %s AS t', TG_RELID::regclass)
+    USING TG_RELID;
     RETURN NULL;
 END $$;
 

@@ -22,7 +22,7 @@ import psycopg
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL, TableSchema, quoted
 from raftlog.backends.postgresql.catalog.column_types import DESCRIPTION, ColumnType, identifier
 from raftlog.backends.postgresql.catalog.settings import query
-from raftlog.backends.postgresql.sql.row_text import Image, fields
+from raftlog.backends.postgresql.sql.row_text import Image, fields, parse_records
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, SessionEffects, of_stored_code
 from raftlog.sql.files import load_sql
 
@@ -94,9 +94,12 @@ class PostgreSQLTable(TableSchema):
     # A column may hold names of database objects (regclass, regconfig), whose text depends on the search_path.
     may_name_objects: bool
 
-    def image(self, literal: str) -> Image:
-        """Convert the text of a whole row to its image."""
-        return tuple(compress(fields(literal), self.is_stored))
+    def captured_images(self, records: str) -> list[Image]:
+        """Convert the text of whole rows, as capture reports them, to their images."""
+        rows = parse_records(records)
+        if self.columns and all(self.is_stored):
+            return rows
+        return [tuple(compress(row, self.is_stored)) for row in rows]
 
     @cached_property
     def image_text(self) -> str:

@@ -37,7 +37,8 @@ END $$;
 REVOKE ALL ON ALL FUNCTIONS IN SCHEMA raftlog FROM PUBLIC;
 GRANT USAGE ON SCHEMA raftlog TO PUBLIC;
 GRANT EXECUTE ON FUNCTION
-    raftlog.add, raftlog.capture_row, raftlog.capture_truncate, raftlog.no_op, raftlog.row_text, raftlog.install,
+    raftlog.add, raftlog.flush, raftlog.capture_row, raftlog.capture_truncate, raftlog.no_op, raftlog.row_text,
+    raftlog.install,
     raftlog.pg_notify, raftlog.rewritten, raftlog.catalog_counts, raftlog.catalog_state,
     raftlog.inventory, raftlog.definitions, raftlog.is_written_here, raftlog.privileges,
     raftlog.await_applied, raftlog.schema_version, raftlog.transaction_effects, raftlog.mark, raftlog.await_release,

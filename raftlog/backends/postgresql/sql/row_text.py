@@ -23,20 +23,35 @@ CANONICAL: Final = {
     "search_path": "pg_catalog",
 }
 
-_FIELD: Final = re.compile(r'(?:(")([^"]*+(?:""[^"]*+)*+)"|([^,)]*+))[,)]')
+# Joins records. The backslashes inside a record come in pairs, so a single one between two parentheses is never data.
+SEPARATOR: Final = "\\"
+_BETWEEN_RECORDS: Final = f"){SEPARATOR}("
 _SPECIAL: Final = re.compile(r'["\\(),\s]', re.ASCII)
 
 
+def count_records(records: str) -> int:
+    """The number of composite values that SEPARATOR joins."""
+    return records.count(_BETWEEN_RECORDS) + 1
+
+
+def parse_records(records: str) -> list[Image]:
+    """The fields of each of the composite values that SEPARATOR joins, as text."""
+    # Every other piece is outside the quotes. Its commas become NUL, which no text of PostgreSQL contains.
+    pieces = records[1:-1].split('"')
+    pieces[::2] = '"'.join(pieces[::2]).replace(",", "\0").split('"')
+    return [
+        tuple([_unquoted(field) if '"' in field else field or None for field in text.split("\0")])
+        for text in '"'.join(pieces).split(_BETWEEN_RECORDS)
+    ]
+
+
 def fields(record: str) -> Image:
-    """The fields of a composite value, as text."""
-    if '"' not in record:
-        return tuple(value or None for value in record[1:-1].split(","))
-    return tuple(
-        [
-            quoted.replace('""', '"').replace("\\\\", "\\") if is_quoted else plain or None
-            for is_quoted, quoted, plain in _FIELD.findall(record, 1)
-        ]
-    )
+    """The fields of one composite value, as text."""
+    return parse_records(record)[0]
+
+
+def _unquoted(field: str) -> str:
+    return field[1:-1].replace('""', '"').replace("\\\\", "\\")
 
 
 def record(values: Iterable[str | None]) -> str:

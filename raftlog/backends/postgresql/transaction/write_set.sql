@@ -1,7 +1,7 @@
 -- name: final_state
 -- Returns a FinalState.
 SELECT
-    current_setting('raftlog.capture'),
+    raftlog.flush(),
     sequences,
     counts,
     raftlog.schema_version(),

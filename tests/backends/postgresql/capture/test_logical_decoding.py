@@ -60,6 +60,8 @@ STATEMENTS = [
     "DELETE FROM note WHERE n < {1} + 4",
     "UPDATE part SET side = 3 - side WHERE id < {0}",
     "UPDATE slot SET n = 5 - n",
+    # The rows fill the buffer of the triggers several times.
+    "UPDATE item SET body = repeat(')' || chr(92) || '(,\"', 40 * {1}) WHERE id > {0}",
     "COPY part FROM STDIN",
     "WITH gone AS (DELETE FROM part WHERE id > {0} RETURNING id) INSERT INTO item SELECT id, {1} FROM gone",
     "DO $$ BEGIN UPDATE item SET n = {1}; INSERT INTO item VALUES ({0}); EXCEPTION WHEN unique_violation THEN END $$",

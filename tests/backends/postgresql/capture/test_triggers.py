@@ -8,6 +8,8 @@ from django.db import transaction
 
 from raftlog.backends.postgresql.capture.changes import Capture
 from raftlog.backends.postgresql.capture.stack import ChangeStack
+from raftlog.backends.postgresql.capture.triggers import BUFFER_BYTES
+from raftlog.backends.postgresql.transaction import commit
 from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions.database import NotReplicable
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, Replica, Running, connect, settings
@@ -60,6 +62,65 @@ def test_a_copy_that_exceeds_the_socket_buffers_is_captured_while_it_is_sent(hos
     assert host.run("SELECT count(*) FROM plain") == [(150,)]
 
 
+# Buffered rows
+
+FILL = "INSERT INTO worded SELECT {} || g, g FROM generate_series(1, {}) AS g"
+
+
+@pytest.mark.parametrize("sql", ["UPDATE worded SET n = -n", "DELETE FROM worded", "TRUNCATE worded"])
+def test_the_rows_of_a_statement_share_messages(host, monkeypatch, sql):
+    messages, push = [], ChangeStack.push
+    monkeypatch.setattr(ChangeStack, "push", lambda self, change: messages.append(change) or push(self, change))
+    with transaction.atomic(host.alias):
+        host.run(FILL.format("'a'", 2_000))
+        host.run(sql)
+    assert len(messages) < 20
+    assert max(len(each.content) for each in messages) < BUFFER_BYTES + 100
+
+
+@pytest.mark.parametrize("undone", [1, 3, 2_000], ids=["one", "buffered", "sent"])
+def test_a_rollback_keeps_the_buffered_rows_from_before_its_savepoint(host, undone):
+    failing = f"{FILL.format('chr(120)', undone)}; PERFORM 1 / 0"
+    with transaction.atomic(host.alias):
+        host.run(FILL.format("'a'", 3))
+        host.run(f"SAVEPOINT s; {FILL.format('chr(120)', undone)}; ROLLBACK TO s")
+        host.run(FILL.format("'b'", 3))
+        host.run(f"DO $$ BEGIN {failing}; EXCEPTION WHEN division_by_zero THEN END $$")
+    assert [word for word, _ in host.run(WORDS)] == ["a1", "a2", "a3", "b1", "b2", "b3"]
+
+
+def test_buffered_rows_keep_the_columns_that_their_table_had(host):
+    with transaction.atomic(host.alias):
+        host.run(FILL.format("'a'", 3))
+        host.run("ALTER TABLE worded ADD extra int DEFAULT 7")
+        host.run(FILL.format("'b'", 3))
+        host.run("RESET ALL")
+        host.run(FILL.format("'c'", 3))
+    assert host.run("SELECT count(*), sum(extra) FROM worded") == [(9, 63)]
+
+
+def test_buffered_rows_have_the_same_text_under_any_settings(host):
+    host.run("CREATE TABLE odd (at timestamptz, span interval, real float8, data bytea, name regclass, note text)")
+    with transaction.atomic(host.alias):
+        host.run(
+            "SET LOCAL timezone = 'Asia/Tokyo'; SET LOCAL datestyle = German; SET LOCAL intervalstyle = sql_standard; "
+            "SET LOCAL extra_float_digits = -3; SET LOCAL bytea_output = escape; SET LOCAL client_encoding = LATIN1"
+        )
+        host.run(
+            "INSERT INTO odd SELECT now(), '-1 day +2 hours', 1 / 3.0, 'abc', 'worded', "
+            "chr(8364) || ')' || chr(92) || '(' FROM generate_series(1, 3)"
+        )
+    assert host.run("DELETE FROM odd") == 3  # the other host finds the old rows by their text
+
+
+def test_buffered_rows_that_are_never_sent_roll_the_transaction_back(host, monkeypatch):
+    without_flush = commit.FINAL_STATE.replace("raftlog.flush()", "current_setting('raftlog.capture')")
+    monkeypatch.setattr(commit, "_FINAL_STATEMENTS", (without_flush,))
+    with pytest.raises(NotReplicable, match="has not captured all of its changes"):
+        host.run(FILL.format("'a'", 3))
+    assert host.run(WORDS) == []
+
+
 # Ways to miss a row
 
 
@@ -84,6 +145,8 @@ def test_rows_are_captured_whatever_has_happened_to_the_triggers_and_settings(ho
     "body",
     [
         "INSERT INTO worded VALUES ('a', 1); RESET ALL",
+        "INSERT INTO worded VALUES ('a', 1), ('b', 1); RESET ALL",
+        "INSERT INTO worded VALUES ('a', 1); RESET raftlog.capture; INSERT INTO worded VALUES ('b', 1)",
         "RESET ALL; INSERT INTO worded VALUES ('a', 1)",
         "SET LOCAL raftlog.capture = off; INSERT INTO worded VALUES ('a', 1)",
     ],
@@ -97,7 +160,7 @@ def test_stored_code_that_resets_the_capture_is_rolled_back(host, body):
 @pytest.mark.parametrize("lost", [{"(a,1)"}, {"(b,1)"}, {"(a,1)", "(b,1)"}])
 def test_a_lost_message_rolls_the_transaction_back(host, monkeypatch, lost):
     push = ChangeStack.push
-    monkeypatch.setattr(ChangeStack, "push", lambda self, change: change.after in lost or push(self, change))
+    monkeypatch.setattr(ChangeStack, "push", lambda self, change: change.content in lost or push(self, change))
     with pytest.raises(NotReplicable, match="has not captured all of its changes"):
         host.run("INSERT INTO worded VALUES ('a', 1), ('b', 1)")
     assert host.run(WORDS) == []
@@ -124,6 +187,13 @@ def test_rows_that_the_server_has_not_counted_are_refused(host):
     host.run("SET track_counts = off")
     with pytest.raises(NotReplicable, match=r"table worded \(1\) than PostgreSQL has counted \(0\)"):
         host.run("INSERT INTO worded VALUES ('a', 1)")
+    assert host.run(WORDS) == []
+
+
+def test_each_row_of_a_message_is_compared_with_the_servers_count(host):
+    forged = "EXECUTE 'SELECT raft' || 'log.add($1, $2)' USING 'I ' || 'worded'::regclass::oid, '(b,1)\\(c,1)'"
+    with pytest.raises(NotReplicable, match=r"table worded \(4\) than PostgreSQL has counted \(2\)"):
+        host.run(f"DO $$ BEGIN INSERT INTO worded VALUES ('a', 1), ('z', 1); {forged}; END $$")
     assert host.run(WORDS) == []
 
 
