@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any, NoReturn
 
 from raftlog.apply.transactions.results import ApplyStatus, Refused
-from raftlog.apply.transactions.write_set import Deletes, Inserts, Updates, row_hash
+from raftlog.apply.transactions.write_set import Deletes, Inserts, Updates, row_hash, row_hashes
 from raftlog.backends.postgresql.apply import row_sql
 from raftlog.backends.postgresql.apply.batching_cursor import CHANGES_A_ROW, BatchingCursor
 from raftlog.backends.postgresql.apply.table_rows import StoredRow, TableRows
@@ -105,8 +105,8 @@ class RowWriter:
         keys = [tuple(row[: self._key_width]) for row in rows]
         found = self._rows.find(self._table, keys)
         by_hash = defaultdict(list)
-        for stored in found:
-            by_hash[row_hash(stored.image)].append(stored)
+        for stored, stored_hash in zip(found, row_hashes(each.image for each in found), strict=True):
+            by_hash[stored_hash].append(stored)
         matches = []
         for key, row in zip(keys, rows, strict=True):
             with_same_hash = by_hash.get(row[self._key_width])

@@ -61,7 +61,7 @@ class TableRows:
         found = self._cursor.execute(row_sql.select_by_key(table_schema).encode(), row_sql.arrays(counts))
         # Under a deferrable key, a row can match two keys that are equal but have different texts, such as 1 and 1.0.
         texts = {address: text for text, address in found.fetchall()}
-        return [StoredRow(table_schema.parse_image(text), address) for address, text in texts.items()]
+        return list(map(StoredRow, table_schema.parse_images(texts.values()), texts))
 
     def _find_by_image(self, table_schema: PostgreSQLTable, counts: Counter[Image]) -> list[StoredRow]:
         conditions: dict[int, list[str]] = {}

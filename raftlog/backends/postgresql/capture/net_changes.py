@@ -11,21 +11,23 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
-from itertools import zip_longest
-from operator import length_hint
+from itertools import compress, count, zip_longest
+from operator import length_hint, ne
 from typing import Any, Final
 
+from raftlog.apply.transactions.fingerprint import total_of
 from raftlog.apply.transactions.step_builder import StepBuilder
-from raftlog.apply.transactions.table_schema import TableSchema
+from raftlog.apply.transactions.table_schema import TableSchema, values_at
 from raftlog.apply.transactions.write_set import (
     Deletes,
     EndOfCall,
+    Images,
     Inserts,
     RowChanges,
     SearchPath,
     Step,
     Updates,
-    row_hash,
+    row_hashes,
 )
 from raftlog.backends.postgresql.sql.row_text import Image
 
@@ -70,6 +72,8 @@ class NetStepBuilder(StepBuilder):
         self._path_of_rows = search_path  # under which the next captured row was written
         self._path_of_steps: str | None = search_path  # in effect after the steps so far, or None if unknown
         self._old_row_bytes = 0
+        # By table: how much the steps change the table's fingerprint. It is complete after all_steps().
+        self.differences: dict[str, int] = defaultdict(int)
 
     def all_steps(self) -> list[Step]:
         self._flush()
@@ -112,26 +116,35 @@ class NetStepBuilder(StepBuilder):
         inserted = []
         for old, new in changes.written():
             if old is None:
-                inserted.append(list(new))
+                inserted.append(new)
             elif table_schema.hidden_key:
                 # Without a primary key, an update becomes a delete and an insert, so that apply finds all old rows in
                 # one pass over the table.
                 deleted.append(old)
-                inserted.append(list(new))
+                inserted.append(new)
             else:
                 updated.append((old, new))
         if changes.search_path != self._path_of_steps:
             self._path_of_steps = changes.search_path
             self.steps.append(SearchPath(changes.search_path))
+
+        self.differences[table_schema.name] += total_of(inserted + [new for _, new in updated])
         if deleted:
-            rows = [[*table_schema.key_of(old), row_hash(old)] for old in deleted]
+            rows = self._replace_rows(table_schema, deleted, [()] * len(deleted))
             self.steps.append(Deletes(table, rows, self._old_images_to_send(table_schema, deleted)))
         for columns, pairs in _by_columns(table_schema, updated).items():
-            rows = [[*table_schema.key_of(old), row_hash(old), *(new[at] for at in columns)] for old, new in pairs]
-            old_images = self._old_images_to_send(table_schema, [old for old, _ in pairs])
-            self.steps.append(Updates(table, list(columns), rows, old_images))
+            old_images = [old for old, _ in pairs]
+            rows = self._replace_rows(table_schema, old_images, values_at(columns, [new for _, new in pairs]))
+            self.steps.append(Updates(table, list(columns), rows, self._old_images_to_send(table_schema, old_images)))
         if inserted:
-            self.steps.append(Inserts(table, inserted))
+            self.steps.append(Inserts(table, list(map(list, inserted))))
+
+    def _replace_rows(self, table_schema: TableSchema, old_images: Images, new_values: Images) -> list[list[Any]]:
+        """Subtract old rows from their table's fingerprint, and return the key, the hash and the new values of each."""
+        hashes = list(row_hashes(old_images))
+        self.differences[table_schema.name] -= sum(map(int.from_bytes, hashes))
+        rows = zip(table_schema.keys_of(old_images), hashes, new_values, strict=True)
+        return [[*key, old_hash, *values] for key, old_hash, values in rows]
 
     def _old_images_to_send(self, table_schema: TableSchema, old_images: list[Image]) -> list[Image]:
         """Return the old images of a step, or [] if apply should read them (rule: predicted results)."""
@@ -154,7 +167,7 @@ def _by_columns(
     unique_columns: set[int] = set()
     unique_updates = []
     for old, new in updated:
-        changed = tuple(position for position, value in enumerate(new) if value != old[position])
+        changed = tuple(compress(count(), map(ne, old, new)))
         if table_schema.unique.isdisjoint(changed):
             groups[changed].append((old, new))
         else:

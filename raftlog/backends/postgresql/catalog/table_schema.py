@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 from itertools import compress
@@ -22,7 +22,7 @@ import psycopg
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL, TableSchema, quoted
 from raftlog.backends.postgresql.catalog.column_types import DESCRIPTION, ColumnType, identifier
 from raftlog.backends.postgresql.catalog.settings import query
-from raftlog.backends.postgresql.sql.row_text import Image, fields, parse_records
+from raftlog.backends.postgresql.sql.row_text import SEPARATOR, Image, fields, parse_records
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, SessionEffects, of_stored_code
 from raftlog.sql.files import load_sql
 
@@ -110,6 +110,10 @@ class PostgreSQLTable(TableSchema):
     def parse_image(self, text: str) -> Image:
         """Convert a value of image_text."""
         return fields(text) if self.columns else ()
+
+    def parse_images(self, texts: Collection[str]) -> list[Image]:
+        """Like parse_image() for each text, but faster."""
+        return parse_records(SEPARATOR.join(texts)) if self.columns and texts else [()] * len(texts)
 
     @property
     def rows(self) -> str:

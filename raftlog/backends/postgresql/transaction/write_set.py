@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
@@ -10,7 +9,7 @@ import msgspec
 
 from raftlog.apply.metadata.changes import ChangeCollector
 from raftlog.apply.transactions.column_names import column_names_of
-from raftlog.apply.transactions.fingerprint import as_sum, total_of
+from raftlog.apply.transactions.fingerprint import as_sum
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.write_set import (
     FORMAT,
@@ -60,7 +59,8 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
 
     altered = current.altering.describe(has_snapshot=final.has_snapshot) if current.altering else []
 
-    differences = {name: as_sum(total) for name, total in summary.differences.items()}
+    steps = builder.all_steps()  # this completes the builder's flags, tables and differences
+    differences = {name: as_sum(total) for name, total in builder.differences.items()}
     if altered:  # the transaction may have written to a table, and then renamed or dropped that table
         differences = {name: difference for name, difference in differences.items() if schema.find(name)}
     altered_tables = [each.table for each in altered]
@@ -72,7 +72,6 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
         changes=msgspec.msgpack.encode(summary.feed.finish(altered_tables)),
     )
 
-    steps = builder.all_steps()  # this completes the builder's flags and tables
     return WriteSet(
         format=FORMAT,
         base=current.begun.base,
@@ -89,11 +88,10 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
 
 
 class _Summary:
-    """What every host records about a transaction: the parts of its Origin that depend on its rows."""
+    """What every host records about a transaction: its large statements, and its part of the change feed."""
 
     def __init__(self, table_schemas: dict[int, TableSchema]) -> None:
         self._table_schemas = table_schemas
-        self.differences: dict[str, int] = defaultdict(int)  # by table: how much the table's fingerprint changes
         self.replayed: list[str] = []  # the tables of the large statements that are replicated as SQL
         self.feed = ChangeCollector()
 
@@ -106,7 +104,5 @@ class _Summary:
             elif isinstance(change, EndOfCall):
                 self.feed.end_call(change.position)
             elif isinstance(change, RowChanges):
-                table_schema = self._table_schemas[change.table]
-                self.feed.captured(table_schema, change)
-                self.differences[table_schema.name] += total_of(change.new) - total_of(change.old)
+                self.feed.captured(self._table_schemas[change.table], change)
             yield change
