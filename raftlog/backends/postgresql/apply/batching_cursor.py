@@ -96,9 +96,8 @@ class BatchingCursor(psycopg.Cursor[Any]):
     def _prepare(self, sql: str, parameter_count: int, prediction: Prediction) -> str:
         """Defer a PREPARE for the statement, and return the statement's future name."""
         placeholders = tuple(f"${number}" for number in range(1, parameter_count + 1))
-        text_sql = sql.replace("%b::", "%s::")  # EXECUTE takes literals, so no parameter is binary
         try:
-            numbered = text_sql % placeholders
+            numbered = sql % placeholders
         except (TypeError, ValueError) as error:
             # The placeholders do not match the parameters. Apply the batch again without deferring, so that psycopg
             # interprets the statement and decides the entry's result.

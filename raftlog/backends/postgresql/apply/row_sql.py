@@ -11,13 +11,14 @@ from functools import lru_cache
 from typing import Any
 
 from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable
+from raftlog.backends.postgresql.sql.literals import as_array
 
 _cached = lru_cache(maxsize=1024)
 
 
-def arrays(rows: Iterable[Sequence[Any]]) -> list[list[Any]]:
-    """Return the parameters for several rows."""
-    return [list(column) for column in zip(*rows, strict=True)]
+def arrays(rows: Iterable[Sequence[Any]]) -> list[str]:
+    """Return the parameters for several rows. They are text already, because psycopg converts a list value by value."""
+    return [as_array(column) for column in zip(*rows, strict=True)]
 
 
 # One row
@@ -113,9 +114,9 @@ def delete_by_address(table: PostgreSQLTable) -> str:
 
 
 def _given(count: int) -> tuple[str, list[str]]:
-    """Return a FROM item for some arrays, and its columns. They are sent in binary, because escaping holds the GIL."""
+    """Return a FROM item for some arrays, and its columns."""
     names = [f"c{number}" for number in range(count)]
-    item = f"unnest({', '.join(['%b::text[]'] * count)}) AS given ({', '.join(names)})"
+    item = f"unnest({', '.join(['%s::text[]'] * count)}) AS given ({', '.join(names)})"
     return item, [f"given.{name}" for name in names]
 
 

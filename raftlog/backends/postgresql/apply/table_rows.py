@@ -65,7 +65,7 @@ class TableRows:
 
     def _find_by_image(self, table_schema: PostgreSQLTable, counts: Counter[Image]) -> list[StoredRow]:
         conditions: dict[int, list[str]] = {}
-        for position, column in enumerate(row_sql.arrays(counts)):
+        for position, column in enumerate(zip(*counts, strict=True)):
             values = set(column)
             # With a list of values for several columns of an index, PostgreSQL would search the index for every
             # combination.
