@@ -7,6 +7,7 @@ from contextlib import ExitStack, contextmanager
 from unittest import mock
 
 from raftlog.apply.transactions import altered, fragments, spool, step_builder
+from raftlog.backends.sqlite3.apply import entry
 from raftlog.backends.sqlite3.tables import references
 from raftlog.sql import large_statements
 
@@ -16,6 +17,7 @@ LOW = (
     (step_builder, "PART_BYTES", 300),
     (fragments, "FRAGMENT_BYTES", 400),
     (spool, "IN_MEMORY", 200),
+    (entry, "KEYS_PER_QUERY", 2),
     (references, "MAX_UNCHECKED", 1),
 )
 

@@ -139,7 +139,7 @@ def test_a_broken_promise_is_told(tmp_path, calls, statements, problem):
 @pytest.mark.parametrize("name", Orm.mutations)
 def test_every_mutation_replaces_the_certification(name, monkeypatch):
     monkeypatch.setattr(TransactionEntry, "certify", TransactionEntry.certify)  # put back afterwards
-    monkeypatch.setattr(TransactionEntry, "_old_image", TransactionEntry._old_image)
+    monkeypatch.setattr(TransactionEntry, "_old_images", TransactionEntry._old_images)
     before = TransactionEntry.certify
     MUTATIONS[name]()
     assert TransactionEntry.certify is not before

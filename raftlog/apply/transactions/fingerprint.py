@@ -34,9 +34,13 @@ class Remainder(NamedTuple):
 Unhashed = dict[str, tuple[int, bytes | None]]
 
 
+def total_of_hashes(hashes: Iterable[bytes]) -> int:
+    """Return the number that the rows with these hashes add to their table's fingerprint."""
+    return sum(map(int.from_bytes, hashes))
+
+
 def total_of(rows: Iterable[Sequence[Any]]) -> int:
-    """Return the number that these rows add to their table's fingerprint."""
-    return sum(map(int.from_bytes, row_hashes(rows)))
+    return total_of_hashes(row_hashes(rows))
 
 
 def as_sum(total: int) -> bytes:

@@ -37,10 +37,10 @@ def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-def values_at(positions: Sequence[int], images: Sequence[Sequence[Any]]) -> list[tuple[Any, ...]]:
+def values_at(positions: Sequence[int], images: Iterable[Sequence[Any]]) -> list[tuple[Any, ...]]:
     """Return the values at these positions of each image."""
     if not positions:
-        return [()] * len(images)
+        return [() for _ in images]
     values = map(itemgetter(*positions), images)
     return list(zip(values) if len(positions) == 1 else values)  # for one position, itemgetter() returns no tuple
 

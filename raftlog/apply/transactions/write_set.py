@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import compress, groupby
-from operator import ne
+from operator import itemgetter, ne
 from typing import Annotated, Any, Final, get_args
 
 import msgspec
@@ -91,8 +91,9 @@ class RowChanges(msgspec.Struct, frozen=True):
         """
         positions = []
         differences = []  # for each of the positions, whether the value differs in each row
-        old_columns, new_columns = zip(*self.old, strict=True), zip(*self.new, strict=True)
-        for position, (old, new) in enumerate(zip(old_columns, new_columns, strict=True)):
+        for position in range(len(self.old[0])):
+            value_of = itemgetter(position)
+            old, new = list(map(value_of, self.old)), list(map(value_of, self.new))
             if _encode(old) != _encode(new):
                 positions.append(position)
                 differences.append(map(ne, map(_encode, old), map(_encode, new)))

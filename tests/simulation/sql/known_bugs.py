@@ -18,13 +18,13 @@ def _certification_skipped() -> list[Patch]:
     from raftlog.backends.sqlite3.apply import entry as transaction_entry
     from raftlog.backends.sqlite3.apply.entry import TransactionEntry
 
-    def old_image(self: Any, table_schema: Any, key: list[Any], before: bytes) -> Any:
-        return original(self, table_schema, key, b"")
+    def old_images(self: Any, table_schema: Any, rows: list[list[Any]]) -> Any:
+        return original(self, table_schema, [[*row[: len(table_schema.key)], b""] for row in rows])
 
-    original = TransactionEntry._old_image
+    original = TransactionEntry._old_images
     return [
         (transaction_entry, "check_unchanged_since", lambda *arguments: None),
-        (TransactionEntry, "_old_image", old_image),
+        (TransactionEntry, "_old_images", old_images),
     ]
 
 

@@ -33,12 +33,12 @@ def skip_certification_of_reads() -> None:
 
 def skip_certification() -> None:
     """Apply every transaction, even after a conflict, and do not compare the hashes of rows."""
-    old_image = TransactionEntry._old_image
+    old_images = TransactionEntry._old_images
 
-    def any_image(entry: Any, table_schema: Any, key: Any, before: bytes) -> Any:
-        return old_image(entry, table_schema, key, b"")
+    def any_images(entry: Any, table_schema: Any, rows: Any) -> Any:
+        return old_images(entry, table_schema, [[*row[: len(table_schema.key)], b""] for row in rows])
 
-    TransactionEntry._old_image = any_image  # type: ignore[method-assign]
+    TransactionEntry._old_images = any_images  # type: ignore[method-assign]
     TransactionEntry.certify = lambda entry: None  # type: ignore[method-assign]
 
 

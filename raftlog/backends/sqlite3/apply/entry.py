@@ -8,15 +8,18 @@ A Refused message suggests no fix, because it becomes an apply result from which
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final, Protocol
+from itertools import chain
+from operator import add
+from typing import Any, Final, NamedTuple, Protocol
 
 from raftlog.apply.metadata.changes import Group
 from raftlog.apply.transactions.entry import BaseEntry
-from raftlog.apply.transactions.fingerprint import Remainder, total_of
+from raftlog.apply.transactions.fingerprint import Remainder, total_of, total_of_hashes
 from raftlog.apply.transactions.fragments import FragmentStore
 from raftlog.apply.transactions.results import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
+from raftlog.apply.transactions.table_schema import values_at
 from raftlog.apply.transactions.versions import NO_VERSIONS
 from raftlog.apply.transactions.write_set import (
     DELETE,
@@ -36,7 +39,7 @@ from raftlog.apply.transactions.write_set import (
     Updates,
     VirtualWrite,
     WriteSet,
-    row_hash,
+    row_hashes,
 )
 from raftlog.backends.sqlite3.apply.additions import constraints_as_conflicts, evaluate_addition
 from raftlog.backends.sqlite3.apply.certify import check_keys_in_order, check_unchanged_since
@@ -53,6 +56,8 @@ from raftlog.backends.sqlite3.tables.references import References, related_table
 from raftlog.exceptions import MalformedEntry
 from raftlog.utils.redaction import key_without_secrets
 
+KEYS_PER_QUERY: Final = 32  # with which old rows are read
+
 
 class Applier(Protocol):
     """What an entry needs from its TransactionApplier."""
@@ -63,6 +68,13 @@ class Applier(Protocol):
     versions: Versions
     fragments: FragmentStore
     log_time: int
+
+
+class _OldRows(NamedTuple):
+    """Rows as they are before a step changes them."""
+
+    images: list[tuple[Any, ...]]
+    hashes: list[bytes]
 
 
 class TransactionEntry(BaseEntry):
@@ -181,15 +193,14 @@ class TransactionEntry(BaseEntry):
             for key, image in enumerate(rows, self._assign_keys(table_schema, len(rows))):
                 image[position] = key
         self.cursor.executemany(table_schema.insert(), rows)
-        keys = list(map(table_schema.key_of, rows))
+        keys = table_schema.keys_of(rows)
         changes.raised_counters.add(name)
         changes.written_keys(name).update(keys)
         changes.feed.add(INSERT, table_schema, keys)
         changes.indexed_values.add(table_schema, rows)
         changes.add_difference(name, total_of(rows))
-        if table_schema.foreign_keys and self.checks_references:
-            for image in rows:
-                self.references.add_written_row(table_schema, image)
+        if self.checks_references:
+            self.references.add_written_rows(table_schema, rows)
 
     def _assign_keys(self, table_schema: SQLiteTable, count: int) -> int:
         """Return the first of the table's next `count` keys, which becomes part of the result."""
@@ -206,75 +217,85 @@ class TransactionEntry(BaseEntry):
         table_schema = self._table_of(step.table)
         width = len(table_schema.key)
         # Each row of the step has its key, the hash of its old image, and its new values.
-        rows = ((self._old_image(table_schema, row[:width], row[width]), row[width + 1 :]) for row in step.rows)
-        self._update_rows(table_schema, step.columns, rows)
+        for rows in _independent_updates(table_schema, step):
+            old = self._old_images(table_schema, rows)
+            self._update_rows(table_schema, step.columns, old, [tuple(row[width + 1 :]) for row in rows])
 
     def _apply_addition(self, step: Addition) -> None:
         table_schema = self._table_named(step.table)
         with constraints_as_conflicts(step):
             for old, changed, values in evaluate_addition(self.cursor, table_schema, step):
-                self._update_rows(table_schema, changed, [(old, values)])
+                self._update_rows(table_schema, changed, _OldRows([old], list(row_hashes([old]))), [tuple(values)])
 
     def _update_rows(
-        self, table_schema: SQLiteTable, changed: list[int], rows: Iterable[tuple[Sequence[Any], list[Any]]]
+        self, table_schema: SQLiteTable, changed: list[int], old: _OldRows, values: list[tuple[Any, ...]]
     ) -> None:
-        """Each row is its old image and the values of the `changed` columns."""
-        keys = self.changes.written_keys(table_schema.name)
+        """Give each of the `old` rows its `values` for the `changed` columns."""
+        name, changes = table_schema.name, self.changes
+        keys = table_schema.keys_of(old.images)
+        changes.written_keys(name).update(keys)
         if not changed:  # the rows still get new versions
-            keys.update(table_schema.key_of(old) for old, _ in rows)
             return
-        sql = table_schema.update_by_key(changed)
-        may_break_references = self.checks_references and self.references.uses_columns(table_schema, changed)
-        difference = 0
-        images: list[Sequence[Any]] = []
-        for old, values in rows:
-            key = table_schema.key_of(old)
-            self.cursor.execute(sql, [*values, *key])
-            new = list(old)
-            for position, value in zip(changed, values, strict=True):
-                new[position] = value
-            keys.update((key, table_schema.key_of(new)))
-            images += (old, new)
-            self.changes.feed.update(table_schema, [key], [table_schema.key_of(new)], changed)
-            difference += total_of([new]) - total_of([old])
-            if may_break_references:
-                self.references.add_removed_row(table_schema, old, changed)
-                self.references.add_written_row(table_schema, new, changed)
-        self.changes.add_difference(table_schema.name, difference)
-        self.changes.indexed_values.add(table_schema, images)
+        self.cursor.executemany(table_schema.update_by_key(changed), map(add, values, keys))
+
+        new = _with_values(old.images, changed, values)
+        new_keys = table_schema.keys_of(new)
+        changes.written_keys(name).update(new_keys)
+        changes.feed.update(table_schema, keys, new_keys, changed)
+        changes.indexed_values.add(table_schema, old.images + new)
+        changes.add_difference(name, total_of(new) - total_of_hashes(old.hashes))
+        if self.checks_references:
+            self.references.add_removed_rows(table_schema, old.images, changed)
+            self.references.add_written_rows(table_schema, new, changed)
 
     def _delete(self, step: Deletes) -> None:
         """Delete rows. Raises Refused if one of them is missing or has changed."""
         table_schema = self._table_of(step.table)
-        name, width, changes = table_schema.name, len(table_schema.key), self.changes
-        may_break_references = self.checks_references and bool(self.schema.referring_to(name))
-        images = []
-        for row in step.rows:
-            old = self._old_image(table_schema, row[:width], row[width])
-            images.append(old)
-            if may_break_references:
-                self.references.add_removed_row(table_schema, old)
-        keys = [tuple(row[:width]) for row in step.rows]
+        name, changes = table_schema.name, self.changes
+        old = self._old_images(table_schema, step.rows)
+        keys = values_at(range(len(table_schema.key)), step.rows)
         self.cursor.executemany(table_schema.delete_by_key(), keys)
         changes.written_keys(name).update(keys)
         changes.feed.add(DELETE, table_schema, keys)
-        changes.indexed_values.add(table_schema, images)
-        changes.add_difference(name, -total_of(images))
+        changes.indexed_values.add(table_schema, old.images)
+        changes.add_difference(name, -total_of_hashes(old.hashes))
+        if self.checks_references:
+            self.references.add_removed_rows(table_schema, old.images)
 
-    def _old_image(self, table_schema: SQLiteTable, key: list[Any], old_hash: bytes) -> tuple[Any, ...]:
-        """Return the row that has this key. Raises Refused unless it is the one that the transaction saw."""
-        name = table_schema.name
-        found = self.cursor.execute(table_schema.select_by_key(), key).fetchall()
-        if len(found) != 1:
-            reason = f"row {key_without_secrets(key)} of table {name} no longer exists"
-            raise Refused(ApplyStatus.CONFLICT, reason, (name, tuple(key)) if old_hash else None)
-        image: tuple[Any, ...] = found[0]
+    def _old_images(self, table_schema: SQLiteTable, rows: list[list[Any]]) -> _OldRows:
+        """Read the rows that a step names. Raises Refused unless they are the ones that the transaction saw."""
+        name, width = table_schema.name, len(table_schema.key)
+        images = []
+        for start in range(0, len(rows), KEYS_PER_QUERY):
+            images += self._read_rows(table_schema, rows[start : start + KEYS_PER_QUERY])
+        hashes = list(row_hashes(images))
         # In a schema entry, a row may have values that this host has computed, until record_schema() replaces them with
         # the origin's. The hash is not needed there, because certify() has found no change since the base.
-        if not self.is_schema and old_hash and row_hash(image) != old_hash:
-            reason = f"row {key_without_secrets(key)} of table {name} differs from what the transaction saw"
-            raise Refused(ApplyStatus.CONFLICT, reason, (name, tuple(key)))
-        return image
+        if not self.is_schema:
+            for row, found_hash in zip(rows, hashes, strict=True):
+                if row[width] and row[width] != found_hash:
+                    key = row[:width]
+                    reason = f"row {key_without_secrets(key)} of table {name} differs from what the transaction saw"
+                    raise Refused(ApplyStatus.CONFLICT, reason, (name, tuple(key)))
+        return _OldRows(images, hashes)
+
+    def _read_rows(self, table_schema: SQLiteTable, rows: list[list[Any]]) -> list[tuple[Any, ...]]:
+        """Return the stored image of each of a step's rows. Raises Refused if one is missing."""
+        name, width = table_schema.name, len(table_schema.key)
+        if len(rows) == KEYS_PER_QUERY:  # any other number would need a prepared statement of its own
+            keys = values_at(range(width), rows)
+            images = self.cursor.execute(table_schema.select_by_keys(len(keys)), list(chain(*keys))).fetchall()
+            if table_schema.keys_of(images) == keys:  # otherwise the loop below finds out which row is missing
+                return images
+        images = []
+        for row in rows:
+            key = row[:width]
+            found = self.cursor.execute(table_schema.select_by_key(), key).fetchall()
+            if len(found) != 1:
+                reason = f"row {key_without_secrets(key)} of table {name} no longer exists"
+                raise Refused(ApplyStatus.CONFLICT, reason, (name, tuple(key)) if row[width] else None)
+            images += found
+        return images
 
     # Steps that contain SQL
 
@@ -353,6 +374,29 @@ class TransactionEntry(BaseEntry):
             if max(found.changed, found.schema_changed) > base:
                 return None
         return Unexplained(", ".join(tables), None, reason)
+
+
+def _independent_updates(table_schema: SQLiteTable, step: Updates) -> Iterator[list[list[Any]]]:
+    """Split the rows of a step into runs whose old images can all be read before the first is updated.
+
+    That is not so if a row occurs twice, or if a unique value changes, which may move or replace another row.
+    """
+    keys = values_at(range(len(table_schema.key)), step.rows)
+    if keys and table_schema.unique.isdisjoint(step.columns) and len(set(keys)) == len(keys):
+        yield step.rows
+    else:
+        yield from ([row] for row in step.rows)
+
+
+def _with_values(
+    images: list[tuple[Any, ...]], positions: Sequence[int], values: list[tuple[Any, ...]]
+) -> list[tuple[Any, ...]]:
+    """Return a copy of each image that has its `values` at these positions."""
+    width = len(images[0])
+    sources = list(range(width))  # for each column, its position in an image that is followed by its values
+    for source, position in enumerate(positions, width):
+        sources[position] = source
+    return values_at(sources, map(add, images, values))
 
 
 # Step type -> the method that applies it.

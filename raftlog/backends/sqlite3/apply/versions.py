@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from raftlog.apply.transactions.row_ids import Key, ids_in_portions, ids_of, offset
-from raftlog.apply.transactions.table_schema import MANY_VALUES, TableSchema
+from raftlog.apply.transactions.table_schema import MANY_VALUES, TableSchema, values_at
 from raftlog.apply.transactions.versions import NO_VERSIONS, BaseVersions, Recent, TableVersions
 
 # If a write set has more rows of one table than this, it updates the version of the whole table instead. If it has more
@@ -159,13 +159,15 @@ class WrittenValues:
             return
         ids = self.ids.setdefault(name, set())
         for lookup in table_schema.lookups:
-            distinct_values = {tuple([image[position] for position in lookup.positions]) for image in images}
-            for values in distinct_values:
-                if len(values) == 1 and type(values[0]) is int:
-                    ids.add(offset(lookup.first_id, values[0]))
-                elif None not in values:  # an equality never matches NULL
-                    ids |= ids_of([lookup.prefix + values])
-                if len(ids) > MAX_VERSIONED_ROWS:
-                    self._many.add(name)
-                    self.ids[name] = ids_of([MANY_VALUES])
-                    return
+            # An equality never matches NULL.
+            distinct = [values for values in set(values_at(lookup.positions, images)) if None not in values]
+            if len(distinct) <= MAX_VERSIONED_ROWS:
+                for values in distinct:
+                    if len(values) == 1 and type(values[0]) is int:
+                        ids.add(offset(lookup.first_id, values[0]))
+                    else:
+                        ids |= ids_of([lookup.prefix + values])
+            if max(len(ids), len(distinct)) > MAX_VERSIONED_ROWS:
+                self._many.add(name)
+                self.ids[name] = ids_of([MANY_VALUES])
+                return

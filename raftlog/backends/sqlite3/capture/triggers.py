@@ -22,7 +22,7 @@ from django.db.utils import IntegrityError
 
 from raftlog.apply.transactions.row_ids import Key
 from raftlog.apply.transactions.table_schema import UnsupportedTable, quoted
-from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, is_same, row_hash
+from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, RowChanges, row_hash
 from raftlog.backends.sqlite3.capture.converted import preserving_triggers
 from raftlog.backends.sqlite3.capture.replaced import in_parts, replacing_triggers
 from raftlog.backends.sqlite3.capture.sink import RowSink, changed_rows
@@ -97,19 +97,23 @@ class Capture:
         since_statement = changes.between(
             max([self.sink.checked_changes, *self.sink.statement_positions]), len(changes)
         )
-        for table_schema, old, new in changed_rows(since_statement, self.sink.table_schemas):
+        for change in since_statement:
+            if not isinstance(change, RowChanges):
+                continue
+            table_schema = self.sink.table_schemas[change.table]
             if not table_schema.foreign_keys and not self.schema.referring_to(table_schema.name):
                 continue
-            changed = None
-            if old is not None and new is not None:
-                changed = [position for position, value in enumerate(old) if not is_same(value, new[position])]
-            if old is not None:
-                references.add_removed_row(table_schema, old, changed)
-            if new is not None:
-                references.add_written_row(table_schema, new, changed)
+            if change.operation == INSERT:
+                references.add_written_rows(table_schema, change.new)
+            elif change.operation == DELETE:
+                references.add_removed_rows(table_schema, change.old)
+            else:
+                for columns, old, new in change.runs(change.changed_columns()):
+                    references.add_removed_rows(table_schema, old, columns)
+                    references.add_written_rows(table_schema, new, columns)
             references.bound_memory()
         for key, values in self.sink.references_to_check:
-            references.add(key, list(values))
+            references.add(key, [values])
         if reason := references.describe_dangling():
             raise IntegrityError(f"FOREIGN KEY constraint failed: {reason}")
 

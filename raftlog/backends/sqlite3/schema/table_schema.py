@@ -100,6 +100,20 @@ class SQLiteTable(TableSchema):
         return f"{self.select()} WHERE {self._equalities(self.key, ' AND ')}"
 
     @lru_cache(maxsize=1024)  # noqa: B019
+    def select_by_keys(self, count: int) -> str:
+        """Like select_by_key(), for the values of `count` keys.
+
+        CROSS JOIN makes SQLite look up each key. With IN, outdated statistics could make it scan the table.
+        """
+        selected = ", ".join(f"+found.{quoted(column)} AS c{number}" for number, column in enumerate(self.columns))
+        keys = ", ".join([f"({', '.join('?' * len(self.key))})"] * count)
+        matches = " AND ".join(
+            f"found.{column} = wanted.column{number}" for number, column in enumerate(self.quoted_key, 1)
+        )
+        table = f"main.{quoted(self.name)}"
+        return f"SELECT {selected} FROM (VALUES {keys}) AS wanted CROSS JOIN {table} AS found ON {matches}"
+
+    @lru_cache(maxsize=1024)  # noqa: B019
     def insert(self) -> str:
         listed = ", ".join(map(quoted, self.columns))
         placeholders = ", ".join("?" * len(self.columns))

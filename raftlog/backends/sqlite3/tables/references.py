@@ -9,7 +9,7 @@ import sqlite3
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from raftlog.apply.transactions.table_schema import ForeignKey, TableSchema, quoted
+from raftlog.apply.transactions.table_schema import ForeignKey, TableSchema, quoted, values_at
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 
 MAX_UNCHECKED: Final = 10_000  # references that are collected before the valid ones are dropped
@@ -34,26 +34,19 @@ class References:
         self._may_be_renamed = False  # whether a schema statement has run
         self._tables_before: list[str] = []  # the tables before the last schema statement, if a reference dangled then
 
-    def uses_columns(self, table_schema: TableSchema, changed: Sequence[int]) -> bool:
-        """Return whether any foreign key from or to this table uses a column at the `changed` positions."""
-        columns = {column for key in table_schema.foreign_keys for column in key.columns}
-        columns.update(column for key in self._schema.referring_to(table_schema.name) for column in key.parent_columns)
-        positions = {table_schema.positions[column] for column in columns if column in table_schema.positions}
-        return not positions.isdisjoint(changed)
-
-    def add_written_row(
-        self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None
+    def add_written_rows(
+        self, table_schema: TableSchema, images: Sequence[Sequence[Any]], changed: Sequence[int] | None = None
     ) -> None:
-        """Record a row's new image. `changed` lists the updated positions, or is None for an insert."""
+        """Record the new images of rows. `changed` lists the updated positions, or is None for inserts."""
         for key in table_schema.foreign_keys:
             positions = [table_schema.positions[column] for column in key.columns]
             if changed is None or not set(positions).isdisjoint(changed):
-                self.add(key, [image[position] for position in positions])
+                self.add(key, values_at(positions, images))
 
-    def add_removed_row(
-        self, table_schema: TableSchema, image: Sequence[Any], changed: Sequence[int] | None = None
+    def add_removed_rows(
+        self, table_schema: TableSchema, images: Sequence[Sequence[Any]], changed: Sequence[int] | None = None
     ) -> None:
-        """Record a row's old image. `changed` lists the updated positions, or is None for a delete."""
+        """Record the old images of rows. `changed` lists the updated positions, or is None for deletes."""
         for key in self._schema.referring_to(table_schema.name):
             positions = [
                 table_schema.positions[column] for column in key.parent_columns if column in table_schema.positions
@@ -61,12 +54,13 @@ class References:
             if len(positions) != len(key.parent_columns):
                 continue
             if changed is None or not set(positions).isdisjoint(changed):
-                self.add(key, [image[position] for position in positions])
+                self.add(key, values_at(positions, images))
 
-    def add(self, key: ForeignKey, values: list[Any]) -> None:
-        """Record a reference to check. One that contains NULL is always valid."""
-        if values and None not in values:
-            self._unchecked[key, tuple(values)] = None
+    def add(self, key: ForeignKey, referenced: Iterable[tuple[Any, ...]]) -> None:
+        """Record references to check, given their values. One that contains NULL is always valid."""
+        for values in dict.fromkeys(referenced):
+            if values and None not in values:
+                self._unchecked[key, values] = None
 
     def bound_memory(self) -> None:
         """Drop the valid references if there are many. A later change that breaks a reference adds it again."""
