@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
 
@@ -11,7 +11,7 @@ from raftlog.apply.failures import proposal_failure, refusal_of
 from raftlog.apply.transactions.results import ApplyResult, ResultOnPrimary, decode_apply_result
 from raftlog.apply.transactions.write_set import NEEDS_ONLY_PRIMARY, WriteSet
 from raftlog.client import effects, propose
-from raftlog.client.primary_rounds import confirm_primary
+from raftlog.client.primary_rounds import confirm_primary, try_to_confirm_primary
 from raftlog.client.read_rounds import confirm, current_rounds, read_lease
 from raftlog.client.session import ClientSession
 from raftlog.client.transaction_log import InlineLog, TransactionLog
@@ -37,8 +37,13 @@ from raftlog.utils import clock, forks
 
 TRANSACTION_SUFFIX = ":transaction"  # marks the proposal ID of a transaction, whose stored result is an ApplyResult
 OWN_COMMIT_TIMEOUT = 1.0  # seconds
+FORWARD_TIMEOUT = 1.0  # seconds in which the leader must confirm the primary for a query to be forwarded
 TIME_INTERVAL = 0.02  # seconds between requests for the cluster's time, while the node does not know it
 MAX_ALLOCATING = 8  # concurrent requests for keys per process; further threads wait here
+
+
+class _Forwarded(Exception):
+    """Ends the wait of a query that will run on the primary."""
 
 
 @contextmanager
@@ -156,14 +161,27 @@ class NodeLog:
     def confirm_reads(self, max_age: float) -> None:
         confirm(max_age, self.timeout, accepts_lease=not max_age)
 
+    def confirm_reads_or_forward(self, can_forward: Callable[[int], bool]) -> bool:
+        def try_primary() -> None:
+            epoch = self._epoch_by_lease() or try_to_confirm_primary(min(FORWARD_TIMEOUT, self.timeout / 2))
+            if epoch and can_forward(epoch):
+                raise _Forwarded
+
+        try:
+            confirm(0.0, self.timeout, accepts_lease=True, on_slow=try_primary)
+        except _Forwarded:
+            return False
+        return True
+
     def read_index(self) -> int:
         return confirm(0.0, self.timeout).up_to
 
     def confirm_primary(self) -> int:
+        return self._epoch_by_lease() or confirm_primary(self.timeout)
+
+    def _epoch_by_lease(self) -> int:
         lease = self.read_lease()
-        if lease is not None and lease.epoch and not lease.marks & UPLOADS:
-            return lease.epoch
-        return confirm_primary(self.timeout)
+        return 0 if lease is None or lease.marks & UPLOADS else lease.epoch
 
     def has_node_died(self) -> bool:
         return has_node_died(self._data_dir)

@@ -43,3 +43,11 @@ def confirm_primary(timeout: float) -> int:
     except ReadNotConfirmed as error:
         effects.note_failure(error)
         raise
+
+
+def try_to_confirm_primary(timeout: float) -> int:
+    """Like confirm_primary(), but return 0 on failure. The caller is already using the node."""
+    try:
+        return _rounds_of(cast(Hashable, current_rounds().proposer)).wait(timeout).up_to
+    except ReadNotConfirmed:
+        return 0

@@ -25,6 +25,7 @@ from raftlog.utils import clock, forks
 
 ANSWER_GRACE: Final = 1.0  # seconds that a request may exceed its timeout before another one is sent
 REASON_GRACE: Final = 0.3  # seconds that a caller waits beyond its timeout, so that the node can report what happened
+SLOW_READ: Final = 0.2  # seconds without an answer, after which a query may run on PostgreSQL's primary instead
 
 
 class Confirmed(NamedTuple):
@@ -68,10 +69,25 @@ class ReadRounds:
             self._send(request)
         return request
 
-    def wait(self, timeout: float) -> Confirmed:
-        """Like ask(), but wait for the answer. Raises ReadNotConfirmed."""
+    def wait(self, timeout: float, on_slow: Callable[[], None] | None = None) -> Confirmed:
+        """Like ask(), but wait for the answer. Raises ReadNotConfirmed.
+
+        `on_slow` is called if the answer takes long, and may end the wait by raising an exception.
+        """
         with Wait(WaitEvent.READ_INDEX):
-            return _result(self.ask(timeout).wait(timeout + REASON_GRACE), timeout)
+            request = self.ask(timeout)
+            deadline = clock.monotonic() + timeout + REASON_GRACE
+            if on_slow is not None and request.wait(min(self._time_until_slow(), timeout)) is None:
+                on_slow()
+            return _result(request.wait(deadline - clock.monotonic()), timeout)
+
+    def _time_until_slow(self) -> float:
+        """Count from when the request in flight was sent, because no later one can be answered before it.
+
+        Otherwise each query of a page would wait for SLOW_READ behind the same entry.
+        """
+        in_flight = self._in_flight
+        return SLOW_READ if in_flight is None else in_flight.as_of + SLOW_READ - clock.monotonic()
 
     async def wait_async(self, timeout: float) -> Confirmed:
         """Asynchronous version of wait()."""
@@ -81,9 +97,9 @@ class ReadRounds:
         with Wait(WaitEvent.READ_INDEX):
             return _result(await request.wait_async(timeout + REASON_GRACE), timeout)
 
-    def confirm(self, max_age: float, timeout: float) -> Confirmed:
+    def confirm(self, max_age: float, timeout: float, on_slow: Callable[[], None] | None = None) -> Confirmed:
         """Return a recent() answer, or wait() for a new one."""
-        return self.recent(max_age, timeout) or self.wait(timeout)
+        return self.recent(max_age, timeout) or self.wait(timeout, on_slow)
 
     def recent(self, max_age: float, timeout: float) -> Confirmed | None:
         """Return an earlier answer that is less than `max_age` seconds old, if any. Does not block.
@@ -233,7 +249,9 @@ def read_lease() -> Lease | None:
 
 
 @forks.using_node
-def confirm(max_age: float, timeout: float, *, accepts_lease: bool = False) -> Confirmed:
+def confirm(
+    max_age: float, timeout: float, *, accepts_lease: bool = False, on_slow: Callable[[], None] | None = None
+) -> Confirmed:
     """See TransactionLog.confirm_reads(). Waits for `timeout` seconds, and longer while a long entry is applied."""
     rounds = None
     try:
@@ -241,7 +259,7 @@ def confirm(max_age: float, timeout: float, *, accepts_lease: bool = False) -> C
         while True:
             asked_at = clock.monotonic()
             try:
-                return rounds.confirm(max_age, timeout)
+                return rounds.confirm(max_age, timeout, on_slow)
             except ReadNotConfirmed:
                 has_waited = clock.monotonic() - asked_at >= timeout / 2
                 if max_age or not has_waited or not rounds.proposer.is_being_applied(LONG_ENTRY, ANSWER_GRACE):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 from raftlog.apply.transactions.results import ApplyResult
@@ -35,6 +36,10 @@ class ServerLog(NodeLog):
 
     def confirm_reads(self, max_age: float) -> None:
         self._rounds.confirm(max_age, self.timeout)
+
+    def confirm_reads_or_forward(self, can_forward: Callable[[int], bool]) -> bool:
+        self.confirm_reads(0.0)
+        return True
 
     def wake_node(self) -> None:
         """Do nothing, because the caller is a thread of the running node."""

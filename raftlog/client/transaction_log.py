@@ -73,6 +73,13 @@ class TransactionLog(Protocol):
         (rule: fresh reads).
         """
 
+    def confirm_reads_or_forward(self, can_forward: Callable[[int], bool]) -> bool:
+        """PostgreSQL: like confirm_reads(0.0), and return True. Returns False if the query should go to the primary.
+
+        If this host is slow to catch up, `can_forward` gets a result of confirm_primary() other than 0, and decides
+        (rule: forwarded queries).
+        """
+
     def read_index(self) -> int:
         """Like confirm_reads(0.0), without relying on a lease.
 
@@ -143,6 +150,9 @@ class InlineLog:
 
     def confirm_reads(self, max_age: float) -> None:
         """There is no other host."""
+
+    def confirm_reads_or_forward(self, can_forward: Callable[[int], bool]) -> bool:
+        return True
 
     def read_index(self) -> int:
         return 0

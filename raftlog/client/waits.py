@@ -78,6 +78,7 @@ class ProcessReport(msgspec.Struct):
     conflicts: dict[str, int]
     retries: dict[str, int]
     has_read_feed: bool = False
+    forwarded_queries: int = 0
 
 
 # The ID of a wait -> what it really waits for, and why.
@@ -166,6 +167,12 @@ def count_retry() -> None:
     reporter.start()
 
 
+def count_forwarded_query() -> None:
+    """Count a query that runs on PostgreSQL's primary because this host is behind (rule: forwarded queries)."""
+    reporter.forwarded_queries.append(None)
+    reporter.start()
+
+
 class Reporter:
     """Sends this process's waits to its node. Thread-safe without a lock, because each change is one atomic call."""
 
@@ -180,6 +187,7 @@ class Reporter:
         self.current: WeakValueDictionary[int, Wait] = WeakValueDictionary()  # by ID; a connection may be dropped
         self.conflicts: deque[str] = deque(maxlen=MAX_UNREPORTED)
         self.retries: deque[str] = deque(maxlen=MAX_UNREPORTED)
+        self.forwarded_queries: deque[None] = deque(maxlen=MAX_UNREPORTED)  # an item for each, because += is not atomic
         self._durations: deque[tuple[WaitEvent, float]] = deque(maxlen=MAX_UNREPORTED)
         self._ended: deque[Activity] = deque(maxlen=MAX_UNREPORTED // 64)  # the slow ones
         self._has_read_feed = False
@@ -228,7 +236,8 @@ class Reporter:
             self.start()
 
     def _has_news(self) -> bool:
-        return bool(self.current or self._durations or self.conflicts or self.retries or self._has_read_feed)
+        has_counts = self.conflicts or self.retries or self.forwarded_queries
+        return bool(self.current or self._durations or has_counts or self._has_read_feed)
 
     def _waits(self) -> list[Wait]:
         return [each for ref in self.current.valuerefs() if (each := ref())]
@@ -240,12 +249,15 @@ class Reporter:
             durations.setdefault(event, []).append(seconds)
         slow = [each.as_activity() for each in self._waits() if each.seconds >= URGENT]
         conflicts, retries = Counter(_drain(self.conflicts)), Counter(_drain(self.retries))
+        forwarded = len(_drain(self.forwarded_queries))
         has_read_feed, self._has_read_feed = self._has_read_feed, False
         if has_read_feed:
             self._feed_report_at = clock.monotonic() + ROUTINE_INTERVAL
-        if slow or durations or conflicts or retries or has_read_feed:
+        if slow or durations or conflicts or retries or forwarded or has_read_feed:
             activities = [*slow, *_drain(self._ended)]
-            report = ProcessReport(this_program(), activities, durations, {**conflicts}, {**retries}, has_read_feed)
+            report = ProcessReport(
+                this_program(), activities, durations, {**conflicts}, {**retries}, has_read_feed, forwarded
+            )
             for wait_id, cause in self.send(report).items():
                 if (wait := self.current.get(wait_id)) is not None:
                     wait.cause = cause

@@ -51,6 +51,7 @@ class ActivityMonitor(Component):
         self.histograms = {event: Histogram() for event in WaitEvent}
         self.conflicts: Counter[str] = Counter()  # by table
         self.retries: Counter[str] = Counter()
+        self.forwarded_queries = 0
         # By program: when the program last reported, its activities that are not over, and the causes found for those
         # activities.
         self._processes: dict[str, tuple[float, list[Activity], Causes]] = {}
@@ -79,6 +80,7 @@ class ActivityMonitor(Component):
                     self.histograms[name].observe(seconds)
             self.conflicts.update(report.conflicts)
             self.retries.update(report.retries)
+            self.forwarded_queries += report.forwarded_queries
             if ended := [each for each in activities if each.is_over]:
                 self._recent = sorted([*self._recent_waits(), *ended], key=lambda each: -each.seconds)[:MAX_RECENT]
             known = self._processes.pop(report.program, (0.0, [], {}))[2]

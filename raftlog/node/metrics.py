@@ -183,6 +183,8 @@ def _of_applications(activity: ActivityMonitor) -> Iterator[Metric]:
     yield _histograms("raftlog_wait_seconds", "Waits of this host's application processes.", "event", waits)
     yield _counts("raftlog_conflicts", "Transactions that have conflicted.", ["table"], dict(activity.conflicts))
     yield _counts("raftlog_retries", "Retries after a conflict.", ["table"], dict(activity.retries))
+    text = "Queries that ran on the primary because this host was behind."
+    yield CounterMetricFamily("raftlog_forwarded_queries", text, activity.forwarded_queries)
 
 
 def _counters(status: NodeStatus, counts: Mapping[str, int], refusals: Refused) -> Iterator[Metric]:

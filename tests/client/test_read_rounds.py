@@ -34,6 +34,27 @@ def node():
     return Node()
 
 
+def test_a_slow_answer_is_reported_and_still_awaited(node, monkeypatch):
+    monkeypatch.setattr(read_rounds, "SLOW_READ", 0.0)
+    assert ReadRounds(node).wait(5, on_slow=lambda: node.answer(7)).up_to == 7
+
+
+def test_a_prompt_answer_is_not_reported_as_slow(node, monkeypatch):
+    monkeypatch.setattr(node, "read", lambda timeout, done: done(7, ""))
+    assert ReadRounds(node).wait(5, on_slow=pytest.fail).up_to == 7
+
+
+def test_a_caller_behind_a_slow_question_does_not_wait_before_it_reports_that(node, monkeypatch):
+    def answer_both():
+        node.answer(7)
+        node.answer(9)
+
+    monkeypatch.setattr(read_rounds, "SLOW_READ", 3600.0)
+    rounds = ReadRounds(node)
+    rounds.ask(7200).as_of -= 3600
+    assert rounds.wait(7200, on_slow=answer_both).up_to == 9
+
+
 def test_a_caller_that_comes_during_a_question_gets_the_answer_to_the_next(node):
     rounds = ReadRounds(node)
     first = rounds.ask(5)

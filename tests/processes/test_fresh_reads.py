@@ -3,6 +3,7 @@
 import select
 
 import pytest
+from prometheus_client.parser import text_string_to_metric_families
 
 from tests.processes.gate import OPEN, WAITS
 from tests.processes.rejecting_site import running, site
@@ -32,3 +33,29 @@ def test_every_way_to_read_waits_for_a_commit_that_its_host_has_not_applied(site
             found[way] = reader.answer()
     assert len(found) > 15
     assert {way: answer for way, answer in found.items() if answer is not True} == {}
+
+
+def forwarded_queries(host):
+    families = text_string_to_metric_families(host.client().request("metrics"))
+    return next(family.samples[0].value for family in families if family.name == "raftlog_forwarded_queries")
+
+
+@pytest.mark.parametrize("running", ["postgresql"], indirect=True)
+def test_a_query_runs_on_the_primary_while_its_host_is_held_up(site):
+    """The gate stays shut, so only the primary has the row (rule: forwarded queries)."""
+    follower = site.cluster["b"]
+    ways = ["all()", "cursor", "connection_created", "stream()", "COPY of a query"]
+    with Application(follower, "tests.processes.gate.reader") as reader:
+        wait_until(lambda: reader.run("has_lease()") is True, "b holds a lease")
+        before = forwarded_queries(follower)
+        site.set_gate("b", WAITS)
+        assert site.write("a", "transaction", "forwarded") == "ok"
+        for way in ways:
+            assert reader.run(f"read({way!r}, 'forwarded')") == "reading"
+            assert reader.answer() is True, way
+        assert site.sql("b", "SELECT name FROM gated WHERE name = 'forwarded'") == []
+        wait_until(lambda: forwarded_queries(follower) >= before + len(ways), "the node has counted the queries")
+
+        assert reader.run("read('iterator()', 'forwarded')") == "reading"  # this waits, and does not go back in time
+        site.set_gate("b", OPEN)
+        assert reader.answer() is True

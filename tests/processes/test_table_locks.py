@@ -182,10 +182,11 @@ def test_reads_and_writes_wait_for_a_node_that_applies_a_long_entry(site):
             site.first[other]: "UPDATE two SET n = 1",
             site.second[other]: insert.format(3),
             site.first[one]: "SELECT x FROM slow",
+            site.second[one]: "SELECT x FROM slow, pg_am LIMIT 1",  # a query of a system catalog is not forwarded
         }
         for application, line in lines.items():
             application.send(line)
-        assert [each.answer() for each in lines] == [[[2]], [], [[3]], [[False]]]
+        assert [each.answer() for each in lines] == [[[2]], [], [[3]], [[False]], [[False]]]
 
 
 def test_a_concurrent_index_holds_back_no_write_and_is_built_once(site):

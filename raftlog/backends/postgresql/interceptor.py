@@ -98,7 +98,7 @@ class StatementInterceptor:
         transaction = self.transaction
         is_autocommit = transaction.in_autocommit
         with transaction.request():
-            if is_autocommit and info.kind is StatementKind.READ and self._session_without_transaction(info):
+            if is_autocommit and info.kind is StatementKind.READ and self._session_without_transaction(info, cursor):
                 cursor.use_session(transaction.router.use(transaction.local))
                 with no_transaction.read_only_block(transaction.local):
                     yield
@@ -157,13 +157,13 @@ class StatementInterceptor:
         info = call.info
         if isinstance(info, SchemaChangeInfo) and info.is_concurrent:
             concurrently.run(self.transaction, call, self._run_in_own_transaction)
-        elif info.kind in no_transaction.KINDS and (session := self._session_without_transaction(info)):
+        elif info.kind in no_transaction.KINDS and (session := self._session_without_transaction(info, call.cursor)):
             self._run_without_transaction(session, call)
         else:
             self.transaction.run_and_commit(partial(self._run_as_only_statement, call))
 
-    def _session_without_transaction(self, info: StatementInfo) -> Session | None:
-        return no_transaction.choose_session(self.transaction, info)
+    def _session_without_transaction(self, info: StatementInfo, cursor: Any) -> Session | None:
+        return no_transaction.choose_session(self.transaction, info, cursor)
 
     def _run_without_transaction(self, session: Session, call: Call) -> None:
         router = self.transaction.router
@@ -261,7 +261,7 @@ class ApplyingInterceptor(StatementInterceptor):
         with self.transaction.request():
             self._route(call)
 
-    def _session_without_transaction(self, info: StatementInfo) -> Session:
+    def _session_without_transaction(self, info: StatementInfo, cursor: Any) -> Session:
         return self.transaction.local
 
     def _note_settings_changed(self, session: Session, info: StatementInfo) -> None:

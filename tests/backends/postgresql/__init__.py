@@ -212,6 +212,7 @@ class Host(Running):
 
     is_inline = False
     timeout = 10.0
+    is_slow = False  # whether each confirmation of a read takes long
 
     def __init__(self, cluster: PostgreSQLBackendCluster, number: int, tables: str, **options) -> None:
         self.cluster = cluster
@@ -240,6 +241,12 @@ class Host(Running):
 
     def confirm_reads(self, max_age: float) -> None:
         """The test decides how far this host lags."""
+
+    def confirm_reads_or_forward(self, can_forward) -> bool:
+        if self.is_slow and self.cluster.primary_leads and can_forward(self.cluster.epoch):
+            return False
+        self.confirm_reads(0.0)
+        return True
 
     def read_index(self) -> int:
         return 0  # the primary never lags

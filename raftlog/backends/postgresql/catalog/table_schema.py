@@ -230,6 +230,10 @@ class Schema:
         """The tables that another program has created, sorted."""
         return sorted(self.name(*row) for row in query(self._cursor, _SQL["unreplicated_table_names"]))
 
+    def other_relations(self) -> frozenset[str]:
+        """The unqualified names of views, system catalogs and other relations that are not replicated tables."""
+        return self._names(_SQL["other_relations"])
+
     def code_names(self) -> CodeNames:
         return CodeNames(self._names(_SQL["volatile_functions"]), self._names(_SQL["triggered_relations"]))
 

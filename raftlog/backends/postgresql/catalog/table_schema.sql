@@ -114,6 +114,14 @@ WHERE {{ is_project_table }}
     AND NOT {{ has_own_trigger }}
     AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'));
 
+-- name: other_relations
+-- The names of everything that a query can read besides replicated tables, including the system's relations.
+SELECT c.relname
+FROM pg_class c
+JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE c.relkind IN ('r', 'v', 'm', 'f')
+    AND NOT ({{ is_replicated }});
+
 -- name: volatile_functions
 -- Functions that may write, including those of extensions.
 SELECT p.proname

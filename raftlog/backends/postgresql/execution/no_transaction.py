@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from contextlib import AbstractContextManager
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 import psycopg
 
@@ -23,6 +23,9 @@ from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, Effect
 from raftlog.backends.postgresql.sql.statements import ReadInfo, StatementInfo
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
+from raftlog.client import freshness
+from raftlog.client.freshness import Freshness
+from raftlog.client.waits import count_forwarded_query
 from raftlog.sql.statements import StatementKind
 from raftlog.utils import staleness
 
@@ -32,12 +35,12 @@ KINDS: Final = (StatementKind.READ, StatementKind.SESSION, StatementKind.MAINTEN
 _READ_ONLY_PREFIX: Final = "SET TRANSACTION READ ONLY; "
 
 
-def choose_session(transaction: Transaction, info: StatementInfo) -> Session | None:
+def choose_session(transaction: Transaction, info: StatementInfo, cursor: Any) -> Session | None:
     """Return the session in which a statement can run without a transaction, or None if it needs one."""
     if Effect.UNLISTED in info.effects.flags:  # such state cannot be copied to the session in which transactions run
         return None
     if isinstance(info, ReadInfo) and info.word != "LOCK":
-        return transaction.local if _prepare_local_query(transaction, info) else None
+        return transaction.local if _prepare_local_query(transaction, info, cursor) else None
 
     router = transaction.router
     router.check_pin()
@@ -46,7 +49,7 @@ def choose_session(transaction: Transaction, info: StatementInfo) -> Session | N
     return router.last if router.is_pinned and not is_always_local else router.local
 
 
-def _prepare_local_query(transaction: Transaction, info: ReadInfo) -> bool:
+def _prepare_local_query(transaction: Transaction, info: ReadInfo, cursor: Any) -> bool:
     """Wait until this host's copy is fresh enough for a query. Returns False if it must run on the primary."""
     if transaction.router.reads_on_primary or info.needs_primary:
         return False
@@ -58,12 +61,31 @@ def _prepare_local_query(transaction: Transaction, info: ReadInfo) -> bool:
     local = transaction.local
     if staleness.allowed(0.0) and not info.words.isdisjoint(("from", "table")):
         transaction.log.wait_for_own_commits()
-    transaction.wait_until_fresh(partial(marks_of_query, local, info))
+    read_tables = partial(marks_of_query, local, info)
+    if freshness.allowed_staleness():
+        transaction.wait_until_fresh(read_tables)
+    elif freshness.check(transaction.log, read_tables) is Freshness.UNKNOWN:
+        is_fresh = transaction.log.confirm_reads_or_forward(partial(_can_forward, transaction.router, info, cursor))
+        if not is_fresh:
+            count_forwarded_query()
+            return False
 
     local.refresh_schema(max_age=0.0 if info.calls else catalog_cache.MAX_AGE)
     if info.calls and local.schema.session_effects(info.calls) != NO_EFFECTS:
         return False
     return not local.schema.needs_primary(info.words, info.calls)
+
+
+def _can_forward(router: Router, info: ReadInfo, cursor: Any, epoch: int) -> bool:
+    """Return whether the primary can run a query for which this host is behind (rule: forwarded queries)."""
+    # A held cursor would pin the connection to the primary, so that a failover would close the connection.
+    if isinstance(cursor, psycopg.ServerCursor) or info.may_pin:
+        return False
+    # Only replicated tables are the same on each server. For example, Django asks pg_type for this server's OIDs.
+    router.local.refresh_schema()
+    if info.has_indirect_names or not info.relations or info.relations & router.local.schema.other_relations():
+        return False
+    return router.is_primary_ready(epoch)
 
 
 def run(session: Session, call: Call) -> None:

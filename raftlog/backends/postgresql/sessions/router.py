@@ -42,6 +42,7 @@ _NOT_READY: Final = (
     errors.UndefinedFunction,
     errors.InvalidSchemaName,
 )
+_CANCELLED: Final = "canceling statement due to user request"  # as PostgreSQL words it
 _CLOSED: Final = "the connection was closed while it waited for the primary; nothing was changed. Connect again"
 STATE_LOST: Final = (
     "the connection is closed, because it has lost a database session with advisory locks, temporary tables, settings "
@@ -256,7 +257,7 @@ class Router:
                     self._raise_unless_temporary(error)
                     reason = f"the database of the primary {primary.node_id} ({primary.address}) is not ready: {error}"
             if self._is_cancelled:
-                raise errors.QueryCanceled("canceling statement due to user request")  # as PostgreSQL words it
+                raise errors.QueryCanceled(_CANCELLED)
             if clock.monotonic() > deadline:
                 raise ReadNotConfirmed(f"{reason.strip()}; nothing was read. Run `manage.py raft check`")
             known = primary
@@ -265,6 +266,27 @@ class Router:
                 self.log.wake_node()
                 clock.sleep(RETRY_INTERVAL)
             index = self.log.read_index()
+
+    def is_primary_ready(self, epoch: int) -> bool:
+        """Return whether a transaction can begin on another host's server, as the primary of this confirmed epoch.
+
+        Unlike begin(), this tries only once, and does not wait for this host to catch up (rule: forwarded queries).
+        """
+        self._is_cancelled = False
+        primary = self._look_up_primary()
+        if primary is None or primary.epoch != epoch or not self._address_of(primary):
+            return False
+        self._primary = primary
+        try:
+            self._begin_on(primary, index=0, modes="")
+            is_ready = True
+        except (psycopg.Error, PrimaryLost, ReadNotConfirmed):
+            is_ready = False
+        finally:
+            self.roll_back()
+        if self._is_cancelled:
+            raise errors.QueryCanceled(_CANCELLED)
+        return is_ready
 
     def _begin_on(self, primary: Primary, index: int, modes: str) -> Begun:
         session = self._session_for(primary)
