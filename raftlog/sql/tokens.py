@@ -168,7 +168,10 @@ class Words(Sequence[str]):
 
     def find(self, *sequence: Collection[str]) -> int:
         """Return the position of consecutive words that match these collections in order, or -1."""
+        first = sequence[0]
         for position in range(len(self._words) - len(sequence) + 1):
+            if self._words[position] not in first:
+                continue
             if all(self._words[position + offset] in words for offset, words in enumerate(sequence)):
                 return position
         return -1

@@ -62,7 +62,6 @@ from raftlog.backends.postgresql.apply.versions import Versions
 from raftlog.backends.postgresql.capture import notifications, sequences
 from raftlog.backends.postgresql.capture.proof import run_with_checksum
 from raftlog.backends.postgresql.capture.triggers import SWITCH_OFF
-from raftlog.backends.postgresql.catalog.definitions import Tracker
 from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable, Schema
 from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.gate.gate import SCHEMA_CHANGES, Gate
@@ -270,7 +269,6 @@ class TransactionEntry(BaseEntry):
         self.is_certified = False  # whether the entry belongs to the current epoch, and so should succeed
         self._altered: dict[str, bytes] = {}  # the fingerprints of the tables that the entry's statements have altered
         self._differences: list[str] = []  # how the result of the entry's statements differs from the primary's
-        self._tracker: Tracker | None = None  # from the entry's first statement on
 
     def run(self) -> ApplyResult:
         write_set = self.write_set
@@ -383,8 +381,7 @@ class TransactionEntry(BaseEntry):
     # Statements
 
     def _run_statement(self, step: Statement) -> None:
-        self._tracker = self._tracker or Tracker(self.cursor)
-        repeater = StatementRepeater(self.cursor, self.schema, self.applier.settings, self._tracker, step)
+        repeater = StatementRepeater(self.cursor, self.schema, self.applier.settings, step)
         try:
             repeater.repeat()
         finally:

@@ -53,6 +53,7 @@ from raftlog.backends.postgresql.capture.changes import (
 from raftlog.backends.postgresql.capture.net_changes import NetStepBuilder
 from raftlog.backends.postgresql.capture.triggers import install
 from raftlog.backends.postgresql.catalog.definitions import Tracker
+from raftlog.backends.postgresql.catalog.scope import Scope
 from raftlog.backends.postgresql.catalog.table_schema import Schema
 from raftlog.backends.postgresql.sql import rewriting
 
@@ -62,17 +63,15 @@ _FIRE_DEFERRED: Final = "SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFE
 class StatementRepeater:
     """Repeats one statement."""
 
-    def __init__(
-        self, cursor: BatchingCursor, schema: Schema, settings: SessionSettings, tracker: Tracker, step: Statement
-    ) -> None:
+    def __init__(self, cursor: BatchingCursor, schema: Schema, settings: SessionSettings, step: Statement) -> None:
         assert step.result is not None  # check_write_set() has seen to that
         self._cursor = cursor
         self._schema = schema
         self._rows = TableRows(cursor, schema)
         self._settings = settings
-        self._tracker = tracker
         self._step = step
         self._result = step.result
+        self._relations: list[int] | None = None  # of the statement's Scope, once it has run
         self.differences: list[str] = []  # from the primary's result. They also explain an error of repeat()
 
     def repeat(self) -> None:
@@ -81,8 +80,9 @@ class StatementRepeater:
             self.differences += self._run_with_fewest_effects(capture)
             self._schema.forget()
             added = [name for name in self._result.added_tables if self._schema.find(name)]
-            install(self._cursor, list(map(self._schema.sql_name, added)))
-            rewriting.rewrite_definitions(self._cursor)
+            install(self._cursor, list(map(self._schema.sql_name, added)), self._relations)
+            if self._relations is None:
+                rewriting.rewrite_definitions(self._cursor)
             self.differences += self._undo(capture)
         differing = [each.table for each in self._result.outputs if not self._adopt(each)]
         self.differences += [f"the rows of {name} differ" for name in differing]
@@ -110,7 +110,8 @@ class StatementRepeater:
         cursor.execute(START)
         for each in result.inputs:
             adopt(self._rows, each)
-        self._tracker.before_statement()
+        scope = Scope(cursor, step.sql)
+        tracker = Tracker(cursor, scope)
         with confinement.runner(cursor, step) as execute:
             cursor.execute(BEGIN_SCHEMA_STATEMENT)
             if with_triggers:
@@ -124,7 +125,9 @@ class StatementRepeater:
             capture.discard_rolled_back()
             self._settings.switch_back()
             cursor.execute(END_SCHEMA_STATEMENT)
-        return self._tracker.differences(result.definitions, result.major_version)
+        scope.extend()
+        self._relations = scope.relations
+        return tracker.differences(result.definitions, result.major_version)
 
     def _undo(self, capture: Capture) -> list[str]:
         """Step 3. Returns a difference for each table that was truncated here only, which cannot be undone."""

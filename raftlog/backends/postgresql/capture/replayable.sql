@@ -10,8 +10,8 @@ WHERE proname = ANY(%s)
     )
 UNION ALL
 SELECT 1
-FROM pg_type
-WHERE typname = ANY(%s) AND typdefaultbin IS NOT NULL;
+FROM unnest(%s::name[]) AS given
+WHERE EXISTS (SELECT FROM pg_type WHERE typname = given AND typdefaultbin IS NOT NULL OFFSET 0);
 
 -- name: relations
 -- The schema, the name and the fields of a _Relation. Parameters: arrays of the schemas and names of tables.

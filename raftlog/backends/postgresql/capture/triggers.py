@@ -31,7 +31,7 @@ from typing import Any, Final
 import psycopg
 
 from raftlog.backends.postgresql.capture.stack import EMPTY
-from raftlog.backends.postgresql.catalog.settings import query
+from raftlog.backends.postgresql.catalog.settings import BY_INDEX, call
 from raftlog.backends.postgresql.catalog.table_schema import HAS_OWN_TRIGGER, IS_PROJECT_TABLE, OWN_TRIGGERS_SQL
 from raftlog.backends.postgresql.sql.row_text import CANONICAL, SEPARATOR
 from raftlog.sql.files import load_sql
@@ -60,6 +60,7 @@ _SQL: Final = load_sql(
     is_project_table=IS_PROJECT_TABLE,
     own_trigger_names=OWN_TRIGGERS_SQL,
     has_own_trigger=HAS_OWN_TRIGGER,
+    by_index=BY_INDEX,
 )
 
 
@@ -74,9 +75,9 @@ FUNCTIONS: Final = (
 )
 
 
-def install(cursor: psycopg.Cursor[Any], added: list[str] | None) -> None:
+def install(cursor: psycopg.Cursor[Any], added: list[str] | None, relations: list[int] | None = None) -> None:
     """Repair the triggers of the replicated tables, and give them to those `added`, or to all tables if that is None.
 
-    The names are in SQL (rule: replicated tables).
+    The names are in SQL (rule: replicated tables). `relations` limits the work to those of a Scope.
     """
-    query(cursor, "SELECT raftlog.install(%s::regclass[])", added)
+    call(cursor, "raftlog.install(%s::regclass[], %s::oid[])", added, relations)

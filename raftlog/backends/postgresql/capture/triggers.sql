@@ -103,14 +103,15 @@ SET search_path = pg_catalog, pg_temp AS 'BEGIN RETURN value::text; END';
 -- name: install
 -- Called after each schema statement, which may have created a table, or disabled or dropped raftlog's triggers.
 -- `added` are the tables that are replicated from now on. It is NULL in a new or adopted database, where all are.
+-- Only the relations in `scope` are examined, unless that is NULL.
 --
 -- A project's own triggers and rules must fire only where a transaction runs. So ENABLE ALWAYS becomes ENABLE, and
 -- ENABLE REPLICA becomes DISABLE. Those that another program has created, such as pg_repack, are left alone.
-CREATE OR REPLACE FUNCTION raftlog.install(added regclass[])
+CREATE OR REPLACE FUNCTION raftlog.install(added regclass[], scope oid[] DEFAULT NULL)
 RETURNS void
-LANGUAGE plpgsql
-SET search_path = pg_catalog, pg_temp SET jit = off AS $$
+LANGUAGE plpgsql {{ by_index }} AS $$
 DECLARE
+    relations CONSTANT oid[] := coalesce(scope, ARRAY(SELECT oid FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'f')));
     row_trigger CONSTANT text := $trigger$
         CREATE OR REPLACE TRIGGER %I AFTER %s ON %s FOR EACH ROW
         WHEN (CASE WHEN 'off' IN (current_setting('raftlog.capture', true), current_setting('raftlog.rows_left', true))
@@ -124,7 +125,7 @@ BEGIN
     -- A renamed trigger would capture each row a second time.
     FOR found_one IN
         SELECT tgrelid::regclass AS relation, tgname AS name FROM pg_trigger
-        WHERE tgfoid = ANY (own_functions) AND tgname NOT IN ({{ own_trigger_names }})
+        WHERE tgrelid = ANY (relations) AND tgfoid = ANY (own_functions) AND tgname NOT IN ({{ own_trigger_names }})
     LOOP
         EXECUTE format('DROP TRIGGER %I ON %s', found_one.name, found_one.relation);
     END LOOP;
@@ -133,11 +134,12 @@ BEGIN
     FOR found_one IN
         WITH incomplete AS MATERIALIZED (
             SELECT c.oid
-            FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-            WHERE c.oid >= 16384 AND c.oid NOT IN (
-                SELECT tgrelid FROM pg_trigger WHERE tgenabled = 'A' AND tgfoid = ANY (own_functions)
+            FROM pg_class c, LATERAL (SELECT * FROM pg_namespace WHERE oid = c.relnamespace OFFSET 0) AS n
+            WHERE c.oid = ANY (relations) AND c.oid NOT IN (
+                SELECT tgrelid FROM pg_trigger
+                WHERE tgrelid = ANY (relations) AND tgenabled = 'A' AND tgfoid = ANY (own_functions)
                 GROUP BY 1 HAVING count(*) = 4)
-            AND {{ is_project_table }} AND (added IS NULL OR c.oid = ANY (added) OR {{ has_own_trigger }}))
+            AND c.oid >= 16384 AND {{ is_project_table }} AND (added IS NULL OR c.oid = ANY (added) OR {{ has_own_trigger }}))
         SELECT c.oid::regclass AS relation, needed.*
         FROM incomplete c, (VALUES
             ('raftlog_insert', 'INSERT', '''I'', NEW.tableoid, NEW, NEW'),
@@ -160,12 +162,12 @@ BEGIN
     FOR found_one IN
         SELECT tgrelid::regclass AS relation, tgname AS name, tgenabled AS fires, 'TRIGGER' AS kind
         FROM pg_trigger
-        WHERE tgenabled IN ('A', 'R') AND NOT tgisinternal AND tgfoid <> ALL (own_functions)
+        WHERE tgrelid = ANY (relations) AND tgenabled IN ('A', 'R') AND NOT tgisinternal AND tgfoid <> ALL (own_functions)
             AND (added IS NULL OR raftlog.is_written_here(xmin))
         UNION ALL
         SELECT ev_class::regclass, rulename, ev_enabled, 'RULE'
         FROM pg_rewrite
-        WHERE ev_enabled IN ('A', 'R') AND (added IS NULL OR raftlog.is_written_here(xmin))
+        WHERE ev_class = ANY (relations) AND ev_enabled IN ('A', 'R') AND (added IS NULL OR raftlog.is_written_here(xmin))
     LOOP
         EXECUTE format('ALTER TABLE %s %s %s %I', found_one.relation,
                        CASE found_one.fires WHEN 'A' THEN 'ENABLE' ELSE 'DISABLE' END, found_one.kind, found_one.name);

@@ -3,9 +3,9 @@
 WITH RECURSIVE domains (type, base) AS (
     VALUES (t.oid, t.typbasetype)
     UNION ALL
-    SELECT p.oid, p.typbasetype
+    SELECT base, (SELECT typbasetype FROM pg_type WHERE oid = base)
     FROM domains
-    JOIN pg_type p ON p.oid = domains.base
+    WHERE base <> 0
 )
 SELECT
     ARRAY[(SELECT nspname FROM pg_namespace WHERE oid = t.typnamespace), t.typname]::text[],

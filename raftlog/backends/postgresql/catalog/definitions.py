@@ -1,7 +1,7 @@
 """Describes the project's objects by name, so that hosts can compare them (rule: same definitions).
 
-The *inventory* lists the objects with a version for each. A transaction reads the whole inventory once, and around each
-schema statement only the part that may have changed. The objects that the statement has changed are then described.
+The *inventory* lists the objects with a version for each. It is read before and after each schema statement, as far
+as the statement's scope reaches (scope.py). The objects that the statement has changed are then described.
 Their digests go into the entry, and a host that repeats the statement must arrive at the same ones.
 
 A host that has installed a snapshot has parsed the text of each definition again, after which PostgreSQL may print the
@@ -14,18 +14,18 @@ Everything runs in the caller's thread and transaction.
 from __future__ import annotations
 
 import re
-from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from hashlib import blake2b
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 import psycopg
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
 from raftlog.backends.postgresql.catalog.computed import UNFINISHED_INDEX
-from raftlog.backends.postgresql.catalog.settings import query
-from raftlog.backends.postgresql.catalog.table_schema import OWN_TRIGGERS_SQL
+from raftlog.backends.postgresql.catalog.scope import Scope
+from raftlog.backends.postgresql.catalog.settings import BY_INDEX, call, query
+from raftlog.backends.postgresql.catalog.table_schema import IS_IN_EXTENSION, OWN_TRIGGERS_SQL
 from raftlog.backends.postgresql.sql.row_text import CANONICAL
 from raftlog.sql.files import load_sql
 
@@ -35,15 +35,16 @@ _RARE_CATALOGS: Final = (
     *("pg_cast", "pg_collation", "pg_conversion", "pg_event_trigger", "pg_foreign_data_wrapper", "pg_foreign_server"),
     *("pg_operator", "pg_opclass", "pg_opfamily", "pg_ts_config", "pg_ts_dict"),
 )
-_SETTINGS: Final = CANONICAL | {"quote_all_identifiers": "off", "standard_conforming_strings": "on", "jit": "off"}
+_SETTINGS: Final = CANONICAL | {"quote_all_identifiers": "off", "standard_conforming_strings": "on"}
 _SQL: Final = load_sql(
     __name__,
     own_table_names=OWN_TABLES_SQL,
     own_trigger_names=OWN_TRIGGERS_SQL,
+    is_in_extension=IS_IN_EXTENSION,
     unfinished_prefix=UNFINISHED_INDEX,
     rare_objects=" UNION ALL ".join(f"SELECT tableoid AS catalog, oid, xmin FROM {name}" for name in _RARE_CATALOGS),
     options=" ".join(f"SET {name} = '{value}'" for name, value in _SETTINGS.items() if name != "search_path")
-    + " SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan SET enable_nestloop = off",
+    + f" {BY_INDEX}",
 )
 FUNCTIONS: Final = tuple(sql for name, sql in _SQL.items() if name.endswith("_function"))
 
@@ -65,19 +66,19 @@ Inventory = dict[str, _Object]
 _decode_inventory: Final = msgspec.json.Decoder(Inventory).decode
 
 
-def inventory(cursor: psycopg.Cursor[Any]) -> Inventory:
-    return _read_inventory(cursor, None, [])
+def inventory(
+    cursor: psycopg.Cursor[Any], relations: list[int] | None = None, locked: Collection[int] | None = None
+) -> Inventory:
+    """Return the objects of a Scope's `relations`.
 
-
-def _read_inventory(cursor: psycopg.Cursor[Any], since: str | None, locked: Collection[int]) -> Inventory:
-    """Return the objects whose OIDs are `locked`, and the ones that transaction `since` or a later one has written."""
-    ((encoded,),) = query(cursor, "SELECT raftlog.inventory(%s::xid, %s::oid[])", since, list(locked))
+    With `locked`, only the objects with those OIDs and the ones that this transaction has written are certain to be in
+    the result.
+    """
+    if relations == []:
+        return {}
+    oids = None if locked is None else list(locked)
+    ((encoded,),) = call(cursor, "raftlog.inventory(%s::oid[], %s::oid[])", relations, oids)
     return _decode_inventory(encoded or "{}")
-
-
-def own_locks(cursor: psycopg.Cursor[Any]) -> dict[int, list[str]]:
-    """Return the modes of the transaction's locks, by the OID of the relation or other object."""
-    return dict(query(cursor, _SQL["own_locks"]))
 
 
 def own_objects(cursor: psycopg.Cursor[Any]) -> set[tuple[int, str]]:
@@ -99,65 +100,45 @@ def digests(definitions: Mapping[str, str | None]) -> dict[str, bytes]:
     return {name: digest(definition) for name, definition in definitions.items()}
 
 
-def describe(cursor: psycopg.Cursor[Any], objects: Inventory) -> dict[str, str]:
-    """Return the definitions of these objects by name."""
+def describe(cursor: psycopg.Cursor[Any], objects: Inventory, relations: list[int] | None = None) -> dict[str, str]:
+    """Return the definitions of these objects by name. They are part of the inventory of `relations`."""
     if not objects:
         return {}
-    rows = query(
-        cursor, "SELECT * FROM raftlog.definitions(%s::oid[])", sorted({each.oid for each in objects.values()})
-    )
+    oids = sorted({each.oid for each in objects.values()})
+    rows = call(cursor, "raftlog.definitions(%s::oid[], %s::oid[])", relations, oids)
     return {objects[key].name: definition or "" for key, definition in rows if key in objects}
 
 
 def written_by_transaction(cursor: psycopg.Cursor[Any]) -> dict[str, str]:
     """Return the definitions of all objects that the transaction has created or altered so far."""
-    recent = _read_inventory(cursor, _oldest_open_transaction(cursor), [])
+    recent = inventory(cursor, locked=[])
     return describe(cursor, {key: each for key, each in recent.items() if each.is_own})
 
 
-def _oldest_open_transaction(cursor: psycopg.Cursor[Any]) -> str:
-    ((xid,),) = query(cursor, _SQL["oldest_open_transaction"])
-    return str(xid)
-
-
-class _Recent(NamedTuple):
-    """The objects that any transaction has written since a Tracker was created, and those that this one has locked."""
-
-    objects: Inventory
-    locked: Collection[int]
-
-
 class Tracker:
-    """Finds what each schema statement of one transaction changes. Create this before the first of them.
+    """Finds what one schema statement changes. Create this before the statement, and use it after Scope.extend().
 
     Other transactions may change objects at the same time. This one has written the catalog rows of its own objects,
-    and holds a lock on the ones that it has dropped. A rollback to a savepoint undoes both, so the tracker needs no
-    notice of one.
+    and holds a lock on the ones that it has dropped.
     """
 
-    def __init__(self, cursor: psycopg.Cursor[Any]) -> None:
+    def __init__(self, cursor: psycopg.Cursor[Any], scope: Scope) -> None:
         self._cursor = cursor
-        self._since = _oldest_open_transaction(cursor)
-        self._original: dict[int, Inventory] = defaultdict(dict)  # by OID
-        for key, each in inventory(cursor).items():
-            self._original[each.oid][key] = each
-        self._before = _Recent({}, ())  # as of the last before_statement()
-
-    def before_statement(self) -> None:
-        self._before = self._read_recent()
+        self._scope = scope
+        self._before = inventory(cursor, scope.relations)
 
     def changed(self) -> dict[str, str | None]:
         """Return the definitions that the statement has changed, by name, with None for a dropped object."""
-        after = self._read_recent()
-        before = self._objects_before({*after.locked, *(each.oid for each in after.objects.values())})
-        dropped = {each.name for key, each in before.items() if key not in after.objects and each.oid in after.locked}
+        scope, before = self._scope, self._before
+        after = inventory(self._cursor, scope.relations, scope.locks)
+        dropped = {each.name for key, each in before.items() if key not in after and each.oid in scope.locks}
         described = {
             key: each
-            for key, each in after.objects.items()
+            for key, each in after.items()
             # Another object may have a dropped one's name now.
             if each.name in dropped or (each.is_own and (key not in before or before[key].version != each.version))
         }
-        return dict.fromkeys(dropped) | describe(self._cursor, described)
+        return dict.fromkeys(dropped) | describe(self._cursor, described, scope.relations)
 
     def differences(self, expected: Mapping[str, bytes], expected_major: int) -> list[str]:
         """Describe each difference between what a repeated statement has done and the primary's digests."""
@@ -169,22 +150,13 @@ class Tracker:
                 describe(cursor, {k: each for k, each in inventory(cursor).items() if each.name in unchanged})
             )
         if expected_major != major_version(cursor):
-            earlier_names = {each.name for each in self._objects_before(self._original).values()}
+            earlier_names = {each.name for each in self._before.values()}
             return list(_other_names(found, expected, earlier_names))
         return [
             _sentence(name, found.get(name, DROPPED), expected.get(name))
             for name in _in_order(found, expected)
             if found.get(name, DROPPED) != expected.get(name)
         ]
-
-    def _read_recent(self) -> _Recent:
-        locked = own_locks(self._cursor)
-        return _Recent(_read_inventory(self._cursor, self._since, locked), locked)
-
-    def _objects_before(self, oids: Iterable[int]) -> Inventory:
-        """Return at least the objects with these OIDs, as they were before the statement."""
-        original = (self._original.get(oid, {}) for oid in oids if oid not in self._before.locked)
-        return {key: each for objects in original for key, each in objects.items()} | self._before.objects
 
 
 def _in_order(found: Mapping[str, bytes], expected: Mapping[str, bytes]) -> list[str]:

@@ -29,8 +29,8 @@ LANGUAGE sql STABLE SET search_path = pg_catalog, pg_temp AS $$
     )
 $$;
 
--- name: objects
--- A row for each object, or for a part of one that can change by itself.
+-- name: columns
+-- The next four queries have a row for each object, or for a part of one that can change by itself.
 --
 --     id, part     identify it on this server
 --     name         identifies it on all servers
@@ -40,31 +40,31 @@ $$;
 --     definition   takes far longer than the rest, and may lock tables, so it is NULL unless `described` has the ID
 --
 -- The project's objects have OIDs from 16384.
-WITH hidden AS MATERIALIZED (
-    -- The members of extensions, temporary objects and raftlog's own.
-    SELECT objid AS id
-    FROM pg_depend
-    WHERE deptype = 'e'
-        OR refclassid = 'pg_namespace'::regclass
-            AND refobjid IN (SELECT oid FROM pg_namespace WHERE nspname ~ '^(pg_temp_|raftlog$)')
-    UNION ALL
-    SELECT oid FROM pg_class WHERE relname IN ({{ own_table_names }})
-),
-relation AS MATERIALIZED (
-    SELECT oid AS id
-    FROM pg_class
-    WHERE oid >= 16384
-        AND relkind NOT IN ('i', 'I', 't')
-        AND oid NOT IN (TABLE hidden)
-        AND reltype NOT IN (TABLE hidden)
-        AND relpersistence <> 't'
-)
-SELECT oid AS id, 'schema' AS part, 'schema ' || quote_ident(nspname) AS name, nspname::text AS version, xmin,
-    '' AS definition
-FROM pg_namespace
-WHERE nspname !~ '^(pg_|information_schema$|raftlog$)' AND oid NOT IN (TABLE hidden)
+id, part, name, version, xmin, definition
 
-UNION ALL
+-- name: constraints
+-- A CHECK may be NOT VALID on one host only (rule: repeated checks). Only PostgreSQL 18 lists NOT NULL here, and a
+-- restore may give other names to the copies of a partitioned table's constraints.
+SELECT oid, 'constraint',
+    format('constraint %I on %s', conname, CASE contypid WHEN 0 THEN conrelid::regclass::text ELSE contypid::regtype::text END),
+    concat(conname, condeferrable, condeferred, convalidated OR contype = 'c'),
+    xmin,
+    CASE WHEN oid = ANY (described) THEN regexp_replace(pg_get_constraintdef(oid), '^(CHECK .*) NOT VALID$', '\1') END
+FROM pg_constraint
+WHERE contype NOT IN ('n', 't')
+    AND conparentid = 0
+
+-- name: comments
+-- A restore keeps the comments that this server has given to its extensions, and to the schema public.
+SELECT objoid, 'comment ' || objsubid, format('comment on %s %s', identified.type, identified.identity), description,
+    xmin, description
+FROM pg_description, pg_identify_object(classoid, objoid, objsubid) AS identified
+WHERE objoid >= 16384
+    AND classoid NOT IN ('pg_extension'::regclass, 'pg_namespace'::regclass, 'pg_publication'::regclass)
+    AND identified.identity !~ 'pg_temp'
+
+-- name: parts_of_relations
+-- The `relations` and all that belongs to them, except for comments.
 SELECT oid, 'relation',
     CASE relkind
         WHEN 'v' THEN 'view '
@@ -83,7 +83,7 @@ SELECT oid, 'relation',
         pg_get_expr(relpartbound, 0), pg_get_partkeydef(oid)
     ) END
 FROM pg_class
-WHERE oid IN (TABLE relation)
+WHERE oid = ANY (relations)
 
 UNION ALL
 SELECT oid, 'privileges', 'owner and privileges of ' || oid::regclass, concat(relowner, relacl), xmin,
@@ -91,12 +91,12 @@ SELECT oid, 'privileges', 'owner and privileges of ' || oid::regclass, concat(re
         relowner, coalesce(relacl, acldefault(translate(relkind, 'Svmpfc', 'srrrrr')::"char", relowner))
     ) END
 FROM pg_class
-WHERE oid IN (TABLE relation)
+WHERE oid = ANY (relations)
 
 UNION ALL
 SELECT inhrelid, 'parent ' || inhparent, format('parent %s of %s', inhparent::regclass, inhrelid::regclass), '', xmin, ''
 FROM pg_inherits
-WHERE inhrelid IN (TABLE relation)
+WHERE inhrelid = ANY (relations)
 
 UNION ALL
 SELECT attrelid, 'column ' || attnum, format('column %s.%I', attrelid::regclass, attname),
@@ -107,8 +107,7 @@ SELECT attrelid, 'column ' || attnum, format('column %s.%I', attrelid::regclass,
         raftlog.privileges(0, attacl)
     ) END
 FROM pg_attribute
-WHERE attrelid >= 16384
-    AND attrelid IN (TABLE relation)
+WHERE attrelid = ANY (relations)
     AND attnum > 0
     AND NOT attisdropped
 
@@ -117,7 +116,7 @@ SELECT d.oid, 'default', format('default of %s.%I', adrelid::regclass, attname),
     CASE WHEN d.oid = ANY (described) THEN pg_get_expr(adbin, adrelid) END
 FROM pg_attrdef d
 JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum)
-WHERE adrelid IN (TABLE relation)
+WHERE adrelid = ANY (relations)
 
 -- An index that is being built concurrently exists on some hosts before it does on others.
 UNION ALL
@@ -125,22 +124,9 @@ SELECT c.oid, 'index', 'index ' || c.oid::regclass, concat(relname, reloptions),
     CASE WHEN c.oid = ANY (described) THEN pg_get_indexdef(c.oid) END
 FROM pg_index
 JOIN pg_class c ON c.oid = indexrelid
-WHERE indrelid IN (TABLE relation)
+WHERE indrelid = ANY (relations)
     AND (indisvalid OR relkind = 'I')
     AND NOT starts_with(relname, '{{ unfinished_prefix }}')
-
--- A CHECK may be NOT VALID on one host only (rule: repeated checks). Only PostgreSQL 18 lists NOT NULL here, and a
--- restore may give other names to the copies of a partitioned table's constraints.
-UNION ALL
-SELECT oid, 'constraint',
-    format('constraint %I on %s', conname, CASE contypid WHEN 0 THEN conrelid::regclass::text ELSE contypid::regtype::text END),
-    concat(conname, condeferrable, condeferred, convalidated OR contype = 'c'),
-    xmin,
-    CASE WHEN oid = ANY (described) THEN regexp_replace(pg_get_constraintdef(oid), '^(CHECK .*) NOT VALID$', '\1') END
-FROM pg_constraint
-WHERE (conrelid IN (TABLE relation) OR contypid >= 16384 AND contypid NOT IN (TABLE hidden))
-    AND contype NOT IN ('n', 't')
-    AND conparentid = 0
 
 UNION ALL
 SELECT oid, 'trigger', format('trigger %I on %s', tgname, tgrelid::regclass), concat(xmin, ctid), xmin,
@@ -148,14 +134,14 @@ SELECT oid, 'trigger', format('trigger %I on %s', tgname, tgrelid::regclass), co
         ' ', tgenabled, CASE WHEN tgname NOT IN ({{ own_trigger_names }}) THEN pg_get_triggerdef(oid) END
     ) END
 FROM pg_trigger
-WHERE tgrelid IN (TABLE relation) AND NOT tgisinternal
+WHERE tgrelid = ANY (relations) AND NOT tgisinternal
 
 UNION ALL
 SELECT oid, 'rule',
     CASE rulename WHEN '_RETURN' THEN 'query of ' ELSE format('rule %I on ', rulename) END || ev_class::regclass,
     concat(xmin, ctid), xmin, CASE WHEN oid = ANY (described) THEN concat_ws(' ', ev_enabled, pg_get_ruledef(oid)) END
 FROM pg_rewrite
-WHERE ev_class IN (TABLE relation)
+WHERE ev_class = ANY (relations)
 
 UNION ALL
 SELECT oid, 'policy', format('policy %I on %s', polname, polrelid::regclass), concat(xmin, ctid), xmin,
@@ -164,19 +150,47 @@ SELECT oid, 'policy', format('policy %I on %s', polname, polrelid::regclass), co
         pg_get_expr(polqual, polrelid), 'WITH CHECK', pg_get_expr(polwithcheck, polrelid)
     ) END
 FROM pg_policy
-WHERE polrelid IN (TABLE relation)
+WHERE polrelid = ANY (relations)
 
 UNION ALL
 SELECT oid, 'statistics', format('statistics %s.%I', stxnamespace::regnamespace, stxname), concat(xmin, ctid), xmin,
     CASE WHEN oid = ANY (described) THEN pg_get_statisticsobjdef(oid) END
 FROM pg_statistic_ext
-WHERE stxrelid IN (TABLE relation)
+WHERE stxrelid = ANY (relations)
 
 UNION ALL
 SELECT seqrelid, 'range', 'range of sequence ' || seqrelid::regclass, concat(xmin, ctid), xmin,
     concat_ws(',', seqtypid::regtype, seqstart, seqincrement, seqmin, seqmax, seqcache, seqcycle)
 FROM pg_sequence
-WHERE seqrelid IN (TABLE relation)
+WHERE seqrelid = ANY (relations)
+
+UNION ALL
+{{ constraints }}
+    AND conrelid = ANY (relations)
+
+-- name: other_objects
+WITH hidden AS MATERIALIZED (
+    -- The members of extensions, temporary objects and raftlog's own.
+    SELECT objid AS id
+    FROM pg_depend
+    WHERE deptype = 'e'
+        OR refclassid = 'pg_namespace'::regclass
+            AND refobjid IN (SELECT oid FROM pg_namespace WHERE nspname ~ '^(pg_temp_|raftlog$)')
+    UNION ALL
+    SELECT oid FROM pg_class WHERE relname IN ({{ own_table_names }})
+)
+SELECT oid, 'schema', 'schema ' || quote_ident(nspname), nspname::text, xmin, ''
+FROM pg_namespace
+WHERE nspname !~ '^(pg_|information_schema$|raftlog$)' AND oid NOT IN (TABLE hidden)
+
+UNION ALL
+{{ constraints }}
+    AND contypid >= 16384
+    AND contypid NOT IN (TABLE hidden)
+
+UNION ALL
+{{ comments }}
+    AND objoid NOT IN (TABLE hidden)
 
 UNION ALL
 SELECT oid, 'function', 'function ' || oid::regprocedure, concat(xmin, ctid), xmin,
@@ -221,66 +235,87 @@ SELECT oid, 'default privileges', 'default privileges ' || (pg_identify_object(t
     defaclacl::text, xmin, raftlog.privileges(defaclrole, defaclacl)
 FROM pg_default_acl
 
--- A restore keeps the comments that this server has given to its extensions, and to the schema public.
-UNION ALL
-SELECT objoid, 'comment ' || objsubid, format('comment on %s %s', identified.type, identified.identity), description,
-    xmin, description
-FROM pg_description, pg_identify_object(classoid, objoid, objsubid) AS identified
-WHERE objoid >= 16384
-    AND objoid NOT IN (TABLE hidden)
-    AND classoid NOT IN ('pg_extension'::regclass, 'pg_namespace'::regclass, 'pg_publication'::regclass)
-    AND identified.identity !~ 'pg_temp'
-
 -- Of rarer objects, only the name is compared.
 UNION ALL
 SELECT oid, 'name', format('%s %s', identified.type, identified.identity), identified.identity, xmin, ''
 FROM ({{ rare_objects }}) AS rare, pg_identify_object(catalog, oid, 0) AS identified
 WHERE oid >= 16384 AND oid NOT IN (TABLE hidden)
 
+-- name: declarations
+-- The `relations` of a `scope` (scope.py), without the members of extensions, temporary relations and raftlog's own.
+candidates CONSTANT oid[] := coalesce(scope, ARRAY(SELECT oid FROM pg_class WHERE oid >= 16384));
+relations CONSTANT oid[] := ARRAY(
+    SELECT oid
+    FROM pg_class c
+    WHERE oid = ANY (candidates)
+        AND relkind NOT IN ('i', 'I', 't')
+        AND relpersistence <> 't'
+        AND relnamespace <> 'raftlog'::regnamespace
+        AND relname NOT IN ({{ own_table_names }})
+        AND NOT {{ is_in_extension }}
+        AND NOT EXISTS (
+            SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_type'::regclass, reltype, 'e') OFFSET 0
+        )
+);
+
+-- name: objects_of_relations
+-- The objects in a scope that is not the whole database.
+(
+    {{ parts_of_relations }}
+    UNION ALL
+    {{ comments }}
+        AND objoid = ANY (relations || ARRAY(
+            SELECT objid FROM pg_depend WHERE refclassid = 'pg_class'::regclass AND refobjid = ANY (relations)
+            UNION ALL
+            SELECT indexrelid FROM pg_index WHERE indrelid = ANY (relations)
+        ))
+) AS objects ({{ columns }})
+
+-- name: all_objects
+({{ parts_of_relations }} UNION ALL ({{ other_objects }})) AS objects ({{ columns }})
+
+-- name: as_inventory
+json_object_agg(
+    id || ' ' || part COLLATE "default",
+    json_build_array(
+        id::bigint, name, version, CASE WHEN age(xmin) <= 0 THEN raftlog.is_written_here(xmin) ELSE false END
+    )
+)
+
 -- name: inventory_function
--- Returns an Inventory as JSON, or NULL if it is empty. It locks no table of the project. Unless `since` is NULL, it has
--- only the objects that are `locked`, and those that this transaction ID or a later one has written.
-CREATE OR REPLACE FUNCTION raftlog.inventory(since xid, locked oid[])
+-- Returns the Inventory of a scope as JSON, or NULL if it is empty. It locks no table of the project. Unless `locked` is
+-- NULL, it may leave out the objects that are not among those, and that this transaction has not written.
+CREATE OR REPLACE FUNCTION raftlog.inventory(scope oid[], locked oid[])
 RETURNS text
 LANGUAGE plpgsql STABLE {{ options }} AS $body$
 DECLARE
     described CONSTANT oid[] := '{}';
-    max_age CONSTANT int := age(since);
+    {{ declarations }};
 BEGIN
-    RETURN (
-        SELECT json_object_agg(
-            id || ' ' || part COLLATE "default",
-            json_build_array(
-                id::bigint, name, version, CASE WHEN age(xmin) <= 0 THEN raftlog.is_written_here(xmin) ELSE false END
-            )
-        )
-        FROM ({{ objects }}) AS objects
-        WHERE since IS NULL OR age(xmin) <= max_age OR id = ANY (locked)
-    );
+    IF scope IS NOT NULL THEN
+        RETURN (SELECT {{ as_inventory }} FROM {{ objects_of_relations }});
+    END IF;
+    RETURN (SELECT {{ as_inventory }} FROM {{ all_objects }} WHERE locked IS NULL OR age(xmin) <= 0 OR id = ANY (locked));
 END $body$;
 
--- name: oldest_open_transaction
--- No later commit has an older ID, and neither has the calling transaction.
-SELECT xid(pg_snapshot_xmin(pg_current_snapshot()))::text;
+-- name: as_definitions
+id || ' ' || part COLLATE "default", definition COLLATE "default"
 
 -- name: definitions_function
--- Returns the key and the definition of each part of these objects.
-CREATE OR REPLACE FUNCTION raftlog.definitions(described oid[])
+-- Returns the key and the definition of each part of these objects, which are in the scope. IS TRUE keeps an index from
+-- being searched for each pair of a relation and a described object.
+CREATE OR REPLACE FUNCTION raftlog.definitions(scope oid[], described oid[])
 RETURNS TABLE (key text, object_definition text)
 LANGUAGE plpgsql STABLE {{ options }} AS $body$
+DECLARE
+    {{ declarations }};
 BEGIN
-    RETURN QUERY
-    SELECT id || ' ' || part COLLATE "default", definition COLLATE "default"
-    FROM ({{ objects }}) AS objects
-    WHERE id = ANY (described);
+    IF scope IS NOT NULL THEN
+        RETURN QUERY SELECT {{ as_definitions }} FROM {{ objects_of_relations }} WHERE (id = ANY (described)) IS TRUE;
+    ELSE
+        RETURN QUERY SELECT {{ as_definitions }} FROM {{ all_objects }} WHERE (id = ANY (described)) IS TRUE;
+    END IF;
 END $body$;
-
--- name: own_locks
--- The relations and other objects that the transaction has locked, each with the modes of its locks.
-SELECT coalesce(relation, objid)::bigint, array_agg(mode ORDER BY mode)
-FROM pg_lock_status()
-WHERE pid = pg_backend_pid() AND locktype IN ('relation', 'object')
-GROUP BY 1;
 
 -- name: own_objects
 -- The OIDs and the names of raftlog's own objects. It calls none of raftlog's functions, which may be gone.

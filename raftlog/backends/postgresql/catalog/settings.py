@@ -18,6 +18,7 @@ from typing import Any, Final
 import psycopg
 from psycopg.sql import quote
 
+from raftlog.backends.postgresql.sql.literals import as_literal
 from raftlog.sql.files import load_sql
 
 _SQL: Final = load_sql(__name__)
@@ -26,6 +27,12 @@ RESET: Final = "RESET SESSION AUTHORIZATION; RESET ALL"
 _WITHOUT_JIT: Final = (
     "SELECT set_config('raftlog.jit', current_setting('jit'), true), set_config('jit', 'off', true); {}; "
     "SELECT set_config('jit', current_setting('raftlog.jit'), true)"
+)
+# The options of a function that looks up a few rows of the catalogs. Its plans are kept, and must still be fast after
+# the catalogs have grown.
+BY_INDEX: Final = (
+    "SET search_path = pg_catalog, pg_temp SET jit = off SET plan_cache_mode = force_generic_plan "
+    "SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off"
 )
 _ROLE: Final = "SELECT set_config('role', %s, %s)"
 
@@ -63,3 +70,9 @@ def query(cursor: psycopg.Cursor[Any], sql: str, *parameters: object) -> list[An
     merged = psycopg.ClientCursor(cursor.connection).mogrify(sql, parameters) if parameters else sql
     cursor.execute(_WITHOUT_JIT.format(merged).encode(cursor.connection.info.encoding)).nextset()
     return cursor.fetchall()
+
+
+def call(cursor: psycopg.Cursor[Any], function: str, *arguments: object) -> list[Any]:
+    """Return the rows of a call to one of raftlog's functions, which switches JIT off by itself."""
+    merged = f"SELECT * FROM {function}" % tuple(map(as_literal, arguments))
+    return cursor.execute(merged.encode(cursor.connection.info.encoding), prepare=False).fetchall()

@@ -35,6 +35,7 @@ _SQL: Final = load_sql(
     __name__, description=DESCRIPTION, own_table_names=OWN_TABLES_SQL, own_trigger_names=OWN_TRIGGERS_SQL
 )
 IS_READ_ONLY_EXTENSION: Final = _SQL["is_read_only_extension"]
+IS_IN_EXTENSION: Final = _SQL["is_in_extension"]
 IS_UNLOGGED: Final = _SQL["is_unlogged"]
 HAS_OWN_TRIGGER: Final = _SQL["has_own_trigger"]
 IS_PROJECT_TABLE: Final = _SQL["is_project_table"]
@@ -264,6 +265,8 @@ class Schema:
 
     def needs_primary(self, words: frozenset[str], calls: frozenset[str]) -> bool:
         """Return whether a query with these names and calls may lock, write, or depend on its server."""
+        if not (words or calls):
+            return False
         names = self._names(_SQL["names_that_need_primary"])
         return not names.isdisjoint(words) or any(f"{name}()" in names for name in calls)
 

@@ -31,15 +31,15 @@ WHERE c.relkind IN ('r', 'm')
 SELECT
     a.attname,
     a.attnum,
-    concat_ws(' ', tn.nspname, t.typname, a.atttypmod),
+    concat_ws(' ', (SELECT nspname FROM pg_namespace WHERE oid = t.typnamespace), t.typname, a.atttypmod),
     a.attgenerated <> '',
     a.attidentity = 'a',
     a.attidentity <> ''
         OR coalesce(d.adbin::text ~ format(':funcid %%s ', 'pg_catalog.nextval'::regproc::oid), false),
     description.*
 FROM pg_attribute a
-JOIN pg_type t ON t.oid = a.atttypid
-JOIN pg_namespace tn ON tn.oid = t.typnamespace
+-- Without OFFSET 0, the planner may scan pg_type, which has two rows for each table.
+CROSS JOIN LATERAL (SELECT * FROM pg_type WHERE oid = a.atttypid OFFSET 0) AS t
 LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum,
 LATERAL ({{ description }}) AS description
 WHERE a.attrelid = %s
@@ -58,19 +58,23 @@ FROM pg_index i
 WHERE i.indrelid = %s
 ORDER BY i.indexrelid;
 
+-- name: is_in_extension
+-- The condition that pg_class c belongs to an extension. Without OFFSET 0, the planner may read all dependencies.
+EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e') OFFSET 0)
+
 -- name: is_read_only_extension
 -- The condition that pg_class c is an extension's table that the role cannot write.
 -- It can therefore give that table neither triggers nor rows.
 (
     NOT has_table_privilege(session_user, c.oid, 'INSERT, UPDATE, DELETE, TRUNCATE')
-    AND EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))
+    AND {{ is_in_extension }}
 )
 
 -- name: is_unlogged
 -- The condition that pg_class c is one of the project's unlogged tables or sequences, which cannot be replicated.
 relpersistence = 'u'
 AND relkind IN ('r', 'p', 'S')
-AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))
+AND NOT {{ is_in_extension }}
 
 -- name: is_of_project
 -- The condition that pg_class c in pg_namespace n is permanent, and belongs to the project.
@@ -81,7 +85,7 @@ AND NOT {{ is_read_only_extension }}
 
 -- name: has_own_trigger
 -- The condition that it has one of raftlog's triggers, which marks the tables that the log has created.
-EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgname IN ({{ own_trigger_names }}))
+EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgname IN ({{ own_trigger_names }}) OFFSET 0)
 
 -- name: is_project_table
 -- The condition that it is a table that can be replicated.
@@ -112,7 +116,7 @@ FROM pg_class c
 JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE {{ is_project_table }}
     AND NOT {{ has_own_trigger }}
-    AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'));
+    AND NOT {{ is_in_extension }};
 
 -- name: other_relations
 -- The names of everything that a query can read besides replicated tables, including the system's relations.

@@ -18,10 +18,9 @@ import psycopg
 
 from raftlog.apply.transactions.write_set import SequencePositions, Statement, StatementResult
 from raftlog.backends.postgresql.capture.triggers import install
-from raftlog.backends.postgresql.catalog import definitions
+from raftlog.backends.postgresql.catalog import definitions, new_objects
 from raftlog.backends.postgresql.catalog.catalog_changes import STATE, CatalogState
-from raftlog.backends.postgresql.catalog.settings import query
-from raftlog.backends.postgresql.catalog.table_schema import IS_UNLOGGED
+from raftlog.backends.postgresql.catalog.scope import Scope
 from raftlog.backends.postgresql.execution.call import Call, raise_if_not_captured
 from raftlog.backends.postgresql.schema import clock_constants
 from raftlog.backends.postgresql.schema.partition_bounds import with_stored_bounds
@@ -33,19 +32,8 @@ from raftlog.backends.postgresql.transaction.current import CurrentTransaction
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.backends.postgresql.transaction.stored_code import CHANGES_OWN_OBJECTS, USES_TEMPORARY_OBJECTS, FirstRun
 from raftlog.exceptions.database import NotReplicable
-from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import Words, postgresql_tokens
 
-_SQL: Final = load_sql(__name__, is_unlogged=IS_UNLOGGED)
-
-_READS_SETTING: Final = (
-    "needs a setting of the database session, which other hosts lack when they repeat a row. Check the setting in a "
-    "trigger or policy instead"
-)
-_IS_UNLOGGED: Final = (
-    "is unlogged, so it would be emptied on a host that crashes, but not on the others; remove UNLOGGED"
-)
-_NEEDS_TEMPORARY: Final = "depends on a temporary object, which other hosts do not have. Make that object permanent"
 _EXECUTES_PREPARED: Final = (
     "a statement that changes the schema cannot EXECUTE a prepared statement, because other hosts do not have that. "
     "Write out its query instead"
@@ -78,35 +66,38 @@ def replicate_as_sql(transaction: Transaction, call: Call, first_run: FirstRun |
     sql = call.merged_sql()
 
     capture.before_statement()
-    _note_sequence_positions(session)
+    scope = Scope(cursor, sql)
+    if scope.may_write_rows:
+        _note_sequence_positions(session)
     altering = current.start_altering()
     settings = current.read_settings()
-    role_check = transaction.replication.role_check(cursor, transaction.log, settings)
-    own_objects = definitions.own_objects(cursor)
-    altering.definitions.before_statement()
-    tables_before = altering.states()
+    role_check = transaction.replication.role_check(cursor, transaction.log, settings, scope)
+    # A smaller scope includes neither raftlog's own objects, nor any function or rule.
+    own_objects = definitions.own_objects(cursor) if scope.is_whole else set()
+    tracker = definitions.Tracker(cursor, scope)
+    tables_before = altering.states(scope)
     inputs = altering.small_tables(first_run.locks, tables_before) if first_run else []
 
     pending = capture.begin_statement()
     call.with_sql(sql).run_in(session)
 
-    if not own_objects <= definitions.own_objects(cursor):
+    if scope.is_whole and not own_objects <= definitions.own_objects(cursor):
         refuse_and_abort(session, CHANGES_OWN_OBJECTS)
+    scope.extend()
     if role_check is not None and (refusal := role_check.refusal(sql, call.info)):
         refuse_and_abort(session, refusal)
-    _check_new_objects(session)
-    if first_run is not None:
-        _check_same_result(session, first_run)
-    changed = altering.definitions.changed()
+    _check_new_objects(session, scope, first_run)
+    changed = tracker.changed()
     session.schema.forget()
     sql = with_stored_bounds(session, sql)
     if name := clock_constants.find(session, sql, changed, altering.given_moments):
         refuse_and_abort(session, _HAS_CURRENT_TIME.format(name))
     with aborting_on_refusal(session):
-        tables = altering.after_statement(sql, tables_before, pending.truncated)
+        tables = altering.after_statement(sql, scope, tables_before, pending.truncated)
 
-    install(cursor, list(map(session.schema.sql_name, tables.added)))
-    rewriting.rewrite_definitions(cursor)
+    install(cursor, list(map(session.schema.sql_name, tables.added)), scope.relations)
+    if scope.is_whole:
+        rewriting.rewrite_definitions(cursor)
     session.schema.forget()
 
     result = StatementResult(
@@ -138,14 +129,12 @@ def _note_sequence_positions(session: Session) -> None:
         session.capture.note(SequencePositions(msgspec.json.decode(positions, type=list[tuple[str, int, bool]])))
 
 
-def _check_new_objects(session: Session) -> None:
-    """Abort the transaction if other hosts could not maintain an object that the transaction has made."""
-    for (name,) in query(session.cursor, _SQL["new_objects_that_read_settings"]):
-        refuse_and_abort(session, f"{name} {_READS_SETTING}")
-    for (name,) in query(session.cursor, _SQL["new_unlogged_relations"]):
-        refuse_and_abort(session, f"{name} {_IS_UNLOGGED}")
-    for (name,) in query(session.cursor, _SQL["new_objects_that_need_temporary_ones"]):
-        refuse_and_abort(session, f"{name} {_NEEDS_TEMPORARY}")
+def _check_new_objects(session: Session, scope: Scope, first_run: FirstRun | None) -> None:
+    """Abort the transaction if other hosts could not make or maintain an object that the statement has made."""
+    if refusal := new_objects.refusal(session.cursor, scope):
+        refuse_and_abort(session, refusal)
+    if first_run is not None:
+        _check_same_result(session, first_run)
 
 
 def _check_same_result(session: Session, first_run: FirstRun) -> None:

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple
 import psycopg
 
 from raftlog.backends.postgresql.capture import effects, notifications, sequences, triggers
-from raftlog.backends.postgresql.catalog import catalog_changes, definitions
+from raftlog.backends.postgresql.catalog import catalog_changes, definitions, new_objects, scope, table_states
 from raftlog.backends.postgresql.gate import gate, probe
 from raftlog.backends.postgresql.sql import rewriting
 from raftlog.backends.postgresql.sql.row_text import CANONICAL
@@ -81,6 +81,9 @@ def _make_functions(cursor: psycopg.Cursor, schema: str) -> None:
         *effects.FUNCTIONS,
         *catalog_changes.FUNCTIONS,
         *definitions.FUNCTIONS,
+        *scope.FUNCTIONS,
+        table_states.FUNCTION,
+        new_objects.FUNCTION,
         *rewriting.STATEMENTS,
         notifications.FUNCTION,
         _SQL["mispredicted_function"],

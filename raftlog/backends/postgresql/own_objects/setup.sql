@@ -41,6 +41,7 @@ GRANT EXECUTE ON FUNCTION
     raftlog.install,
     raftlog.pg_notify, raftlog.rewritten, raftlog.catalog_counts, raftlog.catalog_state,
     raftlog.inventory, raftlog.definitions, raftlog.is_written_here, raftlog.privileges,
+    raftlog.scope, raftlog.own_locks, raftlog.table_states, raftlog.unreplicable_objects,
     raftlog.await_applied, raftlog.schema_version, raftlog.transaction_effects, raftlog.mark, raftlog.await_release,
     raftlog.require_open, raftlog.admit, raftlog.probe
 TO PUBLIC;

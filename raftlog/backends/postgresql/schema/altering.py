@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
-from functools import cached_property
 from typing import Final, NamedTuple
 
 from psycopg import errors
@@ -23,9 +22,11 @@ from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import Altered
 from raftlog.backends.postgresql.apply.table_rows import TableRows
 from raftlog.backends.postgresql.capture.replayable import computes
-from raftlog.backends.postgresql.catalog.definitions import Tracker
+from raftlog.backends.postgresql.catalog import table_states
+from raftlog.backends.postgresql.catalog.scope import Locks, Scope, own_locks
 from raftlog.backends.postgresql.catalog.settings import query
-from raftlog.backends.postgresql.catalog.table_schema import HAS_OWN_TRIGGER, HAS_ROWS, PostgreSQLTable
+from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable
+from raftlog.backends.postgresql.catalog.table_states import ROW_LOCKS, TableState, TableStates
 from raftlog.backends.postgresql.own_objects.setup import SET_CANONICAL
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.statements import extension_name
@@ -33,11 +34,10 @@ from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import Words, postgresql_tokens
 
-_SQL: Final = load_sql(__name__, has_rows=HAS_ROWS, has_own_trigger=HAS_OWN_TRIGGER)
+_SQL: Final = load_sql(__name__)
 _NOT_EMPTY: Final = "SELECT oid::bigint FROM unnest(%s::oid[]) AS oid WHERE pg_relation_size(oid) > 0"
 _COLUMNS_AFTER: Final = "SELECT attname::text FROM pg_attribute WHERE attrelid = %s AND attnum > %s"
 _BECOME_OWNER: Final = "SELECT set_config('role', pg_get_userbyid(relowner), true) FROM pg_class WHERE oid = %s"
-_ROW_LOCKS: Final = frozenset({"AccessShareLock", "RowShareLock", "RowExclusiveLock"})  # of reading and writing rows
 # A statement with one of these words may change a name that appears in the text of rows.
 _RENAMES: Final = ("RENAME", "SCHEMA", "ATTRIBUTE", "DROP", "DO", "CALL", "SELECT")
 
@@ -53,31 +53,10 @@ _UNKNOWN_TABLE_REFUSAL: Final = (
     "this statement changes the schema and uses table {}, which another program has created on this server, so other "
     "hosts may not have it. Drop that table with the same program, and create it through Django"
 )
-
-
-class _TableState(NamedTuple):
-    """What the catalog and the statistics show about a table."""
-
-    schema: str
-    table: str
-    is_view: bool  # a materialized view
-    is_replicated: bool  # the log has created the table. Any materialized view counts as such
-    extension: str  # the extension to which the table belongs, or ""
-    column_count: int  # including dropped columns
-    file_node: int  # changes when the table is rewritten, truncated or refreshed
-    rows_written: int  # by this transaction
-    columns: str  # a summary of their numbers and types
-    enum_labels: list[str]  # of the enum types of its columns
-    names_objects: bool  # the text of its rows depends on composite types, or on the names of database objects
-    locks: list[str]  # the modes in which this transaction has locked the table
-
-    @property
-    def is_locked(self) -> bool:
-        """Whether the transaction has locked the table in a stronger mode than reading or writing rows takes."""
-        return not _ROW_LOCKS.issuperset(self.locks)
-
-
-TableStates = dict[int, _TableState]  # by OID
+_OUT_OF_SCOPE_REFUSAL: Final = (
+    "this statement has unexpectedly altered table {}, probably because another transaction was changing the same "
+    "tables. Run it again, or put it in a DO block"
+)
 
 
 class AlteredTables(NamedTuple):
@@ -105,21 +84,17 @@ class Altering:
         # The dates and times that the text of the transaction's statements has given (clock_constants.py).
         self.given_moments: set[str] = set()
 
-    @cached_property
-    def definitions(self) -> Tracker:
-        """A transaction that only refreshes views in stored code needs none."""
-        return Tracker(self._cursor)
-
-    def states(self) -> TableStates:
-        return {oid: _TableState(*state) for oid, *state in query(self._cursor, _SQL["table_states"])}
+    def states(self, scope: Scope) -> TableStates:
+        return table_states.read(self._cursor, scope.relations, scope.locks)
 
     # One statement
 
-    def after_statement(self, sql: str, before: TableStates, truncated: Collection[int]) -> AlteredTables:
+    def after_statement(self, sql: str, scope: Scope, before: TableStates, truncated: Collection[int]) -> AlteredTables:
         """Note the tables that a statement has altered since states() returned `before`. Raises NotReplicable."""
         words = Words(postgresql_tokens(sql))
-        after = self.states()
-        self._refuse_unknown_tables(before, after)
+        after = self.states(scope)
+        self._refuse_unknown_tables(before, after, scope.locks)
+        self._refuse_out_of_scope(scope, after)
         known = {oid: state for oid, state in before.items() if state.is_replicated}
         created = {oid for oid in after.keys() - before.keys() if after[oid].is_locked}
         created |= _claimed_tables(words, after)
@@ -153,12 +128,11 @@ class Altering:
 
     def rows_of_view(self, oid: int) -> list[Altered]:
         """Return the rows of a materialized view that stored code has refreshed. Raises NotReplicable."""
-        states = self.states()
-        return self._rows_of({oid: states[oid]} if oid in states else {}, old_columns={})
+        return self._rows_of(table_states.read(self._cursor, [oid], locks={}), old_columns={})
 
-    def small_tables(self, locks: dict[int, list[str]], states: TableStates) -> list[Altered]:
+    def small_tables(self, locks: Locks, states: TableStates) -> list[Altered]:
         """Return the rows of the small tables that code with these locks uses, and that others may write meanwhile."""
-        shared = [oid for oid, modes in locks.items() if oid in states and _ROW_LOCKS.issuperset(modes)]
+        shared = [oid for oid, modes in locks.items() if oid in states and ROW_LOCKS.issuperset(modes)]
         found = []
         with self._reading() as rows:
             for oid in sorted(shared):
@@ -168,18 +142,29 @@ class Altering:
                         found.append(KeptTable(rows, table.name).whole())
         return found
 
-    def _note_altered(self, oid: int, old: _TableState) -> None:
+    def _note_altered(self, oid: int, old: TableState) -> None:
         if not old.is_view:  # a materialized view has no fingerprint
             self._old_names.setdefault(oid, self._name(old))
 
-    def _refuse_unknown_tables(self, before: TableStates, after: TableStates) -> None:
+    def _refuse_unknown_tables(self, before: TableStates, after: TableStates, locks: Locks) -> None:
         """Refuse a statement that has used a table which the log has not created (rule: replicated tables)."""
         unknown = {oid: state for oid, state in before.items() if not (state.is_replicated or state.extension)}
-        gone = unknown.keys() - after.keys()
-        dropped = {oid for (oid,) in query(self._cursor, _SQL["locked_here"], list(gone))} if gone else set()
         for oid, old in unknown.items():
-            if oid in dropped or (oid in after and after[oid].locks != old.locks):
+            is_used = after[oid].locks != old.locks if oid in after else oid in locks
+            if is_used:
                 raise NotReplicable(_UNKNOWN_TABLE_REFUSAL.format(self._name(old)))
+
+    def _refuse_out_of_scope(self, scope: Scope, after: TableStates) -> None:
+        """Refuse a statement that has altered a table whose earlier state was not read, or has read an unknown one."""
+        outside = [after[oid] for oid in after.keys() & scope.created]
+        outside = [state for state in outside if state.is_replicated or not scope.may_have_created(state.table)]
+        if scope.other_locks:
+            outside += table_states.read(self._cursor, scope.other_locks, scope.other_locks).values()
+        for state in outside:
+            if not (state.is_replicated or state.extension):
+                raise NotReplicable(_UNKNOWN_TABLE_REFUSAL.format(self._name(state)))
+            if state.is_locked:
+                raise NotReplicable(_OUT_OF_SCOPE_REFUSAL.format(self._name(state)))
 
     def _rows_of(self, tables: TableStates, old_columns: dict[int, int]) -> list[Altered]:
         """Read tables whose values may differ between hosts, except in their first `old_columns` columns."""
@@ -226,11 +211,9 @@ class Altering:
         """Return WriteSet.altered. Call this last, because this method changes the transaction's settings."""
         self._session.run(SET_CANONICAL)
         self._schema.forget()
-        states = self.states()
+        states = table_states.read(self._cursor, self._old_names, own_locks(self._cursor))
         rows = TableRows(self._cursor, self._schema)
-        existing = {self._name(state) for state in states.values() if not state.is_view}
-        dropped_or_renamed = {name for name in self._old_names.values() if name and name not in existing}
-        altered = [Altered(name, EMPTY) for name in sorted(dropped_or_renamed)]
+        altered = [Altered(name, EMPTY) for name in sorted(self._dropped_or_renamed(states))]
         for oid, old_name in sorted(self._old_names.items()):
             if oid not in states or not states[oid].is_locked:  # a rollback to a savepoint has undone the change
                 continue
@@ -244,6 +227,12 @@ class Altering:
             else:
                 altered.append(Altered(name, None))
         return altered
+
+    def _dropped_or_renamed(self, altered: TableStates) -> set[str]:
+        """Return the old names that no table has any longer."""
+        names = {name for name in self._old_names.values() if name} - set(map(self._name, altered.values()))
+        # After a rollback to a savepoint, another transaction may have given one to a new table.
+        return {name for name in names if (table := self._schema.find(name)) is None or table.is_view}
 
     # Helpers
 
@@ -269,10 +258,10 @@ class Altering:
         yield
         self._session.run("ROLLBACK TO raftlog_rows; RELEASE raftlog_rows")
 
-    def _name(self, state: _TableState) -> str:
+    def _name(self, state: TableState) -> str:
         return self._schema.name(state.schema, state.table)
 
-    def _lock(self, state: _TableState) -> None:
+    def _lock(self, state: TableState) -> None:
         if not state.is_view:  # LOCK refuses a materialized view
             self._session.run(f"LOCK ONLY {self._schema.sql_name(self._name(state))} IN SHARE ROW EXCLUSIVE MODE")
 

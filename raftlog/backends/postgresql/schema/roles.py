@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import enum
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -19,6 +19,7 @@ import psycopg
 from django.db import connections
 
 from raftlog.apply.transactions.table_schema import quoted
+from raftlog.backends.postgresql.catalog.scope import Scope
 from raftlog.backends.postgresql.catalog.settings import query
 from raftlog.backends.postgresql.connecting.connection_parameters import node_parameters, project_role
 from raftlog.backends.postgresql.connecting.untraced import connect_untraced
@@ -77,9 +78,10 @@ _SWITCHES_ROLE: Final = re.compile(
 # What is required
 
 
-def required_by_schema(cursor: psycopg.Cursor[Any]) -> Requirements:
-    """Return what a host needs to hold this database."""
-    return {(need, role): reason for need, role, reason in query(cursor, _SQL["required_by_schema"])}
+def required_by_schema(cursor: psycopg.Cursor[Any], without: Collection[int] = ()) -> Requirements:
+    """Return what a host needs to hold this database, except for the relations with the OIDs `without`."""
+    rows = query(cursor, _SQL["required_by_schema"], list(without))
+    return {(need, role): reason for need, role, reason in rows}
 
 
 def required_to_act_as(cursor: psycopg.Cursor[Any], role: str) -> Requirements:
@@ -218,21 +220,22 @@ def can_all_act_as(cursor: psycopg.Cursor[Any], log: TransactionLog, role: str) 
 class RoleCheck:
     """Decides whether every host can repeat one schema statement. Create this before that statement runs."""
 
-    def __init__(self, cursor: psycopg.Cursor[Any], log: TransactionLog, settings: Mapping[str, str]) -> None:
+    def __init__(
+        self, cursor: psycopg.Cursor[Any], log: TransactionLog, settings: Mapping[str, str], scope: Scope
+    ) -> None:
         self._cursor = cursor
         self._log = log
+        self._scope = scope
         self._role = settings["role"]
         self._login = settings["session_authorization"]
         # Every host holds the present schema, so it already meets the requirements of that schema.
-        self._met = required_by_schema(cursor)
+        self._met = required_by_schema(cursor) if scope.is_whole else {}
 
     def refusal(self, sql: str, info: StatementInfo) -> str:
         """Call this after the statement. Returns why it must be rolled back, or ""."""
         cursor = self._cursor
         named = _required_by_text(cursor, sql, info)
-        required = required_by_schema(cursor) | named
-        new = {key: reason for key, reason in required.items() if key not in self._met}
-        new |= required_to_act_as(cursor, self._role)
+        new = self._new_requirements(named) | required_to_act_as(cursor, self._role)
         depends_on_login = _depends_on_login(cursor, sql, info)
         if not (new or named or depends_on_login):
             return ""
@@ -251,3 +254,14 @@ class RoleCheck:
         if not problems:
             return ""
         return f"not every host could apply this statement, so it was rolled back.\n{problems}"
+
+    def _new_requirements(self, named: Requirements) -> Requirements:
+        """Return the requirements of the schema, and those of the `named` ones, that the schema did not have before."""
+        cursor, scope = self._cursor, self._scope
+        met = self._met
+        if not scope.is_whole:
+            # Such a statement changes neither owners nor privileges, so only a new relation can need another role.
+            if not (named or (scope.created and query(cursor, _SQL["relations_with_other_roles"], scope.created))):
+                return {}
+            met = required_by_schema(cursor, without=scope.created)
+        return {key: reason for key, reason in (required_by_schema(cursor) | named).items() if key not in met}

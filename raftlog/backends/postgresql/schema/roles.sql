@@ -12,7 +12,7 @@ SELECT
 FROM pg_roles;
 
 -- name: required_by_schema
--- Returns the rows of a Requirements for the present schema.
+-- Returns the rows of a Requirements for the present schema. Parameter: the OIDs of relations to leave out.
 -- pg_shdepend omits the roles that initdb creates, so owners are read from pg_class and pg_proc.
 WITH of_extension AS (
     SELECT classid, objid
@@ -30,6 +30,7 @@ relation AS (
     WHERE relkind IN ('r', 'p', 'v', 'm', 'S', 'f')
         AND relnamespace IN (TABLE project_schema)
         AND (tableoid, oid) NOT IN (TABLE of_extension)
+        AND oid <> ALL (%s::oid[])
 ),
 dependency AS (
     SELECT *
@@ -72,7 +73,7 @@ required (need, role, reason) AS (
     WHERE relkind IN ('r', 'm', 'S')
         AND NOT has_table_privilege(relowner, oid, 'SELECT')
     UNION ALL
-    SELECT 'membership', 'pg_write_all_data', format('the owner of %s lacks %s', relname, privilege_type)
+    SELECT 'membership', 'pg_write_all_data', format('the owner of %%s lacks %%s', relname, privilege_type)
     FROM relation, aclexplode(relacl)
     WHERE relkind IN ('r', 'p')
         AND privilege_type IN ('INSERT', 'UPDATE', 'DELETE')
@@ -81,6 +82,12 @@ required (need, role, reason) AS (
 SELECT need, role::text, min(reason)
 FROM required
 GROUP BY need, role;
+
+-- name: relations_with_other_roles
+-- Those of some relations that have privileges, or another owner than the project's role. Parameter: their OIDs.
+SELECT FROM pg_class
+WHERE oid = ANY (%s::oid[])
+    AND (relacl IS NOT NULL OR relowner <> ALL (SELECT relowner FROM pg_class WHERE relname = 'raftlog_appliedindex'));
 
 -- name: is_project_role
 -- The project's role, which every node may act as, owns the apply metadata.

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 import psycopg
 
 from raftlog.apply.transactions.write_set import UpkeepStatement
+from raftlog.backends.postgresql.catalog.scope import Scope
 from raftlog.backends.postgresql.schema import roles
 from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.sessions.router import InlineRouter, Router
@@ -57,7 +58,7 @@ class Replication(ABC):
 
     @abstractmethod
     def role_check(
-        self, cursor: psycopg.Cursor[Any], log: TransactionLog, settings: Mapping[str, str]
+        self, cursor: psycopg.Cursor[Any], log: TransactionLog, settings: Mapping[str, str], scope: Scope
     ) -> roles.RoleCheck | None:
         """Return the check for the next schema statement, or None if no other host has to repeat that."""
 
@@ -84,9 +85,9 @@ class ClusterReplication(Replication):
         return roles.can_all_act_as(cursor, log, role)
 
     def role_check(
-        self, cursor: psycopg.Cursor[Any], log: TransactionLog, settings: Mapping[str, str]
+        self, cursor: psycopg.Cursor[Any], log: TransactionLog, settings: Mapping[str, str], scope: Scope
     ) -> roles.RoleCheck:
-        return roles.RoleCheck(cursor, log, settings)
+        return roles.RoleCheck(cursor, log, settings, scope)
 
 
 class InlineReplication(Replication):
@@ -110,7 +111,9 @@ class InlineReplication(Replication):
     def can_act_as(self, cursor: psycopg.Cursor[Any], log: TransactionLog, role: str) -> bool:
         return True
 
-    def role_check(self, cursor: psycopg.Cursor[Any], log: TransactionLog, settings: Mapping[str, str]) -> None:
+    def role_check(
+        self, cursor: psycopg.Cursor[Any], log: TransactionLog, settings: Mapping[str, str], scope: Scope
+    ) -> None:
         return None
 
 

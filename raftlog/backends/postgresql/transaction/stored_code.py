@@ -25,6 +25,7 @@ from raftlog.apply.transactions.table_schema import OWN_TABLES
 from raftlog.apply.transactions.write_set import Statement, StatementResult
 from raftlog.backends.postgresql.catalog import catalog_changes, definitions
 from raftlog.backends.postgresql.catalog.catalog_changes import COUNT, STATE, CatalogState, Counts, Refilled
+from raftlog.backends.postgresql.catalog.scope import Locks, own_locks
 from raftlog.backends.postgresql.sessions.aborting import abort_on_error, aborting_on_refusal, refuse_and_abort
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.transaction.current import CurrentTransaction
@@ -60,7 +61,7 @@ class FirstRun(NamedTuple):
     """The transaction's state after stored code had changed the schema, before that was rolled back."""
 
     definitions: dict[str, str]  # of the objects that the transaction had created or altered
-    locks: dict[int, list[str]]  # the modes of the transaction's locks, by OID
+    locks: Locks
 
 
 class SchemaChanged(NotReplicable):
@@ -147,7 +148,7 @@ def _check_catalogs(session: Session, before: Counts, after: Counts) -> list[Ref
     if after.compared != before.compared:
         changes = _compare_catalogs(session)
     if changes.needs_sql or after.unreadable != before.unreadable:
-        locks = definitions.own_locks(session.cursor)  # first, because describing an object may lock more
+        locks = own_locks(session.cursor)  # first, because describing an object may lock more
         first_run = FirstRun(definitions.written_by_transaction(session.cursor), locks)
         session.run(_UNDO)
         raise SchemaChanged(first_run)

@@ -7,6 +7,7 @@ import psycopg
 import pytest
 
 from raftlog.backends.postgresql.catalog import definitions
+from raftlog.backends.postgresql.catalog.scope import Scope
 from tests import services
 from tests.backends import postgresql
 
@@ -77,22 +78,25 @@ def test_each_change_is_found_by_its_transaction_and_by_a_later_comparison(conne
     cursor, original = connection.cursor(), all_digests(connection)
     for sql, name in CHANGES.items():
         with connection.transaction(force_rollback=True):
-            tracker = definitions.Tracker(cursor)
-            tracker.before_statement()
+            scope = Scope(cursor, sql)
+            tracker = definitions.Tracker(cursor, scope)
             connection.execute(sql)
+            scope.extend()
             assert name in tracker.changed(), sql
             assert all_digests(connection).get(name) != original.get(name), sql
 
 
 def test_a_statement_is_credited_with_neither_a_rollback_nor_another_transactions_changes(connection):
     with connection.transaction(force_rollback=True), psycopg.connect(address_of(connection), autocommit=True) as other:
-        tracker = definitions.Tracker(connection.cursor())
+        sql = "DROP SCHEMA third; DROP INDEX by_n"
         with connection.transaction(force_rollback=True):
             connection.execute("DROP VIEW cheap; ALTER TABLE item ADD m int")
         other.execute("CREATE SCHEMA third; DROP SCHEMA other")
-        tracker.before_statement()
+        scope = Scope(connection.cursor(), sql)
+        tracker = definitions.Tracker(connection.cursor(), scope)
         other.execute("CREATE SCHEMA fourth; DROP DOMAIN positive")
-        connection.execute("DROP SCHEMA third; DROP INDEX by_n")
+        connection.execute(sql)
+        scope.extend()
         assert tracker.changed() == {"schema third": None, "index public.by_n": None}
 
 

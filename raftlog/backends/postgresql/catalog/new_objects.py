@@ -1,0 +1,36 @@
+"""Finds an object that a schema statement has made, and that other hosts could not maintain (rule: same definitions).
+
+Runs in the connection's thread, inside its transaction.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import psycopg
+
+from raftlog.backends.postgresql.catalog.scope import Scope
+from raftlog.backends.postgresql.catalog.settings import BY_INDEX, call
+from raftlog.backends.postgresql.catalog.table_schema import IS_UNLOGGED
+from raftlog.sql.files import load_sql
+
+_SQL: Final = load_sql(__name__, is_unlogged=IS_UNLOGGED, by_index=BY_INDEX)
+FUNCTION: Final = _SQL["unreplicable_objects_function"]
+
+_PROBLEMS: Final = {
+    "reads setting": (
+        "needs a setting of the database session, which other hosts lack when they repeat a row. Check the setting in "
+        "a trigger or policy instead"
+    ),
+    "is unlogged": (
+        "is unlogged, so it would be emptied on a host that crashes, but not on the others; remove UNLOGGED"
+    ),
+    "needs temporary": "depends on a temporary object, which other hosts do not have. Make that object permanent",
+}
+
+
+def refusal(cursor: psycopg.Cursor[Any], scope: Scope) -> str:
+    """Call this after a statement. Returns why it must be rolled back, or ""."""
+    for name, problem in call(cursor, "raftlog.unreplicable_objects(%s::oid[])", scope.relations):
+        return f"{name} {_PROBLEMS[problem]}"
+    return ""
