@@ -199,7 +199,7 @@ class TransactionEntry(BaseEntry):
         changes.feed.add(INSERT, table_schema, keys)
         changes.indexed_values.add(table_schema, rows)
         changes.add_difference(name, total_of(rows))
-        if self.checks_references:
+        if table_schema.foreign_keys and self.checks_references:
             self.references.add_written_rows(table_schema, rows)
 
     def _assign_keys(self, table_schema: SQLiteTable, count: int) -> int:
