@@ -40,6 +40,7 @@ _SQL: Final = load_sql(
     __name__,
     own_table_names=OWN_TABLES_SQL,
     own_trigger_names=OWN_TRIGGERS_SQL,
+    by_index=BY_INDEX,
     is_in_extension=IS_IN_EXTENSION,
     unfinished_prefix=UNFINISHED_INDEX,
     rare_objects=" UNION ALL ".join(f"SELECT tableoid AS catalog, oid, xmin FROM {name}" for name in _RARE_CATALOGS),
@@ -57,7 +58,7 @@ class _Object(msgspec.Struct, array_like=True, gc=False):
     oid: int
     name: str  # such as "column public.shop_order.total"
     version: str
-    is_own: bool  # whether the current transaction has written its catalog row
+    is_own: bool  # whether the current transaction has written its catalog row. See inventory()
 
 
 # By a key that identifies the object, or a part of it, on this server.
@@ -72,7 +73,7 @@ def inventory(
     """Return the objects of a Scope's `relations`.
 
     With `locked`, only the objects with those OIDs and the ones that this transaction has written are certain to be in
-    the result.
+    the result. Without it, `is_own` is always false.
     """
     if relations == []:
         return {}

@@ -278,7 +278,13 @@ relations CONSTANT oid[] := ARRAY(
 json_object_agg(
     id || ' ' || part COLLATE "default",
     json_build_array(
-        id::bigint, name, version, CASE WHEN age(xmin) <= 0 THEN raftlog.is_written_here(xmin) ELSE false END
+        id::bigint, name, version,
+        CASE
+            WHEN locked IS NULL THEN false
+            WHEN xmin = xid(pg_current_xact_id_if_assigned()) THEN true
+            WHEN age(xmin) <= 0 THEN raftlog.is_written_here(xmin)
+            ELSE false
+        END
     )
 )
 
@@ -287,7 +293,7 @@ json_object_agg(
 -- NULL, it may leave out the objects that are not among those, and that this transaction has not written.
 CREATE OR REPLACE FUNCTION raftlog.inventory(scope oid[], locked oid[])
 RETURNS text
-LANGUAGE plpgsql STABLE {{ options }} AS $body$
+LANGUAGE plpgsql STABLE {{ by_index }} SET quote_all_identifiers = off AS $body$
 DECLARE
     described CONSTANT oid[] := '{}';
     {{ declarations }};

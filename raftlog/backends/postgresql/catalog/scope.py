@@ -43,7 +43,7 @@ class Scope:
 
     def __init__(self, cursor: psycopg.Cursor[Any], sql: str) -> None:
         self._cursor = cursor
-        words = Words(postgresql_tokens(sql))
+        self.words = words = Words(postgresql_tokens(sql))
         names = _names(words) if _changes_only_tables(sql, words) else []
         # The OIDs of the tables and their sequences, or None for the whole database.
         self.relations: list[int] | None = _relations(cursor, names, words) if names else None

@@ -70,7 +70,7 @@ def replicate_as_sql(transaction: Transaction, call: Call, first_run: FirstRun |
     if scope.may_write_rows:
         _note_sequence_positions(session)
     altering = current.start_altering()
-    settings = current.read_settings()
+    settings = current.read_settings() if scope.is_whole else altering.settings.read(current.router.setting_names)
     role_check = transaction.replication.role_check(cursor, transaction.log, settings, scope)
     # A smaller scope includes neither raftlog's own objects, nor any function or rule.
     own_objects = definitions.own_objects(cursor) if scope.is_whole else set()
@@ -89,11 +89,11 @@ def replicate_as_sql(transaction: Transaction, call: Call, first_run: FirstRun |
     _check_new_objects(session, scope, first_run)
     changed = tracker.changed()
     session.schema.forget()
-    sql = with_stored_bounds(session, sql)
+    sql = with_stored_bounds(session, sql, scope.words)
     if name := clock_constants.find(session, sql, changed, altering.given_moments):
         refuse_and_abort(session, _HAS_CURRENT_TIME.format(name))
     with aborting_on_refusal(session):
-        tables = altering.after_statement(sql, scope, tables_before, pending.truncated)
+        tables = altering.after_statement(scope, tables_before, pending.truncated)
 
     install(cursor, list(map(session.schema.sql_name, tables.added)), scope.relations)
     if scope.is_whole:

@@ -24,7 +24,7 @@ from raftlog.backends.postgresql.apply.table_rows import TableRows
 from raftlog.backends.postgresql.capture.replayable import computes
 from raftlog.backends.postgresql.catalog import table_states
 from raftlog.backends.postgresql.catalog.scope import Locks, Scope, own_locks
-from raftlog.backends.postgresql.catalog.settings import query
+from raftlog.backends.postgresql.catalog.settings import SharedSettings, query
 from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable
 from raftlog.backends.postgresql.catalog.table_states import ROW_LOCKS, TableState, TableStates
 from raftlog.backends.postgresql.own_objects.setup import SET_CANONICAL
@@ -32,7 +32,7 @@ from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.statements import extension_name
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.files import load_sql
-from raftlog.sql.tokens import Words, postgresql_tokens
+from raftlog.sql.tokens import Words
 
 _SQL: Final = load_sql(__name__)
 _NOT_EMPTY: Final = "SELECT oid::bigint FROM unnest(%s::oid[]) AS oid WHERE pg_relation_size(oid) > 0"
@@ -81,6 +81,8 @@ class Altering:
         self._old_names: dict[int, str] = {}
         # The tables whose row images a statement may have changed.
         self._changed: set[int] = set()
+        # For the statements whose scope is not the whole database.
+        self.settings = SharedSettings(self._cursor)
         # The dates and times that the text of the transaction's statements has given (clock_constants.py).
         self.given_moments: set[str] = set()
 
@@ -89,9 +91,9 @@ class Altering:
 
     # One statement
 
-    def after_statement(self, sql: str, scope: Scope, before: TableStates, truncated: Collection[int]) -> AlteredTables:
+    def after_statement(self, scope: Scope, before: TableStates, truncated: Collection[int]) -> AlteredTables:
         """Note the tables that a statement has altered since states() returned `before`. Raises NotReplicable."""
-        words = Words(postgresql_tokens(sql))
+        words = scope.words
         after = self.states(scope)
         self._refuse_unknown_tables(before, after, scope.locks)
         self._refuse_out_of_scope(scope, after)

@@ -17,7 +17,7 @@ from raftlog.backends.postgresql.sessions.aborting import refuse_and_abort
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.sql.files import load_sql
 from raftlog.sql.large_statements import name_at
-from raftlog.sql.tokens import Words, postgresql_tokens
+from raftlog.sql.tokens import Words
 
 _SQL: Final = load_sql(__name__)
 
@@ -31,12 +31,11 @@ _VOLATILE_FUNCTION: Final = (
 )
 
 
-def with_stored_bounds(session: Session, sql: str) -> str:
+def with_stored_bounds(session: Session, sql: str, words: Words) -> str:
     """Return a schema statement that has just run, with constants in its FOR VALUES clause if it has one.
 
     Raises NotReplicable, and aborts the transaction, if the partition cannot be identified or a bound may write.
     """
-    words = Words(postgresql_tokens(sql))
     clause = _find_clause(words)
     if clause is None:
         return sql

@@ -29,7 +29,7 @@ from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import ask, is_listening
 from raftlog.sql.files import load_sql
-from raftlog.sql.tokens import Words, postgresql_tokens
+from raftlog.sql.tokens import Words
 
 REQUEST: Final = "describe_roles"
 ASK_TIMEOUT: Final = 10.0  # seconds for this host's node to ask all others
@@ -97,9 +97,8 @@ def _required_by_text(cursor: psycopg.Cursor[Any], sql: str, info: StatementInfo
     return {(Need.ROLE, role): "this statement names it" for (role,) in query(cursor, _NAMED_ROLES, list(words))}
 
 
-def _depends_on_login(cursor: psycopg.Cursor[Any], sql: str, info: StatementInfo) -> bool:
+def _depends_on_login(cursor: psycopg.Cursor[Any], sql: str, words: Words, info: StatementInfo) -> bool:
     """Return whether a statement visibly switches roles, or has SESSION_USER in the place of a role's name."""
-    words = Words(postgresql_tokens(sql))
     if words.has(("TO", "FROM", "BY", "FOR", "ROLE", "USER", "AUTHORIZATION"), ("SESSION_USER",)):
         return True
     if info.word in ("GRANT", "REVOKE"):
@@ -236,7 +235,7 @@ class RoleCheck:
         cursor = self._cursor
         named = _required_by_text(cursor, sql, info)
         new = self._new_requirements(named) | required_to_act_as(cursor, self._role)
-        depends_on_login = _depends_on_login(cursor, sql, info)
+        depends_on_login = _depends_on_login(cursor, sql, self._scope.words, info)
         if not (new or named or depends_on_login):
             return ""
         servers = survey(self._log)

@@ -4,6 +4,7 @@ Rule: scope.
 """
 
 from contextlib import closing, contextmanager
+from unittest.mock import Mock
 
 import pytest
 from django.db import transaction
@@ -11,6 +12,7 @@ from django.db import transaction
 from raftlog.apply.transactions.write_set import Statement, decode_write_set
 from raftlog.backends.postgresql.apply.statements import StatementRepeater
 from raftlog.backends.postgresql.catalog import scope as scope_module
+from raftlog.backends.postgresql.catalog import settings
 from raftlog.backends.postgresql.catalog.definitions import Tracker
 from raftlog.backends.postgresql.catalog.scope import Scope
 from raftlog.exceptions import NotReplicable
@@ -115,6 +117,26 @@ def test_a_table_that_a_statement_only_reads_does_not_count_as_new(cluster):
         host.run("ALTER TABLE maker ADD CHECK (fits(id))")
     (*_, last) = (step for step in decode_write_set(cluster.entries[-1]).steps if isinstance(step, Statement))
     assert list(last.result.definitions) == ["constraint maker_id_check on public.maker"]
+
+
+def test_statements_share_the_settings_only_until_one_changes(cluster, monkeypatch):
+    host = cluster.hosts[0]
+    query = Mock(wraps=settings.query)
+    monkeypatch.setattr(settings, "query", query)
+    with transaction.atomic(host.alias):
+        host.run("SET LOCAL datestyle = 'ISO, DMY'")
+        host.run("ALTER TABLE maker ADD a date DEFAULT '01/02/2020'")
+        host.run("ALTER TABLE maker ADD b date DEFAULT '01/02/2020'")
+        assert query.call_count == 1
+        with transaction.atomic(host.alias):
+            host.run("SET LOCAL datestyle = 'ISO, MDY'")
+            host.run("ALTER TABLE maker ADD c date DEFAULT '01/02/2020'")
+            transaction.set_rollback(True, host.alias)
+        host.run("ALTER TABLE maker ADD c date DEFAULT '01/02/2020'")
+        host.run("SET LOCAL datestyle = 'ISO, YMD'")
+        host.run("ALTER TABLE maker ADD d date DEFAULT '01/02/03'")
+    steps = [step for step in decode_write_set(cluster.entries[-1]).steps if isinstance(step, Statement)]
+    assert [step.settings["DateStyle"] for step in steps] == ["ISO, DMY", "ISO, DMY", "ISO, DMY", "ISO, YMD"]
 
 
 def test_another_host_repeats_a_statement_on_tables(cluster):
