@@ -49,6 +49,8 @@ def follower(cluster):
     with transaction.atomic(host.alias):
         for write in WRITES:
             host.run(*write)
+    with transaction.atomic(host.alias):  # writes read only a part of what a query needs
+        host.run("SELECT FROM parent")
     return host
 
 
