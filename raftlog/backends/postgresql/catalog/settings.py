@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-import msgspec
 import psycopg
 from psycopg.sql import quote
 
@@ -38,38 +37,9 @@ BY_INDEX: Final = (
 _ROLE: Final = "SELECT set_config('role', %s, %s)"
 
 
-class SharedSettings:
-    """Lets the statements of one transaction share a reading of pg_settings, for as long as no setting changes.
-
-    That view formats every setting of the server, which takes longer than most schema statements.
-    """
-
-    def __init__(self, cursor: psycopg.Cursor[Any]) -> None:
-        self._cursor = cursor
-        self._custom: list[str] = []
-        # What current_setting() gave at the last reading, for each setting that can affect a result.
-        self._shown: dict[str, str | None] = {}
-        self._settings: dict[str, str] = {}
-
-    def read(self, names: Iterable[str]) -> dict[str, str]:
-        """See read(). The settings of a library that was loaded after the last reading count only if in `names`."""
-        custom = sorted(names)
-        if not self._shown or custom != self._custom or self._has_changed():
-            rows = query(self._cursor, _SQL["read_settings"], custom)
-            self._custom = custom
-            self._shown = {name: shown for name, _, shown in rows}
-            self._settings = {name: value for name, value, _ in rows if value is not None}
-        return dict(self._settings)
-
-    def _has_changed(self) -> bool:
-        sql = _SQL["current_values"] % as_literal(list(self._shown))
-        ((values,),) = self._cursor.execute(sql.encode(self._cursor.connection.info.encoding), prepare=False).fetchall()
-        return bool(msgspec.json.decode(values) != list(self._shown.values()))
-
-
 def read(cursor: psycopg.Cursor[Any], names: Iterable[str]) -> dict[str, str]:
     """Return the settings for the next statement. `names` are custom settings that the project may have set."""
-    return SharedSettings(cursor).read(names)
+    return {name: value for name, value in query(cursor, _SQL["read_settings"], sorted(names)) if value is not None}
 
 
 def set_all(cursor: psycopg.Cursor[Any], settings: Mapping[str, str], *, lasting: bool = False) -> None:

@@ -12,22 +12,15 @@ AND s.name NOT IN ('client_encoding', 'client_min_messages', 'session_replicatio
 AND s.name !~ '(_timeout$|^(default_)?transaction_|^vacuum_|^lc_|^raftlog\.)'
 
 -- name: read_settings
--- Each setting that can affect a result, with the value that an entry carries or NULL, and with its current_setting().
--- Parameter: the names of the custom ones.
-SELECT s.name, nullif(s.setting, s.boot_val), current_setting(s.name)
+-- The names and values of the settings that an entry carries. Parameter: the names of the custom ones.
+SELECT s.name, s.setting
 FROM pg_settings s
-WHERE {{ affects_results }}
+WHERE s.setting IS DISTINCT FROM s.boot_val AND {{ affects_results }}
 UNION ALL
-SELECT given.name, current_setting(given.name, true), current_setting(given.name, true)
+SELECT given.name, current_setting(given.name, true)
 FROM unnest(%s::text[]) AS given (name)
 UNION ALL
-VALUES
-    ('role', current_user::text, current_setting('role')),
-    ('session_authorization', session_user::text, current_setting('session_authorization'));
-
--- name: current_values
--- A JSON array with the current_setting() of each of some settings. Parameter: their names.
-SELECT to_json(ARRAY(SELECT current_setting(name, true) FROM unnest(%s::text[]) AS name))::text;
+VALUES ('role', current_user::text), ('session_authorization', session_user::text);
 
 -- name: set_settings
 -- Sets the given settings, and all others that affect results to their built-in values.

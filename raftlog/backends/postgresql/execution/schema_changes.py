@@ -70,7 +70,7 @@ def replicate_as_sql(transaction: Transaction, call: Call, first_run: FirstRun |
     if scope.may_write_rows:
         _note_sequence_positions(session)
     altering = current.start_altering()
-    settings = current.read_settings() if scope.is_whole else altering.settings.read(current.router.setting_names)
+    settings = current.read_settings()
     role_check = transaction.replication.role_check(cursor, transaction.log, settings, scope)
     # A smaller scope includes neither raftlog's own objects, nor any function or rule.
     own_objects = definitions.own_objects(cursor) if scope.is_whole else set()

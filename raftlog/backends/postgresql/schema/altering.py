@@ -24,7 +24,7 @@ from raftlog.backends.postgresql.apply.table_rows import TableRows
 from raftlog.backends.postgresql.capture.replayable import computes
 from raftlog.backends.postgresql.catalog import table_states
 from raftlog.backends.postgresql.catalog.scope import Locks, Scope, own_locks
-from raftlog.backends.postgresql.catalog.settings import SharedSettings, query
+from raftlog.backends.postgresql.catalog.settings import query
 from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable
 from raftlog.backends.postgresql.catalog.table_states import ROW_LOCKS, TableState, TableStates
 from raftlog.backends.postgresql.own_objects.setup import SET_CANONICAL
@@ -81,8 +81,6 @@ class Altering:
         self._old_names: dict[int, str] = {}
         # The tables whose row images a statement may have changed.
         self._changed: set[int] = set()
-        # For the statements whose scope is not the whole database.
-        self.settings = SharedSettings(self._cursor)
         # The dates and times that the text of the transaction's statements has given (clock_constants.py).
         self.given_moments: set[str] = set()
 

@@ -4,7 +4,6 @@ Rule: scope.
 """
 
 from contextlib import closing, contextmanager
-from unittest.mock import Mock
 
 import pytest
 from django.db import transaction
@@ -12,7 +11,6 @@ from django.db import transaction
 from raftlog.apply.transactions.write_set import Statement, decode_write_set
 from raftlog.backends.postgresql.apply.statements import StatementRepeater
 from raftlog.backends.postgresql.catalog import scope as scope_module
-from raftlog.backends.postgresql.catalog import settings
 from raftlog.backends.postgresql.catalog.definitions import Tracker
 from raftlog.backends.postgresql.catalog.scope import Scope
 from raftlog.exceptions import NotReplicable
@@ -119,15 +117,12 @@ def test_a_table_that_a_statement_only_reads_does_not_count_as_new(cluster):
     assert list(last.result.definitions) == ["constraint maker_id_check on public.maker"]
 
 
-def test_statements_share_the_settings_only_until_one_changes(cluster, monkeypatch):
+def test_each_statement_carries_the_settings_under_which_it_ran(cluster):
     host = cluster.hosts[0]
-    query = Mock(wraps=settings.query)
-    monkeypatch.setattr(settings, "query", query)
     with transaction.atomic(host.alias):
         host.run("SET LOCAL datestyle = 'ISO, DMY'")
         host.run("ALTER TABLE maker ADD a date DEFAULT '01/02/2020'")
         host.run("ALTER TABLE maker ADD b date DEFAULT '01/02/2020'")
-        assert query.call_count == 1
         with transaction.atomic(host.alias):
             host.run("SET LOCAL datestyle = 'ISO, MDY'")
             host.run("ALTER TABLE maker ADD c date DEFAULT '01/02/2020'")
