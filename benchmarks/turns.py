@@ -6,10 +6,10 @@ import io
 import random
 import subprocess
 import tarfile
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from statistics import median
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 ROOT: Final = Path(__file__).resolve().parents[1]
 
@@ -29,6 +29,19 @@ def ratio_of(values: Sequence[float], controls: Sequence[float]) -> Ratio:
     """Both arguments have one figure for each round."""
     ratios = [value / control for value, control in zip(values, controls, strict=True)]
     return Ratio(median(ratios), min(ratios), max(ratios))
+
+
+def summarize(turns: Mapping[str, Sequence[NamedTuple]]) -> dict[str, dict[str, Any]]:
+    """Return each system's median of each field, and the ratios of the first system's figures to its own."""
+    first = next(iter(turns.values()))
+    summary: dict[str, dict[str, Any]] = {name: {} for name in turns}
+    for name, own in turns.items():
+        for measure in own[0]._fields:
+            values = [getattr(turn, measure) for turn in own]
+            summary[name][measure] = median(values)
+            if own is not first and all(values):
+                summary[name][f"{measure}_ratio"] = ratio_of([getattr(turn, measure) for turn in first], values)
+    return summary
 
 
 def shuffled(names: Collection[str]) -> list[str]:

@@ -21,12 +21,12 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
-from statistics import mean, median
+from statistics import mean
 from typing import Any, Final, NamedTuple
 
 from benchmarks.output import comma_separated, describe_machine, parser_for, print_table, tell
 from benchmarks.processes import family, family_cpu_seconds, resident_megabytes
-from benchmarks.turns import ratio_of, shuffled
+from benchmarks.turns import shuffled, summarize
 from benchmarks.whole_site.systems import HOSTS, System, started_systems
 
 SYSTEMS: Final = "raftlog-sqlite,raftlog-sqlite@622a33b5,postgresql"  # in that commit, every host ran each command
@@ -119,18 +119,6 @@ class Shop:
                 sys.exit(f"{self._calls} calls were acknowledged, but {host} has (orders, sold items) = {found}")
         if trouble := self.system.trouble():
             sys.exit(trouble)
-
-
-def summarize(turns: dict[str, list[Turn]]) -> dict[str, dict[str, Any]]:
-    """Return each system's medians, and the ratios of the first system's figures to its own."""
-    first = next(iter(turns.values()))
-    summary: dict[str, dict[str, Any]] = {name: {} for name in turns}
-    for (name, own), measure in itertools.product(turns.items(), Turn._fields):
-        values = [getattr(turn, measure) for turn in own]
-        summary[name][measure] = median(values)
-        if own is not first and all(values):
-            summary[name][f"{measure}_ratio"] = ratio_of([getattr(turn, measure) for turn in first], values)
-    return summary
 
 
 def show(results: dict[str, dict[str, dict[str, Any]]], memory: dict[str, Any]) -> None:

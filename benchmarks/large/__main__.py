@@ -32,14 +32,13 @@ import json
 import signal
 import sys
 from collections.abc import Iterator, Sequence
-from statistics import median
 from typing import Any, Final, NamedTuple
 
 from benchmarks.large.remote import Client
 from benchmarks.large.schema import write_app
 from benchmarks.output import comma_separated, describe_machine, parser_for, print_table, tell
 from benchmarks.processes import family_cpu_seconds
-from benchmarks.turns import ratio_of, shuffled
+from benchmarks.turns import shuffled, summarize
 from benchmarks.whole_site.systems import HOSTS, System, started_systems
 
 SYSTEMS: Final = "raftlog-sqlite,sqlite,raftlog-pg,postgresql-single"
@@ -129,29 +128,19 @@ class Site:
 @contextlib.contextmanager
 def _other_work(client: Client | None) -> Iterator[list[float]]:
     """Write and query during the block. The list then gets the seconds of the longest write and query."""
+    if client is None:
+        yield []
+        return
     longest: list[float] = []
     kinds = ("writing", "querying")
-    for kind in kinds if client else ():
+    for kind in kinds:
         client.call(f"begin_{kind}")
     yield longest
-    for kind in kinds if client else ():
+    for kind in kinds:
         attempts = client.call(f"end_{kind}")
         if errors := [error for _, error in attempts if error]:
             sys.exit(f"{kind} on host b has failed: {errors[0]}")
         longest.append(max((seconds for seconds, _ in attempts), default=0.0))
-
-
-def summarize(turns: dict[str, list[Turn]]) -> dict[str, dict[str, Any]]:
-    """Return each system's medians, and the ratios of the first system's figures to its own."""
-    first = next(iter(turns.values()))
-    summary: dict[str, dict[str, Any]] = {name: {} for name in turns}
-    for name, own in turns.items():
-        for measure in Turn._fields:
-            values = [getattr(turn, measure) for turn in own]
-            summary[name][measure] = median(values)
-            if own is not first and all(values):
-                summary[name][f"{measure}_ratio"] = ratio_of([getattr(turn, measure) for turn in first], values)
-    return summary
 
 
 def compare(names: list[str], options: Any) -> dict[str, dict[str, dict[str, Any]]]:

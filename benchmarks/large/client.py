@@ -68,8 +68,8 @@ class Application:
         self._orders = self._state.apps.get_model(APP, "Order").objects
         self._notes = self._state.apps.get_model(APP, "Note").objects
         self._turn = 0
-        self._work: Work = gc.collect
-        self._undo: Work = gc.collect
+        self._work: Work = _nothing
+        self._undo: Work = _nothing
         self._repeaters: dict[str, Repeater] = {}
 
     # The tables
@@ -119,7 +119,7 @@ class Application:
     def prepare(self, step: str, rows: int) -> None:
         """Do all that is not measured."""
         self._turn += 1
-        self._undo = gc.collect
+        self._undo = _nothing
         if step in SCHEMA_CHANGES:
             self._work = partial(_migrate, [SCHEMA_CHANGES[step]], self._state)
             self._undo = partial(_migrate, [SCHEMA_CHANGES[step]], self._state, is_backwards=True)
@@ -182,6 +182,10 @@ class Application:
         return self._repeaters.pop("queries").stop()
 
 
+def _nothing() -> None:
+    pass
+
+
 def _migrate(operations: list[Any], state: ProjectState, *, is_backwards: bool = False) -> None:
     """`state` is the one before the operations, in either direction."""
     migration = migrations.Migration("step", APP)
@@ -194,8 +198,11 @@ def _drop_migrated_tables() -> None:
     """This is much faster than migrating backwards."""
     tables = [name for name in connection.introspection.table_names() if not name.startswith(f"{APP}_")]
     with connection.schema_editor() as editor:
-        for names in tables if connection.vendor == "sqlite" else [", ".join(tables)]:
-            editor.execute(f"DROP TABLE {names}")
+        if connection.vendor == "sqlite":
+            for table in tables:
+                editor.execute(f"DROP TABLE {table}")
+        else:  # tables that refer to each other must be dropped together
+            editor.execute(f"DROP TABLE {', '.join(tables)}")
 
 
 def attempt(call: Callable[..., Any], *arguments: Any) -> tuple[Any, str]:

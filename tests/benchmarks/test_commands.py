@@ -4,8 +4,8 @@ import json
 
 import pytest
 
-from benchmarks.commands.__main__ import Turn, main, summarize
-from benchmarks.turns import ROOT
+from benchmarks.commands.__main__ import Turn, main
+from benchmarks.turns import ROOT, summarize
 from tests import services
 
 
