@@ -18,7 +18,7 @@ from raftlog.client.answer import PendingAnswer
 from raftlog.exceptions import NodeUnavailable
 from raftlog.node.metrics import CONTENT_TYPE
 from raftlog.node.readiness import NotReadyReason, reasons_in
-from raftlog.operations.status.probe_paths import FRESH, HEALTHZ, METRICS, PATHS, READYZ
+from raftlog.operations.status.probe_paths import FRESH, HEALTHZ, LIVEZ, METRICS, PATHS, READYZ
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.coordinator.reads import ReadDone
 from raftlog.raft.server.threads import in_background
@@ -41,8 +41,8 @@ Response = tuple[int, str, str]  # status, content type, body
 class Probes:
     """An ASGI application that serves PATHS and passes all others to `fallback`. Runs on one event loop.
 
-    `status`, `not_ready_reasons` and `metrics` may block, and are called in other threads. `read` starts a fresh
-    read without blocking, and raises NodeUnavailable.
+    `status`, `not_ready_reasons`, `not_live_reasons` and `metrics` may block, and are called in other threads. `read`
+    starts a fresh read without blocking, and raises NodeUnavailable.
     """
 
     def __init__(
@@ -52,12 +52,17 @@ class Probes:
         token: str,
         status: Callable[[], NodeStatus],
         not_ready_reasons: Callable[[], list[NotReadyReason]],
+        not_live_reasons: Callable[[], list[NotReadyReason]],
         metrics: Callable[[], str],
         read: Callable[[ReadDone], None],
     ) -> None:
         self._fallback = fallback
         self._token = token.encode()
-        self._probes = {HEALTHZ: SharedCall(lambda: reasons_in(status())), READYZ: SharedCall(not_ready_reasons)}
+        self._probes = {
+            HEALTHZ: SharedCall(lambda: reasons_in(status())),
+            LIVEZ: SharedCall(not_live_reasons),
+            READYZ: SharedCall(not_ready_reasons),
+        }
         self._metrics = SharedCall(metrics)
         self._read = read
 

@@ -88,6 +88,14 @@ class Readiness(Component):
             return [NotReadyReason("not_a_member", "this node is not a member of a cluster yet")]
         return reasons_in(status) or _cannot_commit(status) or self._try_fresh_read() or self._try_database()
 
+    def not_live_reasons(self) -> list[NotReadyReason]:
+        """Return why this process should be restarted, or []. Monitor: takes it, and so blocks if the node hangs.
+
+        This involves neither another host nor the database, because a restart would repair neither.
+        """
+        with self._service.state.monitor:
+            return [NotReadyReason("node_failed", self._service.failure)] if self._service.failed.is_set() else []
+
     def _try_fresh_read(self) -> list[NotReadyReason]:
         refusal: Future[str] = Future()
         try:

@@ -45,6 +45,7 @@ logger = logging.getLogger("raftlog.node")
 
 TAKE_OVER_TIMEOUT = 15.0  # seconds that `raft run` waits for a process that is temporarily acting as the node
 EXIT_TIMEOUT = STOP_TIMEOUT + HOOK_TIMEOUT + 5  # seconds from the request to stop until the process exits in any case
+FAILED = 2  # exit code after a disk, the database or a thread has failed
 REMOVED = 3  # exit code of a node that was removed from its cluster
 
 
@@ -97,6 +98,7 @@ def _run(
         token=settings.metrics_token,
         status=node.status,
         not_ready_reasons=answers.not_ready_reasons,
+        not_live_reasons=node.readiness.not_live_reasons,
         metrics=lambda: answers.metrics({}),
         read=partial(node.service.read, settings.proposal_timeout),
     )
@@ -135,7 +137,7 @@ def _run(
             node.failure,
             extra=log_fields("node_stopped", node=settings.node_id, reason=node.failure),
         )
-        return 2
+        return FAILED
     if node.removed.is_set():
         keep_last_end(settings, "removed", "it was removed from the cluster")
         logger.warning(
@@ -260,4 +262,4 @@ def _exit_now(node: Node) -> None:
             extra=log_fields("threads_left", about=", ".join(thread.name for thread in threading.enumerate())),
         )
     finally:
-        os._exit(2 if node.failed.is_set() else REMOVED if node.removed.is_set() else 0)
+        os._exit(FAILED if node.failed.is_set() else REMOVED if node.removed.is_set() else 0)

@@ -24,6 +24,7 @@ def make(token="", problems=(), not_ready_reasons=list, read=None):
     parts = {
         "status": lambda: NodeStatus(problems=problems),
         "not_ready_reasons": not_ready_reasons,
+        "not_live_reasons": list,
         "metrics": lambda: "metrics",
     }
     return Probes(project, token=token, read=read, **parts)

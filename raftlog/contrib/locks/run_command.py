@@ -6,7 +6,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from types import FrameType
 from typing import Any, Final
@@ -73,6 +73,23 @@ def has_terminal() -> bool:
     return sys.stdin is not None and sys.stdin.isatty()
 
 
+def start_supervisor(
+    command: Sequence[str], pipe: int, grace: float, environment: Mapping[str, str], *, signals_children: bool
+) -> subprocess.Popen[bytes]:
+    """Start a command under supervisor.py, which takes over `pipe`. `grace` is the seconds from SIGTERM to SIGKILL."""
+    arguments = [str(pipe), str(grace), str(int(signals_children)), *command]
+    try:
+        return subprocess.Popen(
+            [sys.executable, "-I", "-S", supervisor.__file__, *arguments],
+            env=environment,
+            pass_fds=[pipe],
+            # In a terminal the kernel forwards Ctrl-C. Otherwise the caller does.
+            process_group=None if has_terminal() else 0,
+        )
+    finally:
+        os.close(pipe)
+
+
 def run_under(lease: Lease, command: Sequence[str], signals: Signals, *, say: Callable[[str], None]) -> int:
     """Run a command and return its exit code, 128 + N if signal N killed the command, or LOST if the lock was lost.
 
@@ -82,17 +99,9 @@ def run_under(lease: Lease, command: Sequence[str], signals: Signals, *, say: Ca
     read_end, write_end = os.pipe()
     os.set_blocking(write_end, False)
     environment = os.environ | {"RAFTLOG_FENCING_TOKEN": str(lease.token), "RAFTLOG_LOCK": lease.name}
-    has_group = not has_terminal()
     grace = min(lease.ttl * GRACE, LONGEST_GRACE)
     _tell(write_end, lease)
-    process = subprocess.Popen(
-        [sys.executable, "-I", "-S", supervisor.__file__, str(read_end), str(grace), str(int(has_group)), *command],
-        env=environment,
-        pass_fds=[read_end],
-        # In a terminal the kernel forwards Ctrl-C. Otherwise _take() does.
-        process_group=0 if has_group else None,
-    )
-    os.close(read_end)
+    process = start_supervisor(command, read_end, grace, environment, signals_children=not has_terminal())
     try:
         signals.target = process
         if signals.received:

@@ -5,6 +5,8 @@ pipe, the deadline until which the lock is guaranteed. If the parent is paused, 
 stops advancing, and the supervisor sends SIGTERM shortly before the deadline and SIGKILL at the deadline. The clock
 keeps running while the host sleeps.
 
+`raft run -- PROGRAM` uses the supervisor without a deadline, and closes the pipe if the node ends.
+
     supervisor.py PIPE GRACE GROUP COMMAND...
 
 The exit code is the command's, 128 + N if signal N killed the command, or LOST if the supervisor terminated the
@@ -22,7 +24,9 @@ from contextlib import suppress
 
 LOST = 76  # the command was terminated because the lock was lost
 NOT_STARTED = 127
-PASSED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+PASSED_ON = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+NO_DEADLINE = b"inf\n"  # a message from the parent
+LONGEST_WAIT = 3600.0  # seconds, because select() refuses an infinite timeout
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
@@ -128,7 +132,7 @@ def main(pipe: int, grace: float, group: bool, command: list[str]) -> int:
         signal.signal(number, lambda received, _: supervisor.pass_on(received))
     signal.pthread_sigmask(signal.SIG_UNBLOCK, PASSED_ON)
     while supervisor.child.poll() is None:
-        timeout = supervisor.check(deadline)
+        timeout = min(supervisor.check(deadline), LONGEST_WAIT)
         watched = [wake_read, pipe] if deadline.is_open else [wake_read]
         ready, _, _ = select.select(watched, [], [], max(timeout, 0.0))
         if wake_read in ready:

@@ -4,21 +4,33 @@ The node serves the project's ASGI_APPLICATION on the address that the node's pe
 Ctrl-C, and a leader transfers leadership before stopping. Run one node per host; other processes (gunicorn, Celery, the
 shell) send their writes through that node.
 
+With a program after `--`, one command runs a whole container. The program starts once the node is ready, and receives
+the signals. The node stops after the program has ended. If the node ends first, the program is terminated.
+
 examples:
   manage.py raft run                        use the RAFTLOG settings
   manage.py raft run --bind 0.0.0.0:8000    listen on all interfaces, overriding BIND and ADDRESS
+  manage.py raft run -- gunicorn shop.wsgi  also run the web server
 
 exit codes:
   0  stopped on request
   1  could not start; the message says what is wrong with the settings, data directory or database
   2  stopped because a disk, database or thread failed; the last lines of output say which
   3  removed from the cluster (to rejoin, empty the data directory, start the node and `raft add` it)
+With a program, the exit code is the program's, unless the node ends first. 127 means that the program could not be
+started, and 128 + N that signal N killed it or arrived before it had started.
 """
 
 from __future__ import annotations
 
+import argparse
 import dataclasses
 import logging
+import os
+import shutil
+import signal
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from django.apps import apps
@@ -34,6 +46,7 @@ from raftlog.admin.links import LinkedPages
 from raftlog.apply.failures import is_damage
 from raftlog.client.this_process import current_node
 from raftlog.conf import load_settings
+from raftlog.contrib.locks.supervisor import NOT_STARTED
 from raftlog.exceptions import (
     AddressInUse,
     DatabaseExchanged,
@@ -44,7 +57,9 @@ from raftlog.exceptions import (
     LogLost,
     RaftlogError,
 )
+from raftlog.management.node_and_program import run_with_program
 from raftlog.management.output import Output, in_plain_text, render_condition
+from raftlog.node.node import Node
 from raftlog.node.run import keep_last_end, run_node
 from raftlog.operations.backup.elsewhere import find_member
 from raftlog.operations.status.conditions import describe_condition
@@ -72,9 +87,15 @@ FRESH_READS = True  # this subcommand serves the project's ASGI application
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--bind", metavar="HOST:PORT", help="where to listen, instead of BIND or ADDRESS")
+    parser.add_argument(
+        "program", nargs=argparse.REMAINDER, metavar="-- PROGRAM", help="a program to run once the node is ready"
+    )
 
 
 def run(options: dict[str, Any], output: Output) -> int:
+    if os.getpid() == 1:  # the kernel discards a signal for which a container's first process has no handler
+        signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
+    program = program_of(options)
     # Skip the database checks, because the node creates the database or waits until it is available.
     BaseCommand().check(databases=[])
     settings = load_settings()
@@ -83,6 +104,25 @@ def run(options: dict[str, Any], output: Output) -> int:
             settings = dataclasses.replace(settings, bind=conf.parse_bind(options["bind"]))
         except ValueError as error:
             raise CommandError(f"--bind {options['bind']}: {error}. Use HOST:PORT.") from error
+    if program:
+        return run_with_program(partial(serve, settings, output), program, lambda text: output.note(f"raft run: {text}"))
+    return serve(settings, output, lambda node: None)
+
+
+def program_of(options: dict[str, Any]) -> list[str]:
+    """Return the program and its arguments, or []. A missing program is refused before the node changes anything."""
+    words: list[str] = options["program"]
+    if words == ["--"]:
+        raise CommandError("No program follows `--`. Name one, or remove `--` to run only the node.")
+    program = words[1:] if words[:1] == ["--"] else words
+    if program and shutil.which(program[0]) is None:
+        message = f"{program[0]!r} is not an executable program. Check its name, its mode, and PATH."
+        raise CommandError(message, returncode=NOT_STARTED)
+    return program
+
+
+def serve(settings: conf.Settings, output: Output, on_listening: Callable[[Node], None]) -> int:
+    """Run the node in this process, and return its exit code."""
 
     def on_ready(*_: object) -> None:
         host, port = settings.bind
@@ -93,10 +133,13 @@ def run(options: dict[str, Any], output: Output) -> int:
             for problem in conf.short_django_secrets():  # with several hosts, load_settings() has refused them
                 output.line(str(problem), style="yellow")
         node = current_node()
-        if node is not None and not node.service.state.raft.configuration.servers:
+        if node is None:
+            return
+        if not node.service.state.raft.configuration.servers:
             members = " or ".join(settings.members)
             waits = describe_condition("waits_to_be_added", settings.node_id, address=settings.address, member=members)
             output.show(render_condition(waits))
+        on_listening(node)
 
     try:
         pages = LinkedPages(settings)

@@ -41,7 +41,7 @@ class ForkServer:
     """
 
     def __init__(self, main: Callable[[list[int]], None]) -> None:
-        _close_database_connections()
+        close_database_connections()
         self._workers: set[int] = set()
         self._socket, theirs = socket.socketpair()
         forks.in_child(self._socket.close)  # so that no other process hides the node's end
@@ -100,7 +100,7 @@ class ForkServer:
         raise NodeUnavailable(f"process {self._pid}, which starts command workers, has ended")
 
 
-def _close_database_connections() -> None:
+def close_database_connections() -> None:
     """Two processes must not share one, and a pool's threads would not survive the fork."""
     for connection in connections.all(initialized_only=True):
         connection.close()
@@ -109,7 +109,7 @@ def _close_database_connections() -> None:
 
 
 def _fork(main: Callable[[], None]) -> int:
-    _flush()
+    flush_output()
     pid = os.fork()
     if not pid:
         _run_and_exit(main)
@@ -125,11 +125,11 @@ def _run_and_exit(main: Callable[[], None]) -> NoReturn:
     except BaseException:  # noqa: BLE001
         traceback.print_exc()
     finally:
-        _flush()
+        flush_output()
         os._exit(code)
 
 
-def _flush() -> None:
+def flush_output() -> None:
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(Exception):
             stream.flush()

@@ -3,8 +3,9 @@
 from typing import Final
 
 HEALTHZ: Final = "/raft/healthz"
+LIVEZ: Final = "/raft/livez"
 READYZ: Final = "/raft/readyz"
 METRICS: Final = "/raft/metrics"
 FRESH: Final = "/raft/fresh"
-PATHS: Final = (HEALTHZ, READYZ, METRICS, FRESH)
+PATHS: Final = (HEALTHZ, LIVEZ, READYZ, METRICS, FRESH)
 DASHBOARD: Final = "/raft/page/"  # admin/links.py
