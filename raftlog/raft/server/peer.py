@@ -8,6 +8,7 @@ would block, because the socket buffer is full or entries must be read from disk
 from __future__ import annotations
 
 import logging
+import socket
 from collections.abc import Callable
 from functools import partial
 from math import inf
@@ -183,13 +184,7 @@ class Peer:
             reason = f"{type(error).__name__}: {error}"
             if reason not in self._logged:
                 self._logged.add(reason)
-                logger.info(
-                    "%s cannot connect to %s: %s",
-                    state.raft.node_id,
-                    self.peer,
-                    reason,
-                    extra=log_fields("peer_unreachable", node=state.raft.node_id, peer=self.peer, reason=reason),
-                )
+                self._log_failure(error, reason)
             self.last_error = reason
             return False
         with state.monitor:
@@ -206,6 +201,22 @@ class Peer:
         )
         run(deferred)
         return True
+
+    def _log_failure(self, error: Exception, reason: str) -> None:
+        """A peer that is down is routine, but a name that does not resolve can keep a new cluster from ever forming."""
+        node_id = self._state.raft.node_id
+        if isinstance(error, socket.gaierror):
+            logger.warning(
+                "%s cannot connect to %s: %s. Unless that host is just starting, check its address and your DNS. On "
+                "Kubernetes, set publishNotReadyAddresses in the headless Service and podManagementPolicy: Parallel",
+                node_id,
+                self.peer,
+                error.strerror,
+                extra=log_fields("peer_unresolved", node=node_id, peer=self.peer, reason=reason),
+            )
+        else:
+            fields = log_fields("peer_unreachable", node=node_id, peer=self.peer, reason=reason)
+            logger.info("%s cannot connect to %s: %s", node_id, self.peer, reason, extra=fields)
 
     def _receive(self, set_status: SetStatus) -> str:
         """Dispatch responses until the connection ends, and return the reason. Monitor: takes it."""
