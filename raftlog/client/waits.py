@@ -24,6 +24,7 @@ from raftlog.apply.metadata.sessions import this_program
 from raftlog.client import in_flight
 from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
+from raftlog.utils.pid_namespace import pid_namespace
 
 logger = logging.getLogger("raftlog.waits")
 
@@ -79,6 +80,7 @@ class ProcessReport(msgspec.Struct):
     retries: dict[str, int]
     has_read_feed: bool = False
     forwarded_queries: int = 0
+    pid_namespace: int = 0  # processes in two containers can have the same `program`
 
 
 # The ID of a wait -> what it really waits for, and why.
@@ -256,7 +258,14 @@ class Reporter:
         if slow or durations or conflicts or retries or forwarded or has_read_feed:
             activities = [*slow, *_drain(self._ended)]
             report = ProcessReport(
-                this_program(), activities, durations, {**conflicts}, {**retries}, has_read_feed, forwarded
+                this_program(),
+                activities,
+                durations,
+                {**conflicts},
+                {**retries},
+                has_read_feed,
+                forwarded,
+                pid_namespace(),
             )
             for wait_id, cause in self.send(report).items():
                 if (wait := self.current.get(wait_id)) is not None:

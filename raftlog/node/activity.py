@@ -52,9 +52,9 @@ class ActivityMonitor(Component):
         self.conflicts: Counter[str] = Counter()  # by table
         self.retries: Counter[str] = Counter()
         self.forwarded_queries = 0
-        # By program: when the program last reported, its activities that are not over, and the causes found for those
-        # activities.
-        self._processes: dict[str, tuple[float, list[Activity], Causes]] = {}
+        # By program and PID namespace: when the process last reported, its activities that are not over, and the causes
+        # found for those activities.
+        self._processes: dict[tuple[str, int], tuple[float, list[Activity], Causes]] = {}
         self._recent: list[Activity] = []  # the slowest waits that are over
         # The thread keeps its connection while there are slow waits. A new one for each check would add to an overload.
         self._is_connected = False
@@ -83,12 +83,13 @@ class ActivityMonitor(Component):
             self.forwarded_queries += report.forwarded_queries
             if ended := [each for each in activities if each.is_over]:
                 self._recent = sorted([*self._recent_waits(), *ended], key=lambda each: -each.seconds)[:MAX_RECENT]
-            known = self._processes.pop(report.program, (0.0, [], {}))[2]
+            process = (report.program, report.pid_namespace)
+            known = self._processes.pop(process, (0.0, [], {}))[2]
             causes = {each.id: (event or each.event, delay) for each in current if each.event and delay}
             causes |= {each.id: known[each.id] for each in current if each.id in known}
             causes |= {each.id: (each.event, each.reason) for each in current if each.event and each.reason}
             if current:
-                self._processes[report.program] = (clock.monotonic(), current, causes)
+                self._processes[process] = (clock.monotonic(), current, causes)
                 self.wake()
             return dict(causes)
 

@@ -36,6 +36,15 @@ def test_a_holder_that_was_never_seen_is_described():
     assert cause_after(COMMITTING, HOLDER) == HOLDER
 
 
+def test_processes_with_the_same_pid_in_two_containers_are_both_listed():
+    monitor = ActivityMonitor(MagicMock(), MagicMock(), "default")
+    monitor._delay = lambda: (None, "")
+    for namespace in (1, 2):
+        waits = [Activity(WaitEvent.LOCK, "celery", 1.0, id=1)]
+        monitor.receive({"report": ProcessReport("celery (process 1)", waits, {}, {}, {}, pid_namespace=namespace)})
+    assert len(monitor._current()) == 2
+
+
 @pytest.mark.parametrize("has_read_feed", [False, True])
 def test_a_node_applies_entries_at_once_while_a_process_reads_the_change_feed(has_read_feed):
     service = MagicMock()

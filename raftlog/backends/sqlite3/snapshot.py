@@ -138,7 +138,7 @@ def replace(
 
 def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool) -> Position:
     """Restore into a scratch file, check its tables and indexes, and remove the file. Raises SnapshotError, OSError."""
-    scratch = _beside(_database_name(alias), path, f"scratch-{os.getpid()}")
+    scratch = _beside(_database_name(alias), path, f"scratch-{os.urandom(4).hex()}")  # containers repeat PIDs
     with (
         _as_snapshot_errors(f"the snapshot {path} cannot be restored on this host"),
         _staged(alias, path, scratch, on_progress),

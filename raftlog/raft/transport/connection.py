@@ -5,21 +5,27 @@ from __future__ import annotations
 import os
 import socket
 import ssl
-import struct
 from collections.abc import Callable
-from typing import Final, TypeAlias, TypeVar
+from typing import TypeAlias, TypeVar
 
 from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
 from raftlog.raft.server.lease_page import LeasePage
+from raftlog.raft.transport.client_process import open_own_threads
 from raftlog.raft.transport.framing import WebSocketClient
 from raftlog.raft.transport.handshake import ClientHandshake, RemoteHello
 from raftlog.raft.transport.message_socket import SEND_TIMEOUT, MessageSocket
-from raftlog.raft.transport.streams import RECEIVE_BYTES, Target, TlsWire, block_by_slices, connect_socket
+from raftlog.raft.transport.streams import (
+    RECEIVE_BYTES,
+    Target,
+    TlsWire,
+    block_by_slices,
+    connect_socket,
+    receive_with_descriptors,
+)
 from raftlog.utils import clock
 
 T = TypeVar("T")
 ClientTls: TypeAlias = Callable[[], ssl.SSLContext]
-_DESCRIPTOR: Final = struct.Struct("i")
 
 
 class Connection(MessageSocket[T]):
@@ -36,6 +42,7 @@ class Connection(MessageSocket[T]):
         self._client_tls = client_tls
         # A node on this host passes the page with its first answer (rule: read leases).
         self.lease_page: LeasePage | None = None
+        self._must_pass_threads = self._target.scheme == "unix"  # see client_process.py
 
     def open(self, timeout: float) -> RemoteHello:
         """Connect and authenticate. On failure, close the connection and raise TransportError or OSError."""
@@ -65,18 +72,28 @@ class Connection(MessageSocket[T]):
             self.release()
             raise
 
+    def _send_bytes(self, sock: socket.socket, data: bytes, flags: int) -> int:
+        if not self._must_pass_threads or self._session is None:  # only an authenticated node gets the descriptor
+            return super()._send_bytes(sock, data, flags)
+        descriptor = self.descriptor_to_pass = open_own_threads()
+        try:
+            sent = super()._send_bytes(sock, data, flags)
+        finally:
+            if descriptor >= 0:
+                os.close(descriptor)
+        self._must_pass_threads = False
+        return sent
+
     def _receive_bytes(self, sock: socket.socket) -> bytes:
         if self.lease_page is not None or self._target.scheme != "unix":
             return sock.recv(RECEIVE_BYTES)
-        space, flags = socket.CMSG_SPACE(_DESCRIPTOR.size), getattr(socket, "MSG_CMSG_CLOEXEC", 0)
-        data, ancillary, _, _ = sock.recvmsg(RECEIVE_BYTES, space, flags)
-        for _, _, descriptors in ancillary:
-            for (descriptor,) in _DESCRIPTOR.iter_unpack(descriptors):
-                try:
-                    if self._session is not None:  # otherwise the sender has not proved that it is the node
-                        self.lease_page = LeasePage(descriptor)
-                finally:
-                    os.close(descriptor)
+        data, descriptors = receive_with_descriptors(sock)
+        for descriptor in descriptors:
+            try:
+                if self._session is not None:  # otherwise the sender has not proved that it is the node
+                    self.lease_page = LeasePage(descriptor)
+            finally:
+                os.close(descriptor)
         return data
 
     def _upgrade(self, tls: TlsWire | None, deadline: float, timeout_message: str) -> None:

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from functools import partial
-from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -16,7 +14,8 @@ import msgspec
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.coordinator.messages import KeyRequest, WriteLockClaim
 from raftlog.raft.server.consensus_state import ConsensusState
-from raftlog.raft.transport.service import DeferredRequest
+from raftlog.raft.transport.client_process import ClientProcess
+from raftlog.raft.transport.service import ClientService, DeferredRequest
 
 Done = Callable[[Any], None]
 
@@ -45,7 +44,8 @@ class LeaderRequests:
         with self._lock:
             open_claims = self._state.coordinator.claims.open
             self._keys[client] = {claim.key, *(key for key in self._keys.get(client, ()) if key in open_claims)}
-        self._state.claim_write_lock(claim, done, partial(is_running, getattr(client, "pid", 0)))
+        process = client.process if isinstance(client, ClientService) else ClientProcess()
+        self._state.claim_write_lock(claim, done, process.is_running)
 
     def release(self, client: object, arguments: dict[str, Any], done: Done) -> None:
         self._state.release_write_lock(bytes(arguments["key"]))
@@ -62,15 +62,3 @@ class LeaderRequests:
             keys = self._keys.pop(client, set()).difference(*self._keys.values())  # the process may have reconnected
         for key in keys:
             self._state.release_write_lock(key)
-
-
-def is_running(pid: int) -> bool:
-    """Return whether a thread of the process is computing. Always False on systems without /proc.
-
-    A long call that keeps the GIL, or that does not yield to gevent, stops a healthy process from renewing its lock.
-    """
-    try:
-        stats = [path.read_text() for path in Path(f"/proc/{pid}/task").glob("*/stat")]
-    except OSError:
-        return False
-    return any(stat.rpartition(")")[2].split()[0] == "R" for stat in stats)

@@ -11,7 +11,6 @@ import logging
 import os
 import socket
 import stat
-import struct
 import threading
 from collections.abc import Callable
 from contextlib import suppress
@@ -21,11 +20,12 @@ from typing import Final
 from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
 from raftlog.raft.server.threads import SetStatus
 from raftlog.raft.transport.client_messages import ClientMessage
+from raftlog.raft.transport.client_process import ClientProcess
 from raftlog.raft.transport.close_codes import GOING_AWAY, INTERNAL_ERROR
 from raftlog.raft.transport.handshake import CLIENT
 from raftlog.raft.transport.message_socket import MessageSocket
 from raftlog.raft.transport.service import ClientService, Inbound, Refusal
-from raftlog.raft.transport.streams import block_by_slices
+from raftlog.raft.transport.streams import block_by_slices, receive_with_descriptors
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -77,16 +77,32 @@ class LocalServer:
                 listener.shutdown(socket.SHUT_RDWR)  # wakes accept()
 
 
+class _ClientSocket(MessageSocket[ClientMessage]):
+    """Gives `process` the file descriptor that comes with the first bytes after the handshake."""
+
+    def __init__(self, sock: socket.socket, process: ClientProcess) -> None:
+        super().__init__(sock, SEND_TIMEOUT)
+        self._process = process
+        self._expects_descriptor = True
+
+    def _receive_bytes(self, sock: socket.socket) -> bytes:
+        if not self._expects_descriptor or self._session is None:
+            return super()._receive_bytes(sock)
+        data, descriptors = receive_with_descriptors(sock)
+        self._expects_descriptor = False
+        for descriptor in descriptors:
+            self._process.watch(descriptor)
+        return data
+
+
 class LocalConnection:
     """The connection of one application process."""
 
     def __init__(self, inbound: Inbound, sock: socket.socket) -> None:
         block_by_slices(sock)
         self._inbound = inbound
-        self._socket: MessageSocket[ClientMessage] = MessageSocket(sock, SEND_TIMEOUT)
         self.service = ClientService(inbound, REMOTE, self._flush, self._refuse)
-        with suppress(AttributeError, OSError):  # only Linux has SO_PEERCRED
-            self.service.pid = struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
+        self._socket = _ClientSocket(sock, self.service.process)
 
     def open(self, lease_descriptor: int) -> None:
         """Authenticate the client and start its service thread."""

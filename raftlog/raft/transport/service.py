@@ -32,6 +32,7 @@ from raftlog.raft.transport.client_messages import (
     RequestAnswer,
     WatchHooks,
 )
+from raftlog.raft.transport.client_process import ClientProcess
 from raftlog.raft.transport.close_codes import BAD_FRAME, OVERLOADED
 from raftlog.raft.transport.frames import PEER_CODEC, Codec
 from raftlog.raft.transport.handshake import HANDSHAKE_TIMEOUT, PEER, Identity, RemoteHello, ServerHandshake
@@ -159,7 +160,7 @@ class ClientService(Outbox):
         super().__init__(2 * (inbound.max_waiting_proposals + MAX_REQUESTS), flush, refuse)
         self.inbound = inbound
         self._name = name
-        self.pid = 0  # the client's process, if it is on this host
+        self.process = ClientProcess()  # local.py tells it what to watch
         self._proposals = self._requests = 0  # received; only the service thread changes these
         self._proposals_ended = self._requests_ended = 0  # answered; only take() changes these
 
@@ -192,6 +193,7 @@ class ClientService(Outbox):
 
     def close(self) -> None:
         super().close()
+        self.process.close()
         self.inbound.report(self.inbound.client_gone, self)
 
     def _admit(self, message: Propose) -> list[Proposal]:

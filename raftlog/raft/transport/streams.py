@@ -22,6 +22,7 @@ RECEIVE_BYTES: Final = 64 * 1024
 # A blocked socket call returns after this many seconds, so that its thread can check deadlines.
 SLICE: Final = 0.5
 SLICE_ENDED: Final = (BlockingIOError, TimeoutError)
+_DESCRIPTOR: Final = struct.Struct("i")
 
 
 @dataclass(frozen=True)
@@ -55,7 +56,10 @@ class Target:
         """Return (family, address) pairs in the order to try them. Raises OSError if the name does not resolve."""
         if self.scheme == "unix":
             return [(socket.AF_UNIX, self.path)]
-        found = socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)
+        try:
+            found = socket.getaddrinfo(self.host, self.port, type=socket.SOCK_STREAM)
+        except socket.gaierror as error:
+            raise socket.gaierror(error.errno, f"the name {self.host} does not resolve ({error.strerror})") from None
         return [(family, address) for family, _, _, _, address in found]
 
 
@@ -117,6 +121,13 @@ def connect_socket(sock: socket.socket, address: object, deadline: float) -> Non
     if sock.family != socket.AF_UNIX:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     sock.connect(address)  # type: ignore[arg-type]
+
+
+def receive_with_descriptors(sock: socket.socket) -> tuple[bytes, list[int]]:
+    """Read from a Unix socket once. The caller must close the file descriptors that came with the bytes."""
+    space, flags = socket.CMSG_SPACE(_DESCRIPTOR.size), getattr(socket, "MSG_CMSG_CLOEXEC", 0)
+    data, ancillary, _, _ = sock.recvmsg(RECEIVE_BYTES, space, flags)
+    return data, [descriptor for _, _, packed in ancillary for (descriptor,) in _DESCRIPTOR.iter_unpack(packed)]
 
 
 def block_by_slices(sock: socket.socket) -> None:

@@ -1,9 +1,5 @@
 """The write locks of application processes end with their connections."""
 
-import os
-import signal
-import subprocess
-import sys
 from unittest.mock import Mock
 
 import msgspec
@@ -12,10 +8,9 @@ import pytest
 from raftlog.exceptions import FrameRefused
 from raftlog.raft.coordinator.messages import WriteLockClaim
 from raftlog.raft.transport.client_messages import Request
-from raftlog.raft.transport.leader_requests import LeaderRequests, is_running
+from raftlog.raft.transport.leader_requests import LeaderRequests
 from raftlog.raft.transport.service import MAX_REQUESTS, ClientService, Inbound
 from tests.raft.transport.conftest import identity
-from tests.waiting import wait_until
 
 ONE, TWO = b"k" * 24, b"l" * 24
 
@@ -68,15 +63,3 @@ def test_a_client_at_its_limit_of_requests_can_renew_and_release_a_write_lock(st
     assert [answer.error for answer in answers] == ["Overloaded", ""]
     with pytest.raises(FrameRefused, match="requests are pending"):  # their unread answers are limited all the same
         service.serve(requests[-2:] * MAX_REQUESTS)
-
-
-@pytest.mark.skipif(not os.path.exists("/proc/self/task"), reason="this system has no /proc")
-def test_a_process_that_computes_is_running_and_a_stopped_or_dead_one_is_not():
-    with subprocess.Popen([sys.executable, "-S", "-c", "while True: pass"]) as process:
-        try:
-            wait_until(lambda: is_running(process.pid))
-            process.send_signal(signal.SIGSTOP)
-            wait_until(lambda: not is_running(process.pid))
-        finally:
-            process.kill()
-    assert not is_running(process.pid)

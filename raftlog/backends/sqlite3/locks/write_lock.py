@@ -23,13 +23,14 @@ from raftlog.client.waits import Wait, WaitEvent, owner
 from raftlog.raft.log.access import open_beside
 from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
+from raftlog.utils.pid_namespace import pid_namespace
 
 logger = logging.getLogger("raftlog.apply")
 
 FIRST_POLL: Final = 0.0001  # seconds between attempts to take a lock, doubled up to LAST_POLL
 LAST_POLL: Final = 0.004
 LONG_WAIT: Final = 2.0  # seconds; the node reports a problem if the state machine waits longer
-_PID_WIDTH: Final = 20
+_NUMBER_WIDTH: Final = 20
 _MAX_DESCRIPTION_BYTES: Final = 400
 
 # Name of an in-memory database -> its lock. The dict is changed by a single setdefault(), which is atomic.
@@ -87,8 +88,8 @@ class WriteLock:
         return True
 
     def _write_holder(self) -> None:
-        """Write two lines into the lock file: the PID in a field of fixed width, and a description of the process."""
-        text = f"{os.getpid():<{_PID_WIDTH}}\n{owner()}\n"
+        """Write two lines into the lock file: the PID and its namespace at fixed widths, and a description."""
+        text = f"{os.getpid():<{_NUMBER_WIDTH}}{pid_namespace():<{_NUMBER_WIDTH}}\n{owner()}\n"
         os.pwrite(self._write_lock.open(), text.encode(errors="replace"), 0)
 
     def take_if_free(self) -> bool:
@@ -145,12 +146,15 @@ class WriteLock:
 
         That process may have released the lock since.
         """
-        text = os.pread(self._write_lock.open(), _PID_WIDTH, 0).strip()
+        return self._read_number(0)
+
+    def _read_number(self, offset: int) -> int:
+        text = os.pread(self._write_lock.open(), _NUMBER_WIDTH, offset).strip()
         return int(text) if text.isdigit() else 0
 
     def _describe_holder(self) -> str:
         try:
-            rest = os.pread(self._write_lock.open(), _MAX_DESCRIPTION_BYTES, _PID_WIDTH + 1)
+            rest = os.pread(self._write_lock.open(), _MAX_DESCRIPTION_BYTES, 2 * _NUMBER_WIDTH + 1)
         except OSError:  # the connection has been closed meanwhile
             return ""
         holder = rest.partition(b"\n")[0].decode(errors="replace")
@@ -163,8 +167,11 @@ class WriteLock:
         if not since or waited < LONG_WAIT:
             return ""
         pid = self.holder_pid()
-        stopped = f"it is stopped: kill -CONT {pid} resumes it, kill -9 {pid} frees the write lock"
-        advice = stopped if is_stopped(pid) else "if its transaction does not end, restart that process"
+        advice = "if its transaction does not end, restart that process"
+        if pid and self._read_number(_NUMBER_WIDTH) != pid_namespace():  # here, the PID would be another process's
+            advice = f"{self._describe_holder()} from another container; {advice}"
+        elif is_stopped(pid):
+            advice = f"it is stopped: kill -CONT {pid} resumes it, kill -9 {pid} frees the write lock"
         return (
             f"the write lock of this host has been held by process {pid} for {waited:.0f} s, which blocks apply "
             f"({advice})"

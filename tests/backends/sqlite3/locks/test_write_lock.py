@@ -87,6 +87,19 @@ def test_the_write_lock_passes_between_processes(tmp_path):
     mine.close()
 
 
+@pytest.mark.parametrize("is_same_container", [True, False])
+def test_a_pid_from_another_container_is_not_offered_for_kill(tmp_path, monkeypatch, is_same_container):
+    lock = WriteLock(str(tmp_path / "db.sqlite3"), in_memory=False)
+    lock.take()
+    lock.waiting_since = -60.0
+    monkeypatch.setattr(f"{WriteLock.__module__}.is_stopped", lambda pid: True)
+    if not is_same_container:
+        monkeypatch.setattr(f"{WriteLock.__module__}.pid_namespace", lambda: 1)
+    reason = lock.waits_for()
+    lock.close()
+    assert ("kill -9" in reason, "another container" in reason) == (is_same_container, not is_same_container)
+
+
 WRITER = """
 import sys
 from raftlog.backends.sqlite3.locks.write_lock import WriteLock
