@@ -32,6 +32,7 @@ __all__ = [
     "aoutcome",
     "changes",
     "command",
+    "delay_shutdown",
     "follow_changes",
     "history",
     "idempotent",
@@ -47,6 +48,7 @@ __all__ = [
 if TYPE_CHECKING:
     from raftlog import exceptions as exceptions
     from raftlog.client.actor import Actor, actor
+    from raftlog.client.open_work import delay_shutdown
     from raftlog.client.reads import linearizable, max_staleness
     from raftlog.client.retry import retry_on_conflict
     from raftlog.commands.context import CommandContext
@@ -82,6 +84,7 @@ else:
 # Where each name is defined. Those that are not listed come from raftlog.exceptions.
 _EXPORTS = {
     "client.actor": ("Actor", "actor"),
+    "client.open_work": ("delay_shutdown",),
     "client.reads": ("linearizable", "max_staleness"),
     "client.retry": ("retry_on_conflict",),
     "commands.context": ("CommandContext",),

@@ -15,6 +15,7 @@ from raftlog.apply.transactions.write_set import Upkeep, WriteSet, encode_write_
 from raftlog.client import effects, freshness
 from raftlog.client.actor import current_actor
 from raftlog.client.freshness import Freshness, ReadTables
+from raftlog.client.open_work import OpenWork
 from raftlog.client.rejections import conflict, too_large
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.waits import count_conflict
@@ -56,6 +57,7 @@ class BaseTransaction(ABC):
         # Why the state is DEAD, or None in any other state.
         self._fatal_error: Exception | None = None
         self._upkeep: list[Callable[[], None]] = []  # see when_committed(); _abandon() clears this
+        self._open_work: OpenWork | None = None
 
     @abstractmethod
     def internal(self) -> AbstractContextManager[None]:
@@ -65,6 +67,17 @@ class BaseTransaction(ABC):
     def in_autocommit(self) -> bool:
         """Whether the next statement runs outside a transaction."""
         return self.state is State.IDLE and not self.manual
+
+    # A node that is asked to stop waits for an application's transaction (rule: graceful shutdown)
+
+    def _delay_shutdown(self) -> None:
+        if self._open_work is None and not self.log.is_inline:
+            self._open_work = OpenWork()
+
+    def _allow_shutdown(self) -> None:
+        work, self._open_work = self._open_work, None
+        if work is not None:
+            work.end()
 
     # Fresh reads
 

@@ -1,4 +1,4 @@
-"""Tracks requests, so that `raft drain` can wait for them.
+"""Tracks requests, so that `raft drain` and a stopping node can wait for them.
 
 Each request holds a shared lock on a file in the data directory. The lock belongs to the request's thread, under ASGI
 as well as WSGI, so the lock also ends with that thread or process if Django never reports the end of the request.
@@ -6,9 +6,6 @@ as well as WSGI, so the lock also ends with that thread or process if Django nev
 
 from __future__ import annotations
 
-import fcntl
-import functools
-import os
 import threading
 from pathlib import Path
 from typing import Any
@@ -19,29 +16,23 @@ from django.core.signals import request_finished, request_started
 from django.urls import get_urlconf
 
 from raftlog.client import open_requests
+from raftlog.client.open_work import OpenWork, is_locked, own_data_dir
 from raftlog.client.request_name import NO_PATTERN, request_name
-from raftlog.conf import load_settings
-from raftlog.raft.log.markers import DRAINED, END_STREAMS, REQUESTS, is_marked
+from raftlog.raft.log.markers import DRAINED, END_STREAMS, REQUESTS, STOPPING, is_marked
 
 _this_thread = threading.local()
 
 
 class _Request:
-    """Holds the shared lock if it can be had at once, because a request must never wait or fail for the lock."""
-
-    __slots__ = ("__weakref__", "_descriptor", "_method", "_name", "_path_info", "_urlconf")
+    __slots__ = ("__weakref__", "_method", "_name", "_path_info", "_urlconf", "_work")
 
     def __init__(self, method: str, path_info: str) -> None:
         self._method, self._path_info = method, path_info
         self._name = ""  # found when it is first needed, because most requests are never named
         self._urlconf: Any = None
-        self._descriptor = -1
-        try:
-            self._descriptor = os.open(_path(), os.O_RDONLY)
-            fcntl.flock(self._descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            open_requests.of_this_process.add(self, _path().parent)
-        except (OSError, ImproperlyConfigured):
-            pass
+        self._work = OpenWork(REQUESTS)
+        if self._work.is_shown:
+            open_requests.of_this_process.add(self, own_data_dir())
 
     def __str__(self) -> str:
         if not self._name or self._name.endswith(NO_PATTERN):  # Django may have loaded the patterns since
@@ -54,24 +45,13 @@ class _Request:
             self._urlconf, self._name = urlconf, ""
 
     def unlock(self) -> None:
-        """Closing the file is not enough if the view has forked, because the child shares the lock."""
-        if self._descriptor >= 0:
-            fcntl.flock(self._descriptor, fcntl.LOCK_UN)
-            open_requests.of_this_process.discard(self)
-
-    def __del__(self, close: Any = os.close) -> None:
-        if self._descriptor >= 0:
-            close(self._descriptor)
+        self._work.end()
+        open_requests.of_this_process.discard(self)
 
 
 def track_requests() -> None:
     request_started.connect(_begin)
     request_finished.connect(_end)
-
-
-@functools.cache
-def _path() -> Path:
-    return load_settings().data_dir.absolute() / REQUESTS
 
 
 def _begin(environ: Any = None, scope: Any = None, **_: Any) -> None:
@@ -103,18 +83,15 @@ def has_requests(data_dir: Path) -> bool:
     """Return whether a process is serving a request at this moment. Raises OSError."""
     try:
         with (data_dir / REQUESTS).open("rb") as file:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            return is_locked(file.fileno())
     except FileNotFoundError:
         return False
-    except BlockingIOError:
-        return True
-    return False
 
 
 def must_end_streams() -> bool:
-    """Return whether `raft drain` is waiting for this host's streams of server-sent events to end."""
+    """Return whether `raft drain` or a stopping node is waiting for the streams of server-sent events to end."""
     try:
-        data_dir = _path().parent
+        data_dir = own_data_dir()
     except ImproperlyConfigured:
         return False
-    return is_marked(data_dir, END_STREAMS) and is_marked(data_dir, DRAINED)
+    return is_marked(data_dir, STOPPING) or (is_marked(data_dir, END_STREAMS) and is_marked(data_dir, DRAINED))

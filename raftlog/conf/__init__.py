@@ -135,6 +135,8 @@ class Settings:
     max_uncommitted_bytes: int = _option(128 * MIB, MIB, 4096 * MIB, "bytes")
     # How long a read, a commit or a command waits for the node, a leader and the outcome.
     proposal_timeout: float = _option(10.0, 0.01, 86_400, "seconds")
+    # How long a node that is asked to stop waits for the open requests, transactions and locks of its host.
+    shutdown_timeout: float = _option(20.0, 0, 86_400, "seconds")
     # Whether queries may rely on read leases instead of messages. They need a clock that only Linux has.
     leases: bool = _option(sys.platform == "linux")
     # How old reads may be. 0: fresh reads. inf: this host's database as it is, even without a node or a leader.

@@ -76,7 +76,8 @@ class _ParentWatch(threading.Thread):
                 self._parent.sendall(READY)
                 wait([self._parent])  # the parent sends nothing, so this waits for the end of the connection
         finally:
-            os.kill(os.getpid(), signal.SIGTERM)
+            if not self._node.readiness.is_stopping:
+                os.kill(os.getpid(), signal.SIGTERM)
 
     def _wait_until_ready(self) -> bool:
         node, report_at = self._node, clock.monotonic() + FIRST_REPORT
@@ -85,7 +86,7 @@ class _ParentWatch(threading.Thread):
             if clock.monotonic() >= report_at:
                 self._say(f"{self._program} starts once the node is ready: {'; '.join(each.text for each in reasons)}")
                 report_at = clock.monotonic() + REPORT_INTERVAL
-            if wait([self._parent], POLL_INTERVAL):
+            if wait([self._parent], POLL_INTERVAL) or node.readiness.is_stopping:
                 return False
         return True
 

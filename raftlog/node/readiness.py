@@ -15,7 +15,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.status.diagnosis import name_of
 from raftlog.operations.status.report import NodeStatus
-from raftlog.raft.log.markers import DRAINED, REQUESTS, is_marked, mark
+from raftlog.raft.log.markers import DRAINED, OPEN_WORK, REQUESTS, STOPPING, is_marked, mark
 from raftlog.raft.server.component import Component, request
 from raftlog.raft.server.server import RaftServer
 from raftlog.utils.log_fields import log_fields
@@ -56,9 +56,13 @@ class Readiness(Component):
         super().__init__(settings.node_id, service.died)
         self._settings = settings
         self._service = service
+        self.is_stopping = False  # `raft run` sets this when it is asked to stop
 
     def start(self) -> None:
         mark(self._settings.data_dir, REQUESTS)
+        mark(self._settings.data_dir, OPEN_WORK)
+        with contextlib.suppress(OSError):
+            (self._settings.data_dir / STOPPING).unlink()  # of a node that was killed while it waited
         self.follow_marker({})
 
     def status(self) -> dict[str, Any]:
@@ -82,6 +86,8 @@ class Readiness(Component):
         fallen behind. This therefore does what a request does: the method waits for a fresh read and queries the
         database.
         """
+        if self.is_stopping:
+            return [NotReadyReason("stopping", "this node is stopping")]
         if status.drained:
             return [NotReadyReason("drained", "this host is drained")]
         if self._node_id not in status.members:

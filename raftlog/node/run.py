@@ -24,6 +24,7 @@ from raftlog.node.node import HOOK_TIMEOUT, Node
 from raftlog.node.optional_imports import preload_for_daphne
 from raftlog.node.probes import Probes
 from raftlog.node.requests import NodeRequests
+from raftlog.node.shutdown import GracefulShutdown
 from raftlog.node.worker.process import ProcessWorker
 from raftlog.operations.ask import is_listening, made_certificates, make_own_certificates
 from raftlog.raft.log.access import share_socket
@@ -44,7 +45,9 @@ from raftlog.utils.log_fields import log_fields
 logger = logging.getLogger("raftlog.node")
 
 TAKE_OVER_TIMEOUT = 15.0  # seconds that `raft run` waits for a process that is temporarily acting as the node
-EXIT_TIMEOUT = STOP_TIMEOUT + HOOK_TIMEOUT + 5  # seconds from the request to stop until the process exits in any case
+EXIT_TIMEOUT = (
+    STOP_TIMEOUT + HOOK_TIMEOUT + 5
+)  # seconds from the call of Node.stop() until the process exits in any case
 FAILED = 2  # exit code after a disk, the database or a thread has failed
 REMOVED = 3  # exit code of a node that was removed from its cluster
 
@@ -114,17 +117,18 @@ def _run(
     )
     if has_receivers():
         follow_changes()
-    stopping = threading.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        signal.signal(number, lambda *_: stopping.set())
+    stopping, at_once = threading.Event(), threading.Event()
+    signal.signal(signal.SIGTERM, lambda *_: stopping.set())
+    signal.signal(signal.SIGINT, lambda *_: at_once.set() if stopping.is_set() else stopping.set())
     stopper = threading.Thread(
-        target=_stop_when_asked, args=(node, daphne.stop, stopping), name="raftlog-stop", daemon=True
+        target=_stop_when_asked, args=(node, daphne.stop, stopping, at_once), name="raftlog-stop", daemon=True
     )
     stopper.start()
     try:
         local.listen()
         daphne.run()
     finally:
+        at_once.set()
         stopping.set()
         stopper.join(STOP_TIMEOUT + HOOK_TIMEOUT + 1)
         local.close()
@@ -239,26 +243,43 @@ def start_when_free(node: Node, on_waiting: Callable[[str], None]) -> None:
     node.start_or_wait(should_retry)
 
 
-def _stop_when_asked(node: Node, then: Callable[[], None], stopping: threading.Event) -> None:
-    """Wait for a signal, a failure or removal from the cluster, then stop everything. Runs in its own thread."""
+def _stop_when_asked(node: Node, then: Callable[[], None], stopping: threading.Event, at_once: threading.Event) -> None:
+    """Wait for a signal, a failure or removal from the cluster, then stop everything. Runs in its own thread.
+
+    After a signal, the host's open work may finish first, until `at_once` is set.
+    """
+
+    def must_stop_now() -> bool:
+        return at_once.is_set() or node.failed.is_set() or node.removed.is_set()
+
     while not stopping.wait(0.5):
-        if node.failed.is_set() or node.removed.is_set():
+        if must_stop_now():
             break
-    deadline = threading.Timer(EXIT_TIMEOUT, _exit_now, [node])
-    deadline.name, deadline.daemon = "raftlog-exit", True
-    deadline.start()
+    node.readiness.is_stopping = True
     try:
+        if not must_stop_now():
+            timer = _exit_after(node.settings.shutdown_timeout + EXIT_TIMEOUT, node)  # the monitor may be stuck
+            GracefulShutdown(node.settings, node.service.state, must_stop_now).wait()
+            timer.cancel()
+        _exit_after(EXIT_TIMEOUT, node)
         node.stop()  # first, because it hands leadership over through Daphne
     finally:
         then()
 
 
-def _exit_now(node: Node) -> None:
+def _exit_after(seconds: float, node: Node) -> threading.Timer:
+    timer = threading.Timer(seconds, _exit_now, [node, seconds])
+    timer.name, timer.daemon = "raftlog-exit", True
+    timer.start()
+    return timer
+
+
+def _exit_now(node: Node, waited: float) -> None:
     """End the process, which is as safe as a crash. Python would wait forever for a view whose database is gone."""
     try:
         logger.error(
             "exiting after %g s without waiting for the remaining threads. Check that the database responds",
-            EXIT_TIMEOUT,
+            waited,
             extra=log_fields("threads_left", about=", ".join(thread.name for thread in threading.enumerate())),
         )
     finally:

@@ -37,6 +37,7 @@ PORTS = range(20_000, 32_000)
 POLL_INTERVAL = 0.02  # seconds between status requests during the first second
 LATER_INTERVAL = 0.1  # seconds between later requests, to leave CPU time for the nodes
 STATUS_TIMEOUT = 1.0  # seconds
+SHUTDOWN_TIMEOUT = 3.0  # seconds, so that a node with open work exits before stop() kills it
 
 # Asks the kernel for a SIGKILL when the parent's thread dies, and then executes the command.
 LAUNCHER = """
@@ -281,7 +282,7 @@ class ProcessCluster:
         names = node_names(count)
         members = {name: f"ws://127.0.0.1:{port}" for name, port in zip(names, free_ports(count), strict=True)}
         shared = {"CLUSTER": "processes", "MEMBERS": members, "SECRET_KEYS": [secrets.token_urlsafe(32)]}
-        shared |= options or {}
+        shared |= {"SHUTDOWN_TIMEOUT": SHUTDOWN_TIMEOUT, **(options or {})}
         own = {f"RAFTLOG_{key}" for key in conf.KNOWN_KEYS}  # these describe this host's real node
         variables = {name: value for name, value in os.environ.items() if name not in own}
         variables |= {"DJANGO_SETTINGS_MODULE": settings_module} | dict(environment or {})

@@ -19,7 +19,7 @@ from tests.waiting import wait_until
 
 
 async def ask(request):
-    return HttpResponse(str(in_flight.has_requests(in_flight._path().parent)))
+    return HttpResponse(str(in_flight.has_requests(in_flight.own_data_dir())))
 
 
 urlpatterns = [path("stream", lambda request: StreamingHttpResponse(["a"])), path("ask", ask)]
@@ -29,14 +29,14 @@ urlpatterns = [path("stream", lambda request: StreamingHttpResponse(["a"])), pat
 def is_busy(settings, tmp_path):
     settings.RAFTLOG, settings.ROOT_URLCONF = {"DATA_DIR": tmp_path}, __name__
     settings.MIDDLEWARE, settings.ALLOWED_HOSTS = [], ["*"]
-    in_flight._path.cache_clear()
+    in_flight.own_data_dir.cache_clear()
     mark(tmp_path, REQUESTS)
     for signal in (request_started, request_finished):
         signal.disconnect(close_old_connections)
     yield lambda: in_flight.has_requests(tmp_path)
     for signal in (request_started, request_finished):
         signal.connect(close_old_connections)
-    in_flight._path.cache_clear()
+    in_flight.own_data_dir.cache_clear()
 
 
 def begin_request():

@@ -32,6 +32,7 @@ ALIAS = "replicated"
 class ConflictingLog:
     """The next `left` commits end in a conflict. Later ones reach the real log."""
 
+    is_inline = True
     timeout = 0.0
 
     def __init__(self, log, left):

@@ -18,10 +18,10 @@ EVENTS = "text/event-stream; charset=utf-8"
 def drain(settings, tmp_path, monkeypatch):
     settings.RAFTLOG = {"DATA_DIR": tmp_path}
     monkeypatch.setattr(event_streams, "INTERVAL", 0.01)
-    in_flight._path.cache_clear()
+    in_flight.own_data_dir.cache_clear()
     mark(tmp_path, DRAINED)
     yield lambda: mark(tmp_path, END_STREAMS)
-    in_flight._path.cache_clear()
+    in_flight.own_data_dir.cache_clear()
 
 
 def respond(chunks, content_type=EVENTS, middleware=ServiceUnavailableMiddleware):

@@ -4,6 +4,7 @@ Three hosts have a server each. commit_steps/ makes a process wait at a step, so
 """
 
 import itertools
+import signal
 import time
 from concurrent.futures import ThreadPoolExecutor
 
@@ -32,7 +33,8 @@ def query(host, sql):
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory):
     directory = tmp_path_factory.mktemp("commit")
-    settings = {"settings_module": "tests.processes.commit_steps.settings", "options": {"ELECTION_TIMEOUT": 1.0}}
+    options = {"ELECTION_TIMEOUT": 1.0, "SHUTDOWN_TIMEOUT": 20.0}
+    settings = {"settings_module": "tests.processes.commit_steps.settings", "options": options}
     with PostgresqlCluster(3, directory, **settings) as cluster:
         cluster.begin("bank")
         cluster.applications = {host: Application(host) for host in cluster}
@@ -213,6 +215,22 @@ def test_a_transfer_lets_an_open_transaction_finish(cluster, place):
     assert "error" not in cluster.applications[successor].response()
     assert cluster.wait_for_primary() is successor
     assert {name, later} <= set(recover(cluster, primary))
+
+
+@LONG
+@pytest.mark.parametrize("place", ["primary", "follower"])
+def test_a_node_that_is_asked_to_stop_lets_an_open_transaction_finish(cluster, place):
+    primary, follower, other = roles(cluster)
+    host = primary if place == "primary" else follower
+    application, name = cluster.applications[host], next(_names)
+    application.run("BEGIN", COUNT)
+    host.log_file.write_text("")
+    host.send_signal(signal.SIGTERM)
+    wait_until(lambda: "before it stops" in host.output() or not host.is_running)
+    application.run(INSERT.format(name), "COMMIT")
+    assert host.wait(TIMEOUT) == 0
+    assert "despite open" not in host.output(1000)
+    assert name in recover(cluster, other)
 
 
 def test_draining_the_primary_lets_an_open_transaction_finish(cluster):

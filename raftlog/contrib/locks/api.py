@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
+from contextlib import ExitStack
 from typing import Final
 
+import raftlog
 from raftlog.contrib import require_tables
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.acquire import RETRYABLE, Attempt, Wanted
@@ -37,6 +39,7 @@ class Holding:
 
     def __init__(self, wanted: Wanted) -> None:
         self._wanted = wanted
+        self._until_released = ExitStack()
 
     def __enter__(self) -> Lease:
         return at_once(self._enter(Blocking()))
@@ -61,6 +64,7 @@ class Holding:
         except BaseException:
             _held.discard(self._key)
             raise
+        self._until_released.enter_context(raftlog.delay_shutdown())
         return self._lease
 
     async def _leave(self, steps: Steps, error: BaseException | None) -> None:
@@ -69,8 +73,9 @@ class Holding:
                 self._lease.check()
         finally:
             _held.discard(self._key)
-            if self._lease.is_mine:  # in a forked child the lock is the parent's
-                await _release(steps, self._lease)
+            with self._until_released:
+                if self._lease.is_mine:  # in a forked child the lock is the parent's
+                    await _release(steps, self._lease)
 
 
 def _task_id() -> int:

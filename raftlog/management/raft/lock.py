@@ -30,12 +30,14 @@ from __future__ import annotations
 import argparse
 import random
 from collections.abc import Callable
+from contextlib import ExitStack
 from typing import Any, Final
 
 from django.core.management import call_command
 from django.core.management.base import CommandError, CommandParser
 from django.db import Error as DatabaseError
 
+from raftlog.client.open_work import delay_shutdown
 from raftlog.conf import load_settings
 from raftlog.contrib import require_tables
 from raftlog.contrib.locks.exceptions import LockNotAcquired
@@ -85,7 +87,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     except ValueError as error:
         raise CommandError(str(error)) from error
     prepare(say)
-    with Signals() as signals:
+    with Signals() as signals, ExitStack() as until_released:
         try:
             with signals.end_waiting():
                 lease = api.take(wanted)
@@ -94,6 +96,7 @@ def run(options: dict[str, Any], output: Output) -> int:
             return NOT_HELD
         except Stopped:  # exiting also cancels the pending lock request
             return 128 + signals.received
+        until_released.enter_context(delay_shutdown())
         try:
             # This host has applied the log at least up to the entry that gave this process the lock.
             if key and Done.objects.filter(name=lease.name, key=key).exists():

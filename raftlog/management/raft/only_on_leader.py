@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from django.core.management.base import CommandError, CommandParser
 
+from raftlog.client.open_work import delay_shutdown
 from raftlog.contrib import require_tables
 from raftlog.contrib.leader import DEFAULT_TTL, lock_name
 from raftlog.management.output import Output
@@ -60,10 +61,11 @@ def run(options: dict[str, Any], output: Output) -> None:
                 with signals.end_waiting():
                     lease = api.take(wanted)
                 say(f"this host leads {name!r} (token {lease.token})")
-                try:
-                    code = run_under(lease, command, signals, say=say)
-                finally:
-                    api.release(lease)
+                with delay_shutdown():
+                    try:
+                        code = run_under(lease, command, signals, say=say)
+                    finally:
+                        api.release(lease)
                 with signals.end_waiting():
                     say(f"{command[0]} ended with {code}")
                     clock.sleep(PAUSE)

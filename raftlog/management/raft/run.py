@@ -1,7 +1,8 @@
 """Run this host's node, which replicates the log, applies it to the database and serves the site.
 
 The node serves the project's ASGI_APPLICATION on the address that the node's peers use. The node runs until SIGTERM or
-Ctrl-C, and a leader transfers leadership before stopping. Run one node per host; other processes (gunicorn, Celery, the
+Ctrl-C. It then lets this host's open requests, transactions and locks finish, for up to SHUTDOWN_TIMEOUT seconds or
+until another Ctrl-C, and a leader transfers leadership. Run one node per host; other processes (gunicorn, Celery, the
 shell) send their writes through that node.
 
 With a program after `--`, one command runs a whole container. The program starts once the node is ready, and receives
@@ -105,7 +106,9 @@ def run(options: dict[str, Any], output: Output) -> int:
         except ValueError as error:
             raise CommandError(f"--bind {options['bind']}: {error}. Use HOST:PORT.") from error
     if program:
-        return run_with_program(partial(serve, settings, output), program, lambda text: output.note(f"raft run: {text}"))
+        return run_with_program(
+            partial(serve, settings, output), program, lambda text: output.note(f"raft run: {text}")
+        )
     return serve(settings, output, lambda node: None)
 
 

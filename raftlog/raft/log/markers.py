@@ -20,6 +20,10 @@ SEVERAL_VOTERS: Final = "several_voters"
 DRAINED: Final = "drained"
 # Each HTTP request on this host holds a shared lock on this file (client/in_flight.py).
 REQUESTS: Final = "requests"
+# So does each transaction and each delay_shutdown() block on this one (client/open_work.py).
+OPEN_WORK: Final = "open_work"
+# The node has been waiting to stop for a while, so the web servers end their streams of server-sent events.
+STOPPING: Final = "stopping"
 # `raft drain` creates these two while it waits. The first tells the web servers to end streams of server-sent events,
 # and they list their requests in the second (client/open_requests.py).
 END_STREAMS: Final = "end_streams"

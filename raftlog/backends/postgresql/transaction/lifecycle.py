@@ -80,6 +80,7 @@ class Transaction(BaseTransaction):
         self._activity: Wait | None = None  # lets processes that wait for the transaction's locks name their holder
         self._node_watch: NodeWatch | None = None
         self._fatal_error = None
+        self._allow_shutdown()
         self.state = State.IDLE  # last, so that everything is cleared again if an exception interrupts this
 
     @property
@@ -257,6 +258,7 @@ class Transaction(BaseTransaction):
 
     def _note_open(self, begun: Begun) -> None:
         self.current.begin(begun)
+        self._delay_shutdown()
         self._began_at = clock.monotonic()
         self._node_watch = NodeWatch(self.log, begun.session, self._parameters)
         self._activity = reporter.add(Wait(None, str(begun.session.pid)))
@@ -420,6 +422,7 @@ class Transaction(BaseTransaction):
 
     def close(self) -> None:
         """Call this once the connection is closed."""
+        self._allow_shutdown()
         self.router.close()
         if "applier" in vars(self):  # the cached property has been used
             self.applier.close()

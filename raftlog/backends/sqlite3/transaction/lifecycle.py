@@ -137,6 +137,8 @@ class Transaction(BaseTransaction):
     def begin(self, *, is_immediate: bool) -> None:
         """Begin an application's transaction. Raises like start_writing(), and then leaves no transaction open."""
         self.state = State.BEGUN
+        if not self.belongs_to_node:
+            self._delay_shutdown()
         self.is_immediate = is_immediate
         self.starts_work = True
         if (work := effects.current()) is not None:
@@ -472,6 +474,7 @@ class Transaction(BaseTransaction):
         self.group = None
         self.sqlite.defers_foreign_keys = False
         self.cluster_lock.release()
+        self._allow_shutdown()
 
     # Only for optimistic transactions (optimistic/pause.py)
 

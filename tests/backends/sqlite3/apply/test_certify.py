@@ -29,6 +29,7 @@ class Held(Exception):
 class HoldingLog:
     """Takes an entry and does not apply it. `bodies` has the entries, for apply()."""
 
+    is_inline = True
     timeout = 0.0
 
     def __init__(self):
@@ -244,6 +245,7 @@ def test_a_row_that_is_not_as_it_was_seen_is_a_conflict_though_no_entry_changed_
 
 def test_conflicts_are_raised_at_commit_and_change_nothing(database):
     class FixedResults:
+        is_inline = True
         timeout = 0.0
 
         def __init__(self, apply_result):
@@ -274,6 +276,7 @@ def test_a_single_statement_is_retried_until_it_commits(database):
     class Interloper:
         """Commits another entry before this transaction's, twice."""
 
+        is_inline = True
         timeout = 0.0
 
         def __init__(self):

@@ -1,0 +1,76 @@
+"""Shows the node which work is open on its host, so that it can wait before it stops (rule: graceful shutdown).
+
+Work holds a shared lock on a file in the data directory. Unlike a process ID, the lock means the same in every
+container, and the kernel releases it if the process dies.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import functools
+import os
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from django.core.exceptions import ImproperlyConfigured
+
+from raftlog.conf import load_settings
+from raftlog.raft.log.markers import OPEN_WORK
+
+
+class OpenWork:
+    """Holds the lock until end() or garbage collection. Work must never wait or fail for it, so it may be missing."""
+
+    __slots__ = ("_descriptor", "_pid", "is_shown")
+
+    def __init__(self, marker: str = OPEN_WORK) -> None:
+        self._descriptor = -1
+        self._pid = os.getpid()
+        self.is_shown = False
+        try:
+            self._descriptor = os.open(f"{own_data_dir()}/{marker}", os.O_RDONLY)
+            fcntl.flock(self._descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except (OSError, ImproperlyConfigured):
+            return
+        self.is_shown = True
+
+    def end(self) -> None:
+        """Closing the file is not enough if the work has forked, because the child shares the lock."""
+        if self.is_shown and self._pid == os.getpid():
+            self.is_shown = False
+            fcntl.flock(self._descriptor, fcntl.LOCK_UN)
+
+    def __del__(self, close: Callable[[int], None] = os.close) -> None:
+        if self._descriptor >= 0:
+            close(self._descriptor)
+
+
+@functools.cache
+def own_data_dir() -> Path:
+    """Raises ImproperlyConfigured."""
+    return load_settings().data_dir.absolute()
+
+
+def is_locked(descriptor: int) -> bool:
+    """Return whether any work holds its lock on an open marker. If none does, the caller gets the exclusive lock."""
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    return False
+
+
+@contextmanager
+def delay_shutdown() -> Iterator[None]:
+    """Make this host's node wait for the end of a block before it stops, for at most `SHUTDOWN_TIMEOUT` seconds.
+
+    A node already waits for requests, transactions and locks. Use this for other work, such as a task that calls a
+    payment provider and then saves the result, if the node and the worker get SIGTERM at the same time. It also
+    decorates a synchronous function, as `@raftlog.delay_shutdown()`. It never blocks, and does nothing without a node.
+    """
+    work = OpenWork()
+    try:
+        yield
+    finally:
+        work.end()
