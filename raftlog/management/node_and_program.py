@@ -11,7 +11,6 @@ has a connection to the first process, and shuts down if that process is killed.
 from __future__ import annotations
 
 import os
-import select
 import signal
 import socket
 import sys
@@ -104,7 +103,7 @@ class _Events:
 
     def wait(self, *sockets: socket.socket) -> list[int]:
         """Wait for a signal, the end of a child or a readable socket. Returns the signals that are for the program."""
-        if self._read_end not in select.select([self._read_end, *sockets], [], [])[0]:
+        if self._read_end not in wait([self._read_end, *sockets]):
             return []
         return [number for number in os.read(self._read_end, 4096) if number in PASSED_ON]
 

@@ -281,8 +281,13 @@ class ProcessCluster:
         """
         names = node_names(count)
         members = {name: f"ws://127.0.0.1:{port}" for name, port in zip(names, free_ports(count), strict=True)}
-        shared = {"CLUSTER": "processes", "MEMBERS": members, "SECRET_KEYS": [secrets.token_urlsafe(32)]}
-        shared |= {"SHUTDOWN_TIMEOUT": SHUTDOWN_TIMEOUT, **(options or {})}
+        shared = {
+            "CLUSTER": "processes",
+            "MEMBERS": members,
+            "SECRET_KEYS": [secrets.token_urlsafe(32)],
+            "SHUTDOWN_TIMEOUT": SHUTDOWN_TIMEOUT,
+        }
+        shared |= options or {}
         own = {f"RAFTLOG_{key}" for key in conf.KNOWN_KEYS}  # these describe this host's real node
         variables = {name: value for name, value in os.environ.items() if name not in own}
         variables |= {"DJANGO_SETTINGS_MODULE": settings_module} | dict(environment or {})
