@@ -139,6 +139,14 @@ class NodeLog:
                 clock.sleep(TIME_INTERVAL)
         return time
 
+    def would_create_cluster(self) -> bool:
+        """Return whether there is no cluster yet, and this process would create one by using the node."""
+        try:
+            proposer = propose.current_session().proposer
+        except NodeUnavailable:
+            return False
+        return bool(getattr(proposer, "would_create_cluster", lambda: False)())
+
     @forks.using_node
     def make_database(self, path: str) -> None:
         try:

@@ -4,9 +4,21 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from raftlog.conf import Settings
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.log import Storage
-from raftlog.raft.log.markers import ALONE, SEVERAL_VOTERS, mark, unmark
+from raftlog.raft.log.markers import ALONE, CREATED_ALONE, SEVERAL_VOTERS, mark, unmark
+
+
+def note_first_members(storage: Storage, settings: Settings) -> None:
+    """Before the node starts, record whether it is about to create a cluster by itself. Raises OSError."""
+    if storage.log.last_index:
+        return
+    if settings.members.keys() == {settings.node_id}:
+        Path(storage.directory, CREATED_ALONE).touch()
+        storage.filesystem.sync_directory(storage.directory)
+    else:
+        unmark(storage.filesystem, storage.directory, CREATED_ALONE)
 
 
 def note_voters(storage: Storage, raft: Raft) -> None:
@@ -15,10 +27,11 @@ def note_voters(storage: Storage, raft: Raft) -> None:
         unmark(storage.filesystem, storage.directory, SEVERAL_VOTERS)
     else:
         mark(Path(storage.directory), SEVERAL_VOTERS)
+        unmark(storage.filesystem, storage.directory, CREATED_ALONE)
 
 
 def note_members(storage: Storage, raft: Raft) -> None:
-    """Update both markers. Call this only while none of the node's threads runs. Raises OSError."""
+    """Update the markers. Call this only while none of the node's threads runs. Raises OSError."""
     index, configuration = raft.log.configuration
     if configuration.servers:
         note_voters(storage, raft)

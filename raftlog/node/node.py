@@ -178,6 +178,7 @@ class Node:
         try:
             self._refuse_unreplicated()
             self.service = self._assemble(self._storage)
+            markers.note_first_members(self._storage, settings)
             markers.note_members(self._storage, self.service.state.raft)
             refuse(self.service.state.raft)
             restore_check = RestoreCheck(settings, self.service, self._storage)

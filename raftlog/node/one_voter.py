@@ -126,10 +126,12 @@ class HostProposer:
 
     def is_alone(self) -> bool:
         """Return whether there is no other member, or no cluster yet. A read then need not start the node."""
+        return is_marked(self.settings.data_dir, ALONE) or self.would_create_cluster()
+
+    def would_create_cluster(self) -> bool:
+        """Return whether there is no cluster yet, and the first proposal would create one with only this node."""
         settings = self.settings
-        return is_marked(settings.data_dir, ALONE) or (
-            settings.members.keys() == {settings.node_id} and not (settings.data_dir / METADATA).exists()
-        )
+        return settings.members.keys() == {settings.node_id} and not (settings.data_dir / METADATA).exists()
 
     def is_being_applied(self, key: bytes, timeout: float) -> bool:
         """See ports.Proposer."""

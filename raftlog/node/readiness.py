@@ -15,7 +15,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.status.diagnosis import name_of
 from raftlog.operations.status.report import NodeStatus
-from raftlog.raft.log.markers import DRAINED, OPEN_WORK, REQUESTS, STOPPING, is_marked, mark
+from raftlog.raft.log.markers import CREATED_ALONE, DRAINED, OPEN_WORK, REQUESTS, STOPPING, is_marked, mark
 from raftlog.raft.server.component import Component, request
 from raftlog.raft.server.server import RaftServer
 from raftlog.utils.log_fields import log_fields
@@ -64,10 +64,35 @@ class Readiness(Component):
         with contextlib.suppress(OSError):
             (self._settings.data_dir / STOPPING).unlink()  # of a node that was killed while it waited
         self.follow_marker({})
+        if reason := self._describe_separate_cluster():
+            logger.warning(
+                "%s %s", self._node_id, reason, extra=log_fields("separate_cluster", node=self._node_id, reason=reason)
+            )
 
     def status(self) -> dict[str, Any]:
         is_drained = bool(self._service.state.reasons_not_to_lead["drained"])
-        return {"drained": is_drained, "warnings": [IS_DRAINED] * is_drained}
+        warnings = [IS_DRAINED] if is_drained else []
+        if reason := self._describe_separate_cluster():
+            warnings.append(reason)
+        return {"drained": is_drained, "warnings": warnings}
+
+    def _describe_separate_cluster(self) -> str:
+        """Return the problem if this node has created a cluster of one and MEMBERS now names other hosts, or "".
+
+        Each of those hosts may have done the same, and a load balancer would then spread the writes over separate
+        databases. A cluster that an operator has adopted, restored or reduced to one member has no such marker.
+        """
+        settings = self._settings
+        others = sorted(settings.members.keys() - {settings.node_id})
+        if not others or not is_marked(settings.data_dir, CREATED_ALONE):
+            return ""
+        if self._service.state.raft.configuration.servers.keys() - {settings.node_id}:
+            return ""
+        return (
+            f"created a cluster of its own before MEMBERS named {', '.join(others)}, so it fails its readiness probe. "
+            "To keep its data, start the other nodes empty and run `manage.py raft add` on this host. To discard its "
+            f"data, stop it and start it with an empty database and without {settings.data_dir}"
+        )
 
     @request("follow_drain_marker")
     def follow_marker(self, arguments: dict[str, Any]) -> None:
@@ -92,6 +117,8 @@ class Readiness(Component):
             return [NotReadyReason("drained", "this host is drained")]
         if self._node_id not in status.members:
             return [NotReadyReason("not_a_member", "this node is not a member of a cluster yet")]
+        if reason := self._describe_separate_cluster():
+            return [NotReadyReason("separate_cluster", f"this node {reason}")]
         return reasons_in(status) or _cannot_commit(status) or self._try_fresh_read() or self._try_database()
 
     def not_live_reasons(self) -> list[NotReadyReason]:

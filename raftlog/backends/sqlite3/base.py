@@ -13,7 +13,14 @@ from django.db.backends.sqlite3 import base as stock
 from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
 from raftlog.backends.sqlite3 import idle_pool, overrides
 from raftlog.backends.sqlite3.apply_port import ApplyPort
-from raftlog.backends.sqlite3.connection.file import FILLING, DatabaseFile, is_complete, open_existing
+from raftlog.backends.sqlite3.connection.file import (
+    FILLING,
+    DatabaseFile,
+    create_empty,
+    is_complete,
+    open_existing,
+    remove_journals,
+)
 from raftlog.backends.sqlite3.connection.raw import Connection, Cursor
 from raftlog.backends.sqlite3.connection.side import SideConnection
 from raftlog.backends.sqlite3.forking import transactions, wrappers
@@ -26,8 +33,9 @@ from raftlog.backends.sqlite3.transaction.inline import InlineTransaction
 from raftlog.backends.sqlite3.transaction.key_allocation import automatic_keys
 from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
-from raftlog.client.node_log import log_for
-from raftlog.exceptions.database import DatabaseLocked, TransactionConflict, TransactionNotProposed
+from raftlog.client.node_log import NodeLog, log_for
+from raftlog.client.transaction_log import TransactionLog
+from raftlog.exceptions.database import DatabaseLocked, DatabaseMissing, TransactionConflict, TransactionNotProposed
 from raftlog.raft.log.access import make_database
 from raftlog.utils import forks
 from raftlog.utils.staleness import local_reads
@@ -100,11 +108,10 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         in_memory = self.is_in_memory_db()
         log = log_for(self.alias)
         path = "" if in_memory or str(self.settings_dict["NAME"]).startswith("file:") else self._path
-        # Unlike the stock backend, only the node may create a missing file (rule: installed snapshots).
         if path and self._makes_file:
             make_database(path)
         elif path and not is_complete(path):
-            log.make_database(path)
+            self._provide_file(log, path)
         with fork_lock:
             if path:
                 connection, file = open_existing(path, lambda uri: Connection(*args, **{**kwargs, "database": uri}))
@@ -119,6 +126,24 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             transaction.belongs_to_node = self._makes_file
             transactions.add(transaction)
         return connection
+
+    def _provide_file(self, log: TransactionLog, path: str) -> None:
+        """Have the node create and fill the missing file (rule: installed snapshots). Raises DatabaseMissing.
+
+        Before there is a cluster, an empty file is complete. Asking the node would create a cluster, for example
+        during `makemigrations --check` in an image build, and every container would then start with its log.
+        """
+        if isinstance(log, NodeLog) and log.would_create_cluster():
+            try:
+                with self.host_write_lock(), fork_lock:
+                    if log.would_create_cluster() and not Path(path).exists():  # unless another process was faster
+                        create_empty(path)
+            except OSError as error:
+                raise DatabaseMissing(
+                    f"unable to open database file {path}: {error.strerror}. Its directory must exist and be writable"
+                ) from error
+        if not is_complete(path):
+            log.make_database(path)
 
     def _make_write_lock(self, unshared: str) -> WriteLock:
         """`unshared` names the lock if no other connection can see the database."""
@@ -177,15 +202,14 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             self.connection.execute("PRAGMA temp_store = FILE")
 
     def begin_filling(self) -> None:
-        """If the database file does not exist yet, keep applications away from the file until end_filling().
-
-        Files left by an earlier database are removed, because SQLite would assume that they belong to the new one.
-        """
+        """If the database file does not exist yet, keep applications away from the file until end_filling()."""
         path = self._path
-        if Path(path).name != ":memory:" and not Path(path).exists():
-            Path(path + FILLING).touch()
-            for suffix in ("-wal", "-shm", "-journal"):
-                Path(path + suffix).unlink(missing_ok=True)
+        if Path(path).name == ":memory:" or Path(path).exists():
+            return
+        with self.host_write_lock():  # an application may be in _provide_file()
+            if not Path(path).exists():
+                Path(path + FILLING).touch()
+                remove_journals(path)
 
     def end_filling(self) -> None:
         Path(self._path + FILLING).unlink(missing_ok=True)

@@ -88,7 +88,14 @@ class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
     replayed = re.compile(r'INSERT INTO "new__')  # the stock schema editor rebuilds a table with this statement
 
     def __enter__(self) -> Any:
-        editor = super().__enter__()
+        self.connection.ensure_connection()  # this sets transaction_mode
+        mode = self.connection.transaction_mode
+        if self.collect_sql:  # `sqlmigrate` only reads, but BEGIN IMMEDIATE would take the cluster's write lock
+            self.connection.transaction_mode = None
+        try:
+            editor = super().__enter__()
+        finally:
+            self.connection.transaction_mode = mode
         self._transaction = self.connection.local_transaction
         self._is_outermost = self._transaction.tables_to_check is None
         if self._is_outermost:

@@ -1,6 +1,6 @@
 """Empty files through which this host's processes share a few facts, because opening the log is slow.
 
-Unless noted, only the process that has locked the data directory changes them. A missing marker is always safe.
+Unless noted, only the process that has locked the data directory changes them, and a missing marker is safe.
 """
 
 from __future__ import annotations
@@ -16,6 +16,9 @@ from raftlog.raft.log.filesystem import FileSystem
 ALONE: Final = "alone"
 # The cluster has other voters, so only `raft run` can be the node.
 SEVERAL_VOTERS: Final = "several_voters"
+# The node has created its cluster under settings that named no other member, and has been the only voter since. This
+# marker is synced, because the readiness probe relies on it.
+CREATED_ALONE: Final = "created_alone"
 # The host is out of service. `raft drain` creates and removes this marker.
 DRAINED: Final = "drained"
 # Each HTTP request on this host holds a shared lock on this file (client/in_flight.py).

@@ -1,4 +1,4 @@
-"""The database file: only the node creates it, and connections detect when the file is deleted, renamed or replaced.
+"""The database file: in a cluster only the node creates it, and connections detect when it is removed or replaced.
 
 SQLite keeps reading and writing a file that has been unlinked, and creates an empty one in its place. Applications
 therefore open the file with `mode=rw`, which never creates it, and check before each transaction that the path
@@ -10,10 +10,13 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Callable
+from contextlib import closing
+from pathlib import Path
 from typing import Final, TypeVar
 from urllib.parse import quote
 
 from raftlog.exceptions.database import DatabaseReplaced
+from raftlog.raft.log.access import make_database
 
 Raw = TypeVar("Raw", bound=sqlite3.Connection)
 
@@ -58,6 +61,25 @@ class DatabaseFile:
 def is_complete(path: str) -> bool:
     """Return whether the database file exists and the node has finished filling the file."""
     return os.path.exists(path) and not os.path.exists(path + FILLING)
+
+
+def remove_journals(path: str) -> None:
+    """Remove the files of an earlier database at `path`, because SQLite would assume that they belong to a new one."""
+    for suffix in ("-wal", "-shm", "-journal"):
+        Path(path + suffix).unlink(missing_ok=True)
+
+
+def create_empty(path: str) -> None:
+    """Create a database without tables. The caller holds the host's write lock. Raises OSError, sqlite3.Error.
+
+    The file gets its name once it is in WAL mode, because two connections that switch to that mode at once can fail.
+    """
+    temporary = f"{path}-empty"
+    make_database(temporary)
+    with closing(sqlite3.Connection(temporary)) as connection:
+        connection.execute("PRAGMA journal_mode = WAL").fetchall()
+    remove_journals(path)
+    os.rename(temporary, path)
 
 
 def open_existing(path: str, connect: Callable[[str], Raw]) -> tuple[Raw, DatabaseFile]:
