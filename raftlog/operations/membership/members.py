@@ -7,6 +7,8 @@ import socket
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from raftlog.conf import Settings, parse_address
 from raftlog.exceptions import ConfigurationChangeRefused, NodeUnavailable, RaftlogError
 from raftlog.operations.ask import ask, fetch_status
@@ -175,10 +177,11 @@ class Cluster:
         """
         promoted = {n: target.servers[n].address for n in target.voters if not self.configuration.is_voter(n)}
         addresses, nodes = self._newcomers(target) | promoted, CatchingUp(on_progress)
+        unchanged = {n for n, server in target.servers.items() if server == self.configuration.servers.get(n)}
         self.change_to(target)
         self.refresh()
         self._note_progress(nodes, addresses)
-        while not self._is_done(target, nodes) or nodes.behind(self.status.configuration_index):
+        while not self._is_done(target, unchanged, nodes) or nodes.behind(self.status.configuration_index):
             self._poll(nodes, addresses, timeout)
 
     def _note_progress(self, nodes: CatchingUp, addresses: dict[str, str]) -> None:
@@ -203,9 +206,13 @@ class Cluster:
         self.refresh()
         self._note_progress(nodes, addresses)
 
-    def _is_done(self, target: Configuration, nodes: CatchingUp) -> bool:
+    def _is_done(self, target: Configuration, unchanged: set[str], nodes: CatchingUp) -> bool:
         configuration = self.configuration
-        if configuration == target:
+        # The leader may have recorded a new address meanwhile, such as its own once the first peer has reached it.
+        servers = dict(target.servers)
+        for node_id in unchanged & configuration.servers.keys():
+            servers[node_id] = replace(servers[node_id], address=configuration.servers[node_id].address)
+        if configuration == replace(target, servers=servers):
             return self.status.configuration_committed
         if not configuration.goal_voters:
             raise ConfigurationChangeRefused(
