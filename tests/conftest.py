@@ -4,6 +4,7 @@ import contextlib
 import gc
 import importlib
 import os
+import tempfile
 from pathlib import Path
 
 import hypothesis
@@ -91,6 +92,13 @@ def compile_own_share(config):
         # Collection imports the module again, and reports why that fails.
         with contextlib.suppress(Exception, pytest.skip.Exception):
             importlib.import_module(".".join(path.relative_to(config.rootpath).with_suffix("").parts))
+
+
+@pytest.fixture
+def socket_directory():
+    """A directory whose path is short enough for Unix sockets, which `tmp_path` is not on macOS."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as directory:
+        yield Path(directory)
 
 
 class FailuresAtOnce:

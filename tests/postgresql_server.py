@@ -38,7 +38,7 @@ SETTINGS = {
     "unix_socket_directories": "",
 }
 PR_SET_PDEATHSIG = 1
-_prctl = ctypes.CDLL(None).prctl
+_libc = ctypes.CDLL(None)
 
 
 class PostgresqlServer:
@@ -121,7 +121,7 @@ class PostgresqlServer:
                 stdout=log,
                 stderr=log,
                 start_new_session=True,
-                preexec_fn=lambda: _prctl(PR_SET_PDEATHSIG, signal.SIGQUIT),
+                preexec_fn=lambda: _libc.prctl(PR_SET_PDEATHSIG, signal.SIGQUIT),
                 **self._owner,
             )
         wait_until(self._is_ready, "PostgreSQL accepts connections")

@@ -39,6 +39,8 @@ def open_socket(path: Path) -> socket.socket:
     path.unlink(missing_ok=True)
     opened = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     opened.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 2 * MAX_BYTES)
+    # On macOS, a datagram must also fit into the receiver's buffer, which has only 4 KiB by default.
+    opened.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 2 * MAX_BYTES)
     opened.bind(str(path))
     opened.setblocking(False)
     return opened

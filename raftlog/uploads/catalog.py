@@ -9,9 +9,9 @@ Each row records the entries at which it came and went, so the files can be read
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import sqlite3
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
@@ -19,6 +19,9 @@ from typing import Final
 from raftlog.raft.log.access import own_as_directory
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.uploads.media import DIRECTORY, Media
+
+if sys.platform != "win32":  # see conf/platforms.py
+    import fcntl
 
 # files: `content` is the index of the upload's first entry, negative for an adopted file, and NULL for a directory.
 # `name` and `placed` are NULL during the upload, which began at the log time `began_at`.
@@ -55,6 +58,7 @@ def open_catalog(media: Media) -> sqlite3.Connection:
     catalog = sqlite3.Connection(path, timeout=60, check_same_thread=False, isolation_level="IMMEDIATE")
     try:
         catalog.execute("PRAGMA synchronous = FULL")
+        catalog.execute("PRAGMA fullfsync = ON")  # for macOS
         if catalog.execute("PRAGMA user_version").fetchall() == [(0,)]:
             catalog.execute("PRAGMA journal_mode = WAL").fetchall()
             catalog.executescript(_SCHEMA)

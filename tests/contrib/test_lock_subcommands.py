@@ -7,7 +7,6 @@ import subprocess
 import sys
 import threading
 from io import StringIO
-from pathlib import Path
 from unittest import mock
 
 import pytest
@@ -23,6 +22,7 @@ from raftlog.exceptions import NoLeader
 from raftlog.management.raft import only_on_leader
 from raftlog.utils import clock
 from raftlog.utils.staleness import local_reads
+from tests.process_state import state_of
 from tests.waiting import wait_until
 
 
@@ -263,10 +263,7 @@ def test_the_supervisor_passes_ctrl_c_on_only_to_another_process_group(tmp_path,
 
 
 def is_gone(pid):
-    try:
-        return ") Z " in Path(f"/proc/{pid}/stat").read_text()
-    except OSError:
-        return True
+    return state_of(pid) in ("", "Z")
 
 
 # Keeping a command running

@@ -1,6 +1,8 @@
 """The page gets a name for each new entry, also from a leader that was started again."""
 
-from demo_site.room.witness import TAIL, newest_entries
+import socket
+
+from demo_site.room.witness import MAX_BYTES, TAIL, newest_entries, open_socket
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.log import RaftLog
 from raftlog.raft.consensus.state import TermRun
@@ -20,3 +22,14 @@ def test_a_leader_that_was_started_again_tells_of_what_it_adds():
     assert told(log, 102) is None
     log.append_new(term=2, payloads=[NO_OP_PAYLOAD] * TAIL, log_time=1)
     assert told(log, 0) == (103, 102 + TAIL)
+
+
+def test_the_largest_datagram_fits_the_receive_buffer_where_its_default_is_small(socket_directory, monkeypatch):
+    class SocketOfMacOS(socket.socket):
+        def __init__(self, *arguments):
+            super().__init__(*arguments)
+            self.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+
+    monkeypatch.setattr(socket, "socket", SocketOfMacOS)
+    with open_socket(socket_directory / "room") as opened:
+        assert opened.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) >= MAX_BYTES

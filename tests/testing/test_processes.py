@@ -13,6 +13,7 @@ import pytest
 from raftlog.exceptions import RaftlogError
 from raftlog.testing import processes
 from raftlog.testing.processes import PORTS, ProcessCluster, ProcessTimeout, free_ports, leader_of
+from tests.process_state import state_of
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
@@ -33,14 +34,6 @@ def cluster(tmp_path):
     script.write_text(NODE)
     with ProcessCluster(2, tmp_path / "nodes", command=[sys.executable, str(script)]) as cluster:
         yield cluster
-
-
-def state_of(pid):
-    """The process's state: R, S, T (stopped), Z …, or "" if it does not exist."""
-    try:
-        return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
-    except FileNotFoundError:
-        return ""
 
 
 def test_nodes_are_started_paused_killed_and_started_again(cluster):
@@ -82,6 +75,7 @@ def test_a_timeout_names_the_state_of_each_node(cluster):
         cluster.wait_for_leader(timeout=0.05)
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux kills a process when its parent ends")
 def test_nodes_die_with_a_parent_that_is_killed(tmp_path):
     """A test or a demo leaves no nodes behind, even after SIGKILL."""
     script = tmp_path / "node.py"
@@ -106,6 +100,7 @@ def test_nodes_die_with_a_parent_that_is_killed(tmp_path):
     wait_until(lambda: state_of(pid) in ("", "Z"))
 
 
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux kills a process when its parent ends")
 def test_a_management_command_dies_with_a_parent_that_is_killed(tmp_path):
     """subprocess.run() also leaves its child behind if Ctrl-C arrives while it starts that child."""
     pid_file = tmp_path / "pid"

@@ -33,14 +33,14 @@ def test_the_judge_names_each_kind_of_mistake(done, told, words):
     assert any(words in problem for problem in problems) if words else problems == []
 
 
-def test_the_proxy_carries_bytes_until_it_cuts(tmp_path):
+def test_the_proxy_carries_bytes_until_it_cuts(socket_directory):
     with socket.socket(socket.AF_UNIX) as server:
-        server.bind(str(tmp_path / "node"))
+        server.bind(str(socket_directory / "node"))
         server.listen()
-        proxy = CuttingProxy(tmp_path / "proxy", tmp_path / "node")
+        proxy = CuttingProxy(socket_directory / "proxy", socket_directory / "node")
         try:
             with socket.socket(socket.AF_UNIX) as client:
-                client.connect(str(tmp_path / "proxy"))
+                client.connect(str(socket_directory / "proxy"))
                 near, _ = server.accept()
                 with near:
                     client.sendall(b"question")

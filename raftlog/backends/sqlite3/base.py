@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
@@ -119,6 +120,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
                 connection, file = Connection(*args, **kwargs), DatabaseFile("")
             if not in_memory:
                 connection.cursor(sqlite3.Cursor).execute("PRAGMA journal_mode = WAL")
+            if sys.platform == "darwin":  # any connection may checkpoint rows whose entries the log no longer has
+                connection.cursor(sqlite3.Cursor).execute("PRAGMA checkpoint_fullfsync = ON")
             write_lock = self._make_write_lock(f":memory:{id(connection)}")
             transaction_class = InlineTransaction if log.is_inline else Transaction
             transaction = transaction_class(connection, write_lock, log, file, max_transaction_bytes())

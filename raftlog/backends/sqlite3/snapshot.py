@@ -107,7 +107,7 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
         if is_file and port_of(connections[alias]).is_filling():
             with contextlib.suppress(sqlite3.OperationalError):  # another connection is open, so the WAL stays
                 target.execute("PRAGMA journal_mode = DELETE").fetchall()
-        target.execute("PRAGMA synchronous = FULL")
+        _sync_fully(target)
         _copy(_with_page_size_of(alias, target, source, path, stack), target, on_progress)
         if is_file:
             target.execute("PRAGMA journal_mode = WAL").fetchall()
@@ -176,7 +176,7 @@ def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
                 "on this host only. Give that table an INTEGER PRIMARY KEY"
             )
         target.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
-        target.execute("PRAGMA synchronous = FULL")
+        _sync_fully(target)
         _copy(source, target, lambda done, total: on_progress(total + done, 2 * total))
         target.execute(f"PRAGMA busy_timeout = {READERS_TIMEOUT_MS}")
         target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
@@ -187,7 +187,7 @@ def make_durable(alias: str) -> int:
     """Return the applied index that would survive a power failure. Raises SnapshotError, OSError."""
     name = _database_name(alias)
     with _as_snapshot_errors(f"{name} could not be made durable"), _connect_bare(name, "rw") as connection:
-        connection.execute("PRAGMA synchronous = FULL")
+        _sync_fully(connection)
         (index,) = connection.execute("SELECT applied_index FROM raftlog_appliedindex WHERE id = 1").fetchone()
         if _is_in_memory(name):
             return int(index)
@@ -351,6 +351,12 @@ def _database_name(alias: str) -> str:
 def _is_in_memory(name: str) -> bool:
     """`name` is a result of _database_name(), which allows no other URIs."""
     return name.startswith("file:")
+
+
+def _sync_fully(connection: sqlite3.Connection) -> None:
+    """Make the connection's commits and checkpoints survive a power failure. Only macOS needs the second setting."""
+    connection.execute("PRAGMA synchronous = FULL")
+    connection.execute("PRAGMA fullfsync = ON")
 
 
 def _connect_bare(name: str | Path, mode: str) -> contextlib.closing[sqlite3.Connection]:

@@ -15,19 +15,23 @@ Storage relies on only these guarantees after a crash:
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import shutil
+import sys
 import weakref
 from typing import Final, Protocol, TypeAlias
 
 from raftlog.exceptions import DirectoryInUse
 from raftlog.raft.log.access import own_as_directory
 
+if sys.platform != "win32":  # see conf/platforms.py
+    import fcntl
+
 SECTOR_BYTES: Final = 512
 Buffer: TypeAlias = bytes | bytearray | memoryview
 _ZEROS: Final = bytes(1 << 20)
-_sync_data: Final = getattr(os, "fdatasync", os.fsync)
+# The errors with which a file system, such as a network share, reports that it lacks F_FULLFSYNC.
+_NO_FULL_SYNC: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
 # The errors with which C libraries and file systems report that they cannot preallocate space.
 _NO_RESERVING: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 
@@ -196,12 +200,31 @@ def _leave_locks_to_the_parent() -> None:
         lock.release(in_child=True)
 
 
-os.register_at_fork(after_in_child=_leave_locks_to_the_parent)
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(after_in_child=_leave_locks_to_the_parent)
 
 
 def sync_file(descriptor: int) -> None:
-    """Make a file's contents and metadata durable, but not its name."""
+    """Make a file's contents and metadata durable, but not its name.
+
+    On macOS, fsync() leaves the data in the drive's cache, and only F_FULLFSYNC makes it survive a power failure.
+    """
+    if hasattr(fcntl, "F_FULLFSYNC"):
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            if error.errno not in _NO_FULL_SYNC:  # after an I/O error, a second sync could succeed without the data
+                raise
     os.fsync(descriptor)
+
+
+def _sync_data(descriptor: int) -> None:
+    """Like sync_file(), but skip metadata such as the modification time where the system can."""
+    if hasattr(os, "fdatasync") and not hasattr(fcntl, "F_FULLFSYNC"):
+        os.fdatasync(descriptor)
+    else:
+        sync_file(descriptor)
 
 
 class RealFileSystem:
@@ -248,7 +271,7 @@ class RealFileSystem:
     def sync_directory(self, path: str) -> None:
         descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(descriptor)
+            sync_file(descriptor)
         finally:
             os.close(descriptor)
 

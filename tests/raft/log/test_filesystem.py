@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 import resource
+from unittest import mock
 
 import pytest
 
@@ -30,7 +32,7 @@ def test_create_writes_zeros_where_space_cannot_be_reserved(tmp_path, monkeypatc
     def refuse(descriptor, offset, size):
         raise OSError(number, os.strerror(number))
 
-    monkeypatch.setattr(os, "posix_fallocate", refuse)
+    monkeypatch.setattr(os, "posix_fallocate", refuse, raising=False)
     file = filesystem.create(str(tmp_path / "a"), (2 << 20) + 5)
     assert file.pread(3 << 20, 0) == bytes((2 << 20) + 5)
     file.close()
@@ -39,11 +41,36 @@ def test_create_writes_zeros_where_space_cannot_be_reserved(tmp_path, monkeypatc
 def test_a_disk_that_takes_no_bytes_is_full(tmp_path, monkeypatch):
     """Also where pwrite() says so by 0 instead of an error: asking again would never end."""
     answers = iter([0])
-    monkeypatch.delattr(os, "posix_fallocate")
+    monkeypatch.delattr(os, "posix_fallocate", raising=False)
     monkeypatch.setattr(os, "pwrite", lambda *_: next(answers))
     with pytest.raises(OSError, match="no more bytes could be written"):
         filesystem.create(str(tmp_path / "a"), 10)
     assert os.listdir(tmp_path) == []
+
+
+@pytest.fixture
+def macos_calls(monkeypatch):
+    """Records the system calls that sync, on a system with F_FULLFSYNC."""
+    calls = mock.Mock()
+    monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
+    monkeypatch.setattr(fcntl, "fcntl", calls.fcntl)
+    monkeypatch.setattr(os, "fsync", calls.fsync)
+    return calls
+
+
+def test_macos_flushes_the_drives_cache_for_files_and_directories(tmp_path, macos_calls):
+    filesystem.create(str(tmp_path / "a"), 10).sync()
+    filesystem.sync_directory(str(tmp_path))
+    assert macos_calls.mock_calls == [mock.call.fcntl(mock.ANY, fcntl.F_FULLFSYNC)] * 2
+
+
+def test_macos_falls_back_to_fsync_only_if_the_file_system_lacks_the_full_sync(tmp_path, macos_calls):
+    file = filesystem.create(str(tmp_path / "a"), 10)
+    macos_calls.fcntl.side_effect = [OSError(errno.ENOTSUP, "not supported"), OSError(errno.EIO, "I/O error")]
+    file.sync()
+    with pytest.raises(OSError, match="I/O error"):
+        file.sync()
+    assert [name for name, *_ in macos_calls.mock_calls] == ["fcntl", "fsync", "fcntl"]
 
 
 def test_an_empty_file_can_be_written(tmp_path):

@@ -7,10 +7,10 @@ import ipaddress
 import multiprocessing
 import os
 import signal
+import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,6 +21,7 @@ from raftlog.raft.consensus.messages import RequestVote
 from raftlog.raft.server.ports import PeerChannel, PeerMessage
 from raftlog.raft.transport.handshake import Identity
 from raftlog.raft.transport.peer_channel import WebSocketPeerChannel
+from tests.process_state import is_stopped
 from tests.raft.transport import echo_node as echo_program
 
 SECRET = b"secret key of tests"
@@ -54,8 +55,7 @@ class EchoNode:
     def pause(self) -> None:
         """SIGSTOP, until each of its threads has stopped: the signal alone returns before that."""
         os.kill(self.process.pid, signal.SIGSTOP)
-        threads = Path(f"/proc/{self.process.pid}/task")
-        while any(") T " not in (thread / "stat").read_text() for thread in threads.iterdir()):
+        while not is_stopped(self.process.pid):
             time.sleep(0.001)
 
     def stop(self) -> int:
@@ -67,10 +67,11 @@ class EchoNode:
 
 
 @pytest.fixture(scope="session")
-def echo_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[EchoNode]:
-    node = EchoNode(unix_socket=str(tmp_path_factory.mktemp("echo") / "node.sock"))
-    yield node
-    assert node.stop() == 0
+def echo_node() -> Iterator[EchoNode]:
+    with tempfile.TemporaryDirectory() as directory:  # pytest's are too long for a socket on macOS
+        node = EchoNode(unix_socket=f"{directory}/node.sock")
+        yield node
+        assert node.stop() == 0
 
 
 @pytest.fixture

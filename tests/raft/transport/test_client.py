@@ -96,9 +96,9 @@ def test_a_request_by_name_gets_an_answer_or_an_error(echo_node: EchoNode) -> No
     client.close()
 
 
-def test_without_a_node_only_the_calls_that_wait_for_it_do_not_raise_at_once(tmp_path: object) -> None:
+def test_without_a_node_only_the_calls_that_wait_for_it_do_not_raise_at_once(socket_directory: object) -> None:
     """The client has sent nothing, and says so when the time is up."""
-    client, outcomes = NodeClient(f"{tmp_path}/none.sock", [SECRET], "c"), Outcomes()
+    client, outcomes = NodeClient(f"{socket_directory}/none.sock", [SECRET], "c"), Outcomes()
     client.propose([proposal(1)], 0.05, outcomes)
     assert outcomes.wait(1)[0].status == NOT_PROPOSED
     with pytest.raises(NodeUnavailable, match=r"cannot be reached\. Start it"):

@@ -24,18 +24,20 @@ def test_a_port_in_use_is_an_error() -> None:
             EchoNode(port=port)
 
 
-def test_a_file_in_the_way_of_the_socket_is_an_error(tmp_path: Path) -> None:
+def test_a_file_in_the_way_of_the_socket_is_an_error(socket_directory: Path) -> None:
     """raftlog removes an old socket, but never another file."""
-    path = tmp_path / "node.sock"
+    path = socket_directory / "node.sock"
     path.write_text("precious")
     with pytest.raises(TransportError, match="exists and is not a socket"):
         EchoNode(unix_socket=str(path))
     assert path.read_text() == "precious"
 
 
-def test_the_socket_of_a_killed_node_is_replaced(start_echo_node: Callable[..., EchoNode], tmp_path: Path) -> None:
+def test_the_socket_of_a_killed_node_is_replaced(
+    start_echo_node: Callable[..., EchoNode], socket_directory: Path
+) -> None:
     """After kill -9 the socket's file stays, and the next node replaces it. A clean end removes it."""
-    path = tmp_path / "node.sock"
+    path = socket_directory / "node.sock"
     node = start_echo_node(unix_socket=str(path))
     node.process.kill()
     node.stop()
@@ -48,9 +50,9 @@ def test_the_socket_of_a_killed_node_is_replaced(start_echo_node: Callable[..., 
     assert not path.exists()
 
 
-def test_a_socket_in_use_is_left_alone(tmp_path: Path) -> None:
+def test_a_socket_in_use_is_left_alone(socket_directory: Path) -> None:
     """A node does not remove the socket of a running process."""
-    path = str(tmp_path / "node.sock")
+    path = str(socket_directory / "node.sock")
     with socket.socket(socket.AF_UNIX) as other:
         other.bind(path)
         other.listen()
