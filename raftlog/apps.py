@@ -10,6 +10,8 @@ from django.apps import AppConfig
 from django.core.management.base import BaseCommand
 from django.db.models.signals import pre_migrate
 
+from raftlog.conf.platforms import IS_WINDOWS, require_unix
+
 if TYPE_CHECKING:
     from raftlog.raft.server.ports import Proposer
 
@@ -36,8 +38,9 @@ class RaftlogConfig(AppConfig):
         forks.pauses[forks.LOADING] = forks.Pause(_load_node, lambda: None)
         discovery.autodiscover()
         let_checks_read_locally()
-        _let_runserver_run_scheduled_calls()
-        in_flight.track_requests()
+        if not IS_WINDOWS:
+            _let_runserver_run_scheduled_calls()
+            in_flight.track_requests()
         pre_migrate.connect(record_with_migrations, sender=self)
         pre_migrate.connect(track_data_migrations, sender=self)
 
@@ -62,6 +65,7 @@ def _let_runserver_run_scheduled_calls() -> None:
 
 
 def _local_proposer() -> Proposer:
+    require_unix()
     test_state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
     if hasattr(test_state, "saved_data"):  # between setup_test_environment() and its teardown
         from raftlog.backends.creation import refuse_node

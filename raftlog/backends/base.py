@@ -19,6 +19,7 @@ from raftlog.client.in_command import in_command
 from raftlog.client.propose import limits
 from raftlog.conf import MIB, load_settings
 from raftlog.conf.aliases import is_second_alias
+from raftlog.conf.platforms import require_unix
 from raftlog.exceptions.database import NotReplicable, ReadNotConfirmed
 from raftlog.utils import forks, staleness
 
@@ -40,6 +41,7 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
         raise NotImplementedError
 
     def connect(self) -> None:
+        require_unix()
         forks.notice()
         try:
             super().connect()

@@ -21,6 +21,7 @@ from raftlog.client.node_log import log_replaced
 from raftlog.client.propose import NodeOffLimits, limits, proposing_to, set_proposer_factory
 from raftlog.client.transaction_log import InlineLog
 from raftlog.conf import absorb_environment
+from raftlog.conf.platforms import require_unix
 
 # The settings that would let a test reach the real cluster.
 _CLUSTER_SETTINGS = ("MEMBERS", "DIRECT_CONNECTION", "PUBLISHED_CONNECTION")
@@ -63,6 +64,7 @@ class InlineTestDatabases(BaseDatabaseCreation):
             _isolated.pop(self.connection.alias).close()
 
     def isolate(self) -> None:
+        require_unix()
         alias = self.connection.alias
         if is_test_database(alias):
             return

@@ -13,6 +13,7 @@ from typing import Any
 from django.core.management.base import BaseCommand
 from django.db.migrations.loader import MigrationLoader
 
+from raftlog.conf.platforms import UnsupportedPlatform
 from raftlog.exceptions.database import DatabaseMissing
 from raftlog.utils.staleness import local_reads
 
@@ -30,8 +31,8 @@ def let_checks_read_locally() -> None:
 
     @functools.wraps(check_history)
     def check_history_if_any(loader: MigrationLoader, connection: Any) -> None:
-        # A new project runs makemigrations before its first node, which creates the database.
-        with contextlib.suppress(DatabaseMissing):
+        # A new project runs makemigrations before its first node, which creates the database. Windows never has one.
+        with contextlib.suppress(DatabaseMissing, UnsupportedPlatform):
             check_history(loader, connection)
 
     MigrationLoader.check_consistent_history = check_history_if_any  # type: ignore[method-assign,assignment]

@@ -21,6 +21,7 @@ from django.db.models import Field
 
 from raftlog.apply.administration import administration_of
 from raftlog.conf.locations import is_installed
+from raftlog.conf.platforms import UnsupportedPlatform
 
 # You cannot change the migrations of an installed package.
 _STOP_FIRST: Final = (
@@ -56,7 +57,7 @@ def _applied(alias: str) -> Applied | None:
         with administration_of(connections[alias]).querying() as query:
             has_answer = query("SELECT count(*) FROM django_migrations")  # none without a database file
             return set(query("SELECT app, name FROM django_migrations")) if has_answer else None
-    except DatabaseError:
+    except (DatabaseError, UnsupportedPlatform):
         return None
 
 

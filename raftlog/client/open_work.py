@@ -6,9 +6,9 @@ container, and the kernel releases it if the process dies.
 
 from __future__ import annotations
 
-import fcntl
 import functools
 import os
+import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,6 +17,9 @@ from django.core.exceptions import ImproperlyConfigured
 
 from raftlog.conf import load_settings
 from raftlog.raft.log.markers import OPEN_WORK
+
+if sys.platform != "win32":  # see conf/platforms.py
+    import fcntl
 
 
 class OpenWork:

@@ -29,6 +29,7 @@ from django.utils.encoding import force_bytes
 
 from raftlog.conf import environment
 from raftlog.conf.locations import default_data_dir, is_installed
+from raftlog.conf.platforms import require_unix
 from raftlog.utils.redaction import SecretString, without_credentials
 
 KIB = 1 << 10
@@ -189,6 +190,7 @@ class Settings:
         If that path is too long for a socket, the socket is in a temporary directory that belongs to the owner of
         DATA_DIR.
         """
+        require_unix()
         path = self.data_dir.absolute() / "node.sock"
         if len(os.fsencode(path)) <= MAX_SOCKET_PATH_BYTES:
             return path
@@ -203,6 +205,8 @@ def _short_directory(data_dir: Path) -> Path:
     owner = data_dir.stat().st_uid if data_dir.exists() else os.getuid()
     name = hashlib.blake2b(os.fsencode(data_dir), digest_size=12).hexdigest()
     directory = Path(tempfile.gettempdir()) / f"raftlog-{owner}-{name}"
+    if len(os.fsencode(directory / "node.sock")) > MAX_SOCKET_PATH_BYTES:  # macOS has a long TMPDIR
+        directory = Path("/tmp", directory.name)
     if owner == os.getuid():
         directory.mkdir(mode=0o700, exist_ok=True)
     elif not directory.exists():

@@ -93,7 +93,8 @@ class Election:
 
 # This process's elections by name. election() adds them from any thread. A forked child starts with none.
 _elections: dict[str, Election] = {}
-os.register_at_fork(after_in_child=_elections.clear)
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(after_in_child=_elections.clear)
 
 
 @atexit.register

@@ -334,4 +334,5 @@ class _Running:
 
 _running: Final = _Running()
 # A forked child has none of the parent's requests.
-os.register_at_fork(after_in_child=_running.__init__)  # type: ignore[misc]
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(after_in_child=_running.__init__)  # type: ignore[misc]

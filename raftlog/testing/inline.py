@@ -35,6 +35,7 @@ from raftlog.commands.hooks import Hook, run_hooks
 from raftlog.commands.named import plain
 from raftlog.commands.registry import decode_result, registry
 from raftlog.commands.runner import find_command, run_call
+from raftlog.conf.platforms import require_unix
 from raftlog.exceptions import CommandNotSupported, HistoryUnavailable, NotProposed, OutcomeUnknown
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.operations.inspection.history import LoggedCall
@@ -91,6 +92,7 @@ class Inline:
         self._entered = ExitStack()
 
     def __enter__(self) -> Inline:
+        require_unix()
         port_of(connections[self.alias])  # raises unless the database has a raftlog ENGINE
         self._stop_clock()
         if not log_for(self.alias).is_inline:  # the test has made its own database

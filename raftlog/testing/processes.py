@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from raftlog import conf
+from raftlog.conf.platforms import require_unix
 from raftlog.exceptions import NodeUnavailable, RaftlogError
 from raftlog.operations.ask import connect
 from raftlog.raft.transport.client import NodeClient
@@ -279,6 +280,7 @@ class ProcessCluster:
             OSError: There are not enough free ports.
             SettingsError: The options are invalid.
         """
+        require_unix()
         names = node_names(count)
         members = {name: f"ws://127.0.0.1:{port}" for name, port in zip(names, free_ports(count), strict=True)}
         shared = {

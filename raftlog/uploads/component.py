@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import logging
 import sqlite3
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from itertools import chain, islice
@@ -28,6 +28,9 @@ from raftlog.uploads.snapshot import FilesSection, check_root, describe_loss, un
 from raftlog.uploads.state_machine import MISSING, FileMachine
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
+
+if sys.platform != "win32":  # see conf/platforms.py
+    import fcntl
 
 logger = logging.getLogger("raftlog.apply")
 

@@ -10,12 +10,12 @@ Any process may pack, while the node applies entries. Only a stopped node, or th
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import io
 import logging
 import os
 import sqlite3
 import stat
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
@@ -29,6 +29,9 @@ from raftlog.uploads.catalog import has_catalog, locked, open_catalog
 from raftlog.uploads.change import CHUNK_BYTES, MAX_NAME_BYTES, TEMPORARY, name_error
 from raftlog.uploads.media import Media, is_configured, is_placeholder, local_storages
 from raftlog.utils.log_fields import log_fields
+
+if sys.platform != "win32":  # see conf/platforms.py
+    import fcntl
 
 logger = logging.getLogger("raftlog.snapshots")
 

@@ -5,9 +5,9 @@ After a crash in between, the entry gets the same result again and repeats its c
 
 from __future__ import annotations
 
-import fcntl
 import sqlite3
 import stat
+import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -19,6 +19,9 @@ from raftlog.raft.server.ports import APPLIED, Outcome
 from raftlog.uploads.catalog import has_catalog, locked, open_catalog
 from raftlog.uploads.change import FileChange, decode_change, name_error, parents_of
 from raftlog.uploads.media import Media, is_placeholder
+
+if sys.platform != "win32":  # see conf/platforms.py
+    import fcntl
 
 MISSING: Final = "is missing"
 UNKNOWN: Final = "was not saved through the storage"

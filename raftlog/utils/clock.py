@@ -14,15 +14,17 @@ from types import BuiltinFunctionType
 from typing import Final
 
 _sleep, _time_ns = time.sleep, time.time_ns
-_BOOTTIME: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-
 
 # monotonic() returns seconds on a clock that never goes backwards and is meaningful only on this host.
 #
 # CLOCK_BOOTTIME, which only Linux has, keeps counting while the host is suspended, so a lease from before the
 # suspension expires correctly. There is no Python wrapper function because each command reads the clock about thirty
 # times (`python -m benchmarks.profile`).
-monotonic: Final[Callable[[], float]] = partial(time.clock_gettime, _BOOTTIME)
+monotonic: Final[Callable[[], float]] = (
+    partial(time.clock_gettime, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+    if hasattr(time, "clock_gettime")
+    else partial(time.monotonic)  # Windows
+)
 
 
 def wall_microseconds() -> int:

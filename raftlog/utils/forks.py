@@ -110,4 +110,5 @@ def is_uwsgi_master() -> bool:
 
 
 using_node: Final = NodeUse()
-os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=notice)
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=notice)

@@ -153,18 +153,27 @@ def test_secret_keys_do_not_show_in_a_repr():
     assert "0123456789abcdef" not in repr(conf.load_settings({"SECRET_KEYS": ["0123456789abcdef"]}))
 
 
-def test_a_socket_path_that_is_too_long_moves_to_a_private_directory(tmp_path, monkeypatch):
-    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+def test_a_socket_path_that_is_too_long_moves_to_a_private_directory(socket_directory, monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", str(socket_directory))
     short = conf.load_settings({"DATA_DIR": "/srv/raft"})
     assert short.socket_path == Path("/srv/raft/node.sock")
     long = conf.load_settings({"DATA_DIR": "/srv/" + "x" * 100})
-    assert long.socket_path.parent.parent == tmp_path
+    assert long.socket_path.parent.parent == socket_directory
     assert stat.S_IMODE(long.socket_path.parent.stat().st_mode) == 0o700
     assert long.socket_path == conf.load_settings({"DATA_DIR": "/srv/" + "x" * 100}).socket_path  # for clients
 
 
-def test_a_socket_directory_that_others_may_write_is_refused(tmp_path, monkeypatch):
-    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+def test_the_socket_path_fits_even_if_the_temporary_directory_is_long(tmp_path, monkeypatch):
+    long = tmp_path / ("x" * 100)
+    long.mkdir()
+    monkeypatch.setattr("tempfile.tempdir", str(long))
+    path = conf.load_settings({"DATA_DIR": long}).socket_path
+    path.parent.rmdir()
+    assert len(bytes(path)) <= conf.MAX_SOCKET_PATH_BYTES
+
+
+def test_a_socket_directory_that_others_may_write_is_refused(socket_directory, monkeypatch):
+    monkeypatch.setattr("tempfile.tempdir", str(socket_directory))
     settings = conf.load_settings({"DATA_DIR": "/srv/" + "x" * 100})
     settings.socket_path.parent.chmod(0o777)
     with pytest.raises(conf.SettingsError, match="0700"):

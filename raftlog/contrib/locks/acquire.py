@@ -93,7 +93,8 @@ def first_seen(owner: str, renewed: int) -> float:
     return float(clock.monotonic())
 
 
-os.register_at_fork(after_in_child=first_seen.cache_clear)
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(after_in_child=first_seen.cache_clear)
 
 
 class Attempt:

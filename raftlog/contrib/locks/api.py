@@ -25,7 +25,8 @@ RELEASE_TIMEOUT: Final = 2.0  # seconds, after which the renewer releases the lo
 # The (thread, task, name) of each lock that is held or awaited, to detect a caller that would deadlock with itself.
 # Each thread adds and removes only its own items, so the set needs no lock.
 _held: set[tuple[int, int, str]] = set()
-os.register_at_fork(after_in_child=_held.clear)
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(after_in_child=_held.clear)
 
 
 class Holding:

@@ -182,5 +182,6 @@ class Renewer:
 
 
 renewer = Renewer()
-os.register_at_fork(after_in_child=renewer._start_over)
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(after_in_child=renewer._start_over)
 atexit.register(renewer.flush, LONGEST_WAIT)

@@ -22,6 +22,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError, CommandParser, DjangoHelpFormatter
 from django.db.utils import Error as DatabaseError
 
+from raftlog.conf.platforms import IS_WINDOWS, USE_WSL, require_unix
 from raftlog.contrib import require_app
 from raftlog.exceptions import DirectoryInUse, RaftlogError
 from raftlog.management import raft
@@ -48,10 +49,13 @@ class Command(BaseCommand):
     _wanted = ""  # the argument after `raft`; if that argument is not a subcommand, all subcommands are loaded
 
     def run_from_argv(self, argv: list[str]) -> None:
+        if IS_WINDOWS:  # Django would print a traceback for the error of add_arguments()
+            sys.exit(USE_WSL)
         self._wanted = "".join(argv[2:3])
         super().run_from_argv(argv)
 
     def add_arguments(self, parser: CommandParser) -> None:
+        require_unix()
         self.subcommands = find_subcommands(self._wanted)
         subcommands = parser.add_subparsers(dest="subcommand", metavar="SUBCOMMAND")
         for name, subcommand in self.subcommands.items():

@@ -5,11 +5,14 @@ The waiter holds a shared flock on a file next to the lock. The kernel releases 
 
 from __future__ import annotations
 
-import fcntl
 import os
+import sys
 from typing import Final
 
 from raftlog.raft.log.access import own_as_directory
+
+if sys.platform != "win32":  # see conf/platforms.py
+    import fcntl
 
 WANTED: Final = "wanted"
 

@@ -6,11 +6,14 @@ that has ended, so an unlocked file shows a crash.
 
 from __future__ import annotations
 
-import fcntl
+import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
+
+if sys.platform != "win32":  # see conf/platforms.py
+    import fcntl
 
 RUNNING: Final = "running"
 

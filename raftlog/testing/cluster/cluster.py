@@ -28,6 +28,7 @@ from raftlog.client.node_log import NodeLog, log_replaced
 from raftlog.client.propose import limits, proposing_to
 from raftlog.commands.hooks import hook_threads
 from raftlog.conf import Settings, absorb_environment, load_settings
+from raftlog.conf.platforms import require_unix
 from raftlog.exceptions import NodeUnavailable
 from raftlog.operations.inspection.logged_calls import log_directory_replaced
 from raftlog.testing.cluster.databases import NodeDatabases, temporary_directory
@@ -72,6 +73,7 @@ class Cluster:
         self._entered = ExitStack()  # what __exit__ undoes
 
     def __enter__(self) -> Cluster:
+        require_unix()
         with ExitStack() as entering:
             directory = entering.enter_context(temporary_directory())
             own = {**absorb_environment(), "DATABASE": self.alias, "PROPOSAL_TIMEOUT": self._timeout}

@@ -7,10 +7,10 @@ priority over waiting writers. An in-memory database uses an in-process lock ins
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 import sqlite3
+import sys
 import threading
 import weakref
 from collections.abc import Callable
@@ -24,6 +24,9 @@ from raftlog.raft.log.access import open_beside
 from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.pid_namespace import pid_namespace
+
+if sys.platform != "win32":  # see conf/platforms.py
+    import fcntl
 
 logger = logging.getLogger("raftlog.apply")
 
@@ -213,7 +216,8 @@ class _FileLock:
         else:
             fcntl.flock(self.open(), fcntl.LOCK_EX)
 
-    def try_take(self, operation: int = fcntl.LOCK_EX) -> bool:
+    def try_take(self, *, is_shared: bool = False) -> bool:
+        operation = fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX
         try:
             fcntl.flock(self.open(), operation | fcntl.LOCK_NB)
         except BlockingIOError:
@@ -222,7 +226,7 @@ class _FileLock:
 
     def is_taken(self) -> bool:
         """Return whether another connection has the lock. This one must not have it."""
-        if not self.try_take(fcntl.LOCK_SH):
+        if not self.try_take(is_shared=True):
             return True
         self.release()
         return False
