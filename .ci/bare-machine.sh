@@ -27,17 +27,4 @@ began=$SECONDS
 (run_in_fresh_clone test)
 echo "README's test command took $((SECONDS - began)) s"
 
-began=$SECONDS
-run_in_fresh_clone demo &>"$scratch/demo.log" &
-demo=$!
-trap 'kill "$demo" 2>/dev/null && wait "$demo" || true; cat "$scratch/demo.log"; clean_up' EXIT
-until address=$(grep -oP '^Open \Khttp\S+' "$scratch/demo.log"); do
-    kill -0 "$demo"
-    ((SECONDS - began < 600)) || { echo "The demo did not start within 600 s"; exit 1; }
-    sleep 1
-done
-echo "README's demo was ready after $((SECONDS - began)) s"
-python3 -c 'import sys, urllib.request; assert b"room.js" in urllib.request.urlopen(sys.argv[1]).read()' "$address"
-kill "$demo"
-wait "$demo"
-grep -q '^OK: all databases equal' "$scratch/demo.log"
+check_demo run_in_fresh_clone demo

@@ -32,15 +32,40 @@ readme_command() {
     sed -n "/<!-- $1-command -->/,/\`\`\`$/p" README.md | sed -n '/^```sh$/,/^```$/p' | sed '1d;$d' | grep .
 }
 
-# Run README's test command as written, in a fresh copy of the working tree. The argument is the program of `python3`.
-run_readme_tests() {
-    local command
-    command=$(readme_command test)
-    mkdir "$scratch/python" "$scratch/copy"
-    printf '#!/bin/sh\nexec %q "$@"\n' "$1" >"$scratch/python/python3" && chmod +x "$scratch/python/python3"
+# Replace this shell with one of README's commands as written, in a fresh copy of the working tree. The arguments are
+# the command's name and the program of `python3`.
+exec_readme_command() {
+    local command directory=$scratch/readme-$1
+    command=$(readme_command "$1")
+    mkdir -p "$directory/python" "$directory/copy"
+    printf '#!/bin/sh\nexec %q "$@"\n' "$2" >"$directory/python/python3" && chmod +x "$directory/python/python3"
     git ls-files -z --cached --others --exclude-standard |
-        tar --create --null --files-from - --ignore-failed-read | tar --extract --directory "$scratch/copy"
-    (cd "$scratch/copy" && PATH=$scratch/python:$PATH bash -euxo pipefail -c "python3 --version; $command")
+        tar --create --null --files-from - --ignore-failed-read | tar --extract --directory "$directory/copy"
+    cd "$directory/copy"
+    "$2" --version
+    PATH=$directory/python:$PATH exec bash -euxo pipefail -c "$command"
+}
+
+run_readme_tests() {  # the program of `python3`
+    (exec_readme_command test "$1")
+}
+
+# Start README's demo with this command, which must replace its shell. Then load its page, stop it and check its verdict.
+check_demo() {
+    local address began=$SECONDS
+    "$@" &>"$scratch/demo.log" &
+    demo=$!
+    trap 'kill "$demo" 2>/dev/null && wait "$demo" || true; cat "$scratch/demo.log"; clean_up' EXIT
+    until address=$(grep -oP '^Open \Khttp\S+' "$scratch/demo.log"); do
+        kill -0 "$demo"
+        ((SECONDS - began < 600)) || { echo "The demo did not start within 600 s"; exit 1; }
+        sleep 1
+    done
+    echo "README's demo was ready after $((SECONDS - began)) s"
+    python3 -c 'import sys, urllib.request; assert b"room.js" in urllib.request.urlopen(sys.argv[1]).read()' "$address"
+    kill "$demo"
+    wait "$demo"
+    grep -q '^OK: all databases equal' "$scratch/demo.log"
 }
 
 # Print the program of each supported version of Python that this machine has, oldest first.

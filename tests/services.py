@@ -35,6 +35,9 @@ PACKAGES = {
     "prometheus": "promtool",
     "systemd": "systemd-analyze",
     "debootstrap": "debootstrap",
+    "procps": "ps",
+    "wine": "wine",
+    "wine64": "/usr/lib/wine/wine64",
 }
 PG_HOST = os.environ.get("PGHOST", "127.0.0.1")
 PG_PORT = int(os.environ.get("PGPORT", "5432"))

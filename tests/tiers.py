@@ -31,6 +31,7 @@ STAGES = (
     "torture",
     "usual-project",
     "versions",
+    "windows",
 )
 
 

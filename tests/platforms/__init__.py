@@ -1,0 +1,1 @@
+"""macOS and Windows, as far as a Linux machine can test them."""

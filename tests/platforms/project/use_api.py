@@ -1,0 +1,54 @@
+"""Imports every public name, and prints how each use of the node or the replicated database ends."""
+
+import asyncio
+import importlib
+from pathlib import Path
+
+from django.core.files.base import ContentFile
+from django.core.management import CommandError, call_command
+from shop.commands import order
+from shop.models import Order
+
+import raftlog
+from raftlog.files import ReplicatedStorage
+from raftlog.testing.cluster.cluster import Cluster
+from raftlog.testing.inline import Inline
+from raftlog.testing.processes import ProcessCluster
+
+for name in raftlog.__all__:
+    getattr(raftlog, name)
+for name in ("channels", "settings", "signals", "testing.django"):
+    importlib.import_module(f"raftlog.{name}")
+
+
+def enter(manager):
+    with manager:
+        pass
+
+
+USES = {
+    "query": Order.objects.count,
+    "save": lambda: Order.objects.create(note=""),
+    "propose": lambda: order.propose(note=""),
+    "apropose": lambda: asyncio.run(order.apropose(note="")),
+    "outcome": lambda: raftlog.outcome(f"{'0' * 32}:1"),
+    "linearizable": lambda: enter(raftlog.linearizable()),
+    "lock": lambda: enter(raftlog.lock("report")),
+    "only_on_leader": raftlog.only_on_leader(print),
+    "changes": lambda: next(iter(raftlog.changes())),
+    "history": lambda: list(raftlog.history()),
+    "upload": lambda: ReplicatedStorage().save("note.txt", ContentFile(b"note")),
+    "raft": lambda: call_command("raft", "status"),
+    "migrate": lambda: call_command("migrate", database="replicated"),
+    "Inline": lambda: enter(Inline()),
+    "Cluster": lambda: enter(Cluster()),
+    "ProcessCluster": lambda: ProcessCluster(1, Path("raft")),
+}
+call_command("makemigrations", "shop", verbosity=0, skip_checks=False)
+for name, use in USES.items():
+    try:
+        use()
+    except CommandError as error:
+        print(f"{name}: {error}")
+    else:
+        print(f"{name}: no error")
