@@ -82,6 +82,8 @@ def _leave_linux(platform):
             vars(module).pop(name, None)
             if name in getattr(module, "__all__", ()):
                 module.__all__.remove(name)
+    if hasattr(os, "process_cpu_count"):  # on Linux, it calls sched_getaffinity()
+        os.process_cpu_count = os.cpu_count
     _hide_linux_symbols()
     _hide_linux_paths()
 

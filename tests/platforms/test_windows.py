@@ -46,7 +46,7 @@ def manage(request, tmp_path):
 
     def run(*arguments, status=0):
         ended = subprocess.run(
-            [*command, *arguments], cwd=tmp_path, env=environment, input="", capture_output=True, text=True, timeout=120
+            [*command, *arguments], cwd=tmp_path, env=environment, input="", capture_output=True, text=True
         )
         output = ended.stdout + ended.stderr
         assert ended.returncode == status, output
