@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import threading
 import time
 from pathlib import Path
@@ -58,6 +59,7 @@ def test_what_was_used_meanwhile_by_group() -> None:
     assert found["service threads"].switches == 4 + 1 + 3
 
 
+@pytest.mark.skipif(not os.path.exists("/proc/self/task"), reason="this system has no /proc")
 def test_a_thread_that_works_is_seen_to() -> None:
     before = of_process(os.getpid())
     end = time.thread_time() + 0.05
@@ -67,6 +69,7 @@ def test_a_thread_that_works_is_seen_to() -> None:
     assert mine.cpu > 0
 
 
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS has no clock_getcpuclockid()")
 def test_what_ended_threads_have_used_is_the_processs() -> None:
     def work() -> None:
         end = time.thread_time() + 0.1

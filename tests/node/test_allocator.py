@@ -48,5 +48,6 @@ def test_threads_share_two_heaps():
     assert heaps("many")[1] > 4
 
 
+@pytest.mark.skipif(not sys.platform.startswith("linux"), reason="glibc's allocator is Linux's")
 def test_a_number_of_heaps_in_the_environment_is_kept():
     assert heaps("few", MALLOC_ARENA_MAX="5")[0] is False

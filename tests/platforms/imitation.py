@@ -25,7 +25,7 @@ ONLY_ON_LINUX = {
     time: "CLOCK_BOOTTIME pthread_getcpuclockid",
     select: "epoll",
 }
-LINUX_SYMBOLS = ("prctl", "gnu_get_libc_version", "mallopt", "unshare", "setns")
+LINUX_SYMBOLS = ("prctl", "gnu_get_libc_version", "mallopt", "clock_getcpuclockid", "unshare", "setns")
 ONLY_ON_UNIX = {
     os: "fork register_at_fork pread pwrite getuid geteuid chown fchown killpg setsid O_CLOEXEC O_NOFOLLOW O_DIRECTORY",
     time: "clock_gettime CLOCK_MONOTONIC",
