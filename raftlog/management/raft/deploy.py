@@ -1,13 +1,20 @@
-"""Write the files that run this project in production: systemd units, HAProxy, nginx and Prometheus alert rules.
+"""Write the files that run this project in production, with systemd, on Kubernetes or in Docker Compose.
 
-Run this on each host, in the directory and with the environment that the services should have. The units, the nginx
-configuration and the environment file are for this host. The other two files are the same on all hosts. Nothing is
-installed or started; the output lists the commands that do.
+Run this in the directory and with the environment that the services should have. Nothing is installed or started; the
+output lists the commands that do. The files always include Prometheus alert rules.
+
+By default, the files are for systemd, nginx and HAProxy, and you run this on each host. The units, the nginx
+configuration and the environment file are for this host. The other two files are the same on all hosts.
+
+With --kubernetes or --compose, run this once, on any machine. These support only SQLite. The image must have `sh`,
+`python` and gunicorn, and the project in its working directory.
 
 examples:
   manage.py raft deploy --name shop
   manage.py raft deploy --name shop --user shop --certificate /etc/haproxy/shop.pem
   manage.py raft deploy --name shop --env SECRET_KEY --env DATABASE_URL
+  manage.py raft deploy --name shop --kubernetes --image registry.example/shop:1 --env SECRET_KEY
+  manage.py raft deploy --name shop --compose --image shop:1 --env SECRET_KEY
 """
 
 from __future__ import annotations
@@ -21,9 +28,10 @@ import re
 import shlex
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from django.conf import settings as django_settings
+from django.core.files.storage import FileSystemStorage, storages
 from django.core.management.base import CommandError, CommandParser
 from django.db import connections
 
@@ -31,13 +39,51 @@ from raftlog.backends.postgresql.server_checks import configuration, connection_
 from raftlog.conf import Settings, load_settings, parse_address
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output
+from raftlog.operations.deploy import containers
+from raftlog.operations.deploy.containers import ContainerChoices
 from raftlog.operations.deploy.environment import service_environment
 from raftlog.operations.deploy.files import render_files
 from raftlog.operations.deploy.plan import HTTP_OFFSET, WEB_OFFSET, Choices, plan
 from raftlog.operations.status.status import in_directory
 from raftlog.raft.log.access import own_as_directory
+from raftlog.uploads.media import is_configured as replicates_files
 
 GUNICORN: Final = (25, 1)  # the oldest version that has the options in the unit
+CONTAINER_USER: Final = "1000"
+CONTAINER_WORKERS: Final = 4  # this machine's CPUs say nothing about a container's
+
+# The options that only some targets use.
+TARGETS_OF: Final = {
+    **dict.fromkeys(("web_port", "max_body_size", "serve_media"), ("systemd",)),
+    **dict.fromkeys(("certificate", "domain", "check_path", "http_port"), ("systemd", "Compose")),
+    **dict.fromkeys(("image", "replicas", "volume_path"), ("Kubernetes", "Compose")),
+    "volume_size": ("Kubernetes",),
+}
+# Option -> the pattern of its values, and a description of them.
+FORMATS: Final = {
+    "name": (r"[A-Za-z0-9][\w-]*", "letters, digits, '-' and '_'"),
+    "check_path": (r"/\S*", "a path that starts with a slash"),
+    "max_body_size": (r"\d+[kKmMgG]?", "a size such as 500m or 2g"),
+    "workers": (r"[1-9]\d*", "a number above 0"),
+    "user": (r"[\w.@-]+", "the name of a user"),
+}
+CONTAINER_FORMATS: Final = FORMATS | {
+    "name": (
+        rf"[a-z][a-z0-9-]{{,{containers.MAX_NAME_LENGTH - 1}}}(?<!-)",
+        f"a DNS label of at most {containers.MAX_NAME_LENGTH} lowercase letters, digits and '-', with a letter first",
+    ),
+    "user": (r"[1-9]\d*", "the numeric ID of a user other than root"),
+    "image": (r"\w[\w.:/@-]*", "a name such as registry.example/shop:1"),
+    "replicas": (r"[3-9]", "3 to 9, because fewer voters lose their majority whenever one restarts"),
+    "volume_path": (r"(?!/tmp/?$)(/\w[\w.-]*)+/?", "an absolute path such as /data, other than /tmp"),
+    "volume_size": (r"[1-9]\d*[MGT]i?", "a size such as 10Gi"),
+}
+
+
+class Deployment(NamedTuple):
+    files: dict[str, str]  # name -> content
+    steps: dict[str, list[str]]  # heading -> commands
+    notes: list[str]
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -48,11 +94,11 @@ def add_arguments(parser: CommandParser) -> None:
     add("--env", action="append", default=[], metavar="NAME", help="an environment variable that the settings read")
     add("--certificate", metavar="FILE", help="the site's certificate and key on the balancer, to serve HTTPS")
     add("--domain", help="the Host header of the balancer's check (default: the first of ALLOWED_HOSTS)")
-    add("--check-path", default="/", metavar="PATH", help="a cheap page for the balancer's check (default: /)")
-    add("--workers", type=int, default=2 * (os.cpu_count() or 1) + 1, help="of gunicorn (default: %(default)s)")
+    add("--check-path", metavar="PATH", help="a cheap page for the balancer's check (default: /)")
+    add("--workers", type=int, help=f"of gunicorn (default: twice the CPUs + 1; in containers, {CONTAINER_WORKERS})")
     add("--http-port", type=int, metavar="PORT", help=f"of nginx (default: the node's port + {HTTP_OFFSET})")
     add("--web-port", type=int, metavar="PORT", help=f"of gunicorn (default: the node's port + {WEB_OFFSET})")
-    add("--max-body-size", default="100m", metavar="SIZE", help="the largest upload (default: 100m)")
+    add("--max-body-size", metavar="SIZE", help="the largest upload (default: 100m)")
     add(
         "--serve-media",
         action=argparse.BooleanOptionalAction,
@@ -60,44 +106,99 @@ def add_arguments(parser: CommandParser) -> None:
     )
     add_noinput_argument(parser)
 
+    group = parser.add_argument_group(
+        "containers",
+        f"--user is a numeric ID (default: {CONTAINER_USER}). In Compose, --http-port is the balancer's (default: 80).",
+    )
+    target = group.add_mutually_exclusive_group()
+    target.add_argument("--kubernetes", action="store_true", help="write Kubernetes manifests")
+    target.add_argument("--compose", action="store_true", help="write a Compose file")
+    group.add_argument("--image", help="the project's image, with a tag")
+    group.add_argument("--replicas", type=int, metavar="N", help="how many voters start the cluster (default: 3)")
+    group.add_argument("--volume-path", metavar="PATH", help="where each container has its volume (default: /data)")
+    group.add_argument("--volume-size", metavar="SIZE", help="of each volume on Kubernetes (default: 10Gi)")
+
 
 def run(options: dict[str, Any], output: Output) -> None:
-    settings, choices = load_settings(), _choices(options)
-    logged = {node_id: each.address for node_id, each in in_directory(settings).members.items()}
-    planned = plan(settings, settings.members | logged, choices)
-    files = render_files(planned, service_environment(options["env"]))
-    paths = {choices.output / name: text for name, text in files.items()}
+    prepare = _for_kubernetes if options["kubernetes"] else _for_compose if options["compose"] else _for_systemd
+    files, steps, notes = prepare(load_settings(), options)
+    directory = Path(options["output"]).absolute()
+    paths = {directory / name: text for name, text in files.items()}
     if changed := [path.name for path, text in paths.items() if path.exists() and path.read_text() != text]:
-        confirm(output, f"Overwrite {', '.join(changed)} in {choices.output}?", options)
-    choices.output.mkdir(parents=True, exist_ok=True)
+        confirm(output, f"Overwrite {', '.join(changed)} in {directory}?", options)
+    directory.mkdir(parents=True, exist_ok=True)
     for path, text in paths.items():
         _write(path, text)
-    steps = _postgresql_steps(settings, settings.members | logged, choices) | _steps(planned, choices)
-    notes = list(_notes(settings, planned))
     output.result({"files": list(paths), "steps": steps, "notes": notes})
-    output.line(f"Wrote {', '.join(files)} to {choices.output}", style="green")
+    output.line(f"Wrote {', '.join(files)} to {directory}", style="green")
     for where, commands in steps.items():
         output.line("\n    ".join([f"\n{where}:", *commands]))
     for note in notes:
         output.line(f"\n{note}", style="yellow")
 
 
-def _choices(options: dict[str, Any]) -> Choices:
-    name = options["name"] or re.sub(r"[^a-z0-9]+", "-", Path.cwd().name.lower()).strip("-") or "site"
-    formats = {
-        "name": (name, r"[A-Za-z0-9][\w-]*", "letters, digits, '-' and '_'"),
-        "check-path": (options["check_path"], r"/\S*", "a path that starts with a slash"),
-        "max-body-size": (options["max_body_size"], r"\d+[kKmMgG]?", "a size such as 500m or 2g"),
-        "workers": (str(options["workers"]), r"[1-9]\d*", "a number above 0"),
-        "user": (options["user"] or "-", r"[\w.@-]+", "the name of a user"),
-    }
-    for option, (value, pattern, wanted) in formats.items():
-        if not re.fullmatch(pattern, value, re.ASCII):
-            raise CommandError(f"--{option} is {value!r}. Use {wanted}.")
-    given = {field.name: options[field.name] for field in dataclasses.fields(Choices)}
-    chosen = {"name": name, "user": options["user"] or _default_user(), "output": Path(options["output"]).absolute()}
-    given.update(chosen)
-    return Choices(**given)
+def _for_systemd(settings: Settings, options: dict[str, Any]) -> Deployment:
+    given = _given(options, "systemd", FORMATS)
+    defaults: dict[str, Any] = {"user": options["user"] or _default_user(), "workers": 2 * (os.cpu_count() or 1) + 1}
+    choices = Choices(**(defaults | given))
+    members = settings.members | {node_id: each.address for node_id, each in in_directory(settings).members.items()}
+    planned = plan(settings, members, choices)
+    return Deployment(
+        render_files(planned, service_environment(options["env"])),
+        _postgresql_steps(settings, members, choices) | _systemd_steps(planned, choices),
+        [*_notes(settings, choices), *_balancer_notes(choices), *_systemd_notes(planned)],
+    )
+
+
+def _for_kubernetes(settings: Settings, options: dict[str, Any]) -> Deployment:
+    choices = _container_choices(options, "Kubernetes")
+    name, directory = choices.name, shlex.quote(os.path.relpath(choices.output))
+    commands = [
+        f"kubectl create secret generic {name} --from-env-file={directory}/{name}.env",
+        f"kubectl apply -f {directory}/{name}.yaml",
+        f"kubectl rollout status statefulset/{name}",
+    ]
+    return Deployment(
+        containers.kubernetes_files(settings, choices, service_environment(options["env"])),
+        {"To start the site": commands, "In your Ingress or Gateway": [f"route to port 80 of the Service {name}"]},
+        [*_notes(settings, choices), *_container_notes(settings)],
+    )
+
+
+def _for_compose(settings: Settings, options: dict[str, Any]) -> Deployment:
+    choices = _container_choices(options, "Compose")
+    directory = shlex.quote(os.path.relpath(choices.output))
+    return Deployment(
+        containers.compose_files(settings, choices, service_environment(options["env"])),
+        {"To start the site": [f"docker compose -f {directory}/compose.yaml up --wait"]},
+        [*_notes(settings, choices), *_balancer_notes(choices), *_container_notes(settings)],
+    )
+
+
+def _container_choices(options: dict[str, Any], target: str) -> ContainerChoices:
+    if not options["image"]:
+        raise CommandError(f"{target} needs the project's image. Pass --image, for example registry.example/shop:1.")
+    defaults: dict[str, Any] = {"user": CONTAINER_USER, "workers": CONTAINER_WORKERS}
+    return ContainerChoices(**(defaults | _given(options, target, CONTAINER_FORMATS)))
+
+
+def _given(options: dict[str, Any], target: str, formats: Mapping[str, tuple[str, str]]) -> dict[str, Any]:
+    """Return the choices that were made. Raises CommandError if one is invalid, or if `target` would ignore it."""
+    names = [field.name for field in dataclasses.fields(ContainerChoices)]
+    given = {name: options[name] for name in names if options[name] is not None}
+    given.setdefault("name", re.sub(r"[^a-z0-9]+", "-", Path.cwd().name.lower()).strip("-") or "site")
+    for name, value in given.items():
+        option = "--" + name.replace("_", "-")
+        if name in TARGETS_OF and target not in TARGETS_OF[name]:
+            raise CommandError(
+                f"{option} is only for {' and '.join(TARGETS_OF[name])}, but these files are for {target}. "
+                "Leave it out, or see --help for --kubernetes and --compose."
+            )
+        if name in formats:
+            pattern, wanted = formats[name]
+            if not re.fullmatch(pattern, str(value), re.ASCII):
+                raise CommandError(f"{option} is {str(value)!r}. Use {wanted}.")
+    return given | {"output": Path(options["output"]).absolute()}
 
 
 def _default_user() -> str:
@@ -155,7 +256,7 @@ def _postgresql_steps(settings: Settings, members: Mapping[str, str], choices: C
     }
 
 
-def _steps(planned: Mapping[str, Any], choices: Choices) -> dict[str, list[str]]:
+def _systemd_steps(planned: Mapping[str, Any], choices: Choices) -> dict[str, list[str]]:
     name, directory = choices.name, shlex.quote(os.path.relpath(choices.output))
     return {
         "On this host": [
@@ -171,15 +272,25 @@ def _steps(planned: Mapping[str, Any], choices: Choices) -> dict[str, list[str]]
     }
 
 
-def _notes(settings: Settings, planned: Mapping[str, Any]) -> Iterator[str]:
-    yield f"{planned['name']}.env stays in this directory and can hold secrets. Keep it out of version control."
+def _notes(settings: Settings, choices: Choices) -> Iterator[str]:
+    yield f"{choices.name}.env stays in this directory and can hold secrets. Keep it out of version control."
     if not _has_gunicorn():
         yield "The web server needs gunicorn {0}.{1} or newer: pip install 'gunicorn>={0}.{1}'".format(*GUNICORN)
     if django_settings.DEBUG:
         yield "DEBUG is on. Turn it off before the site is public."
-    if not planned["certificate"]:
+    if not settings.metrics_token:
+        yield "Prometheus cannot scrape other hosts until you set RAFTLOG['METRICS_TOKEN'] or RAFTLOG_METRICS_TOKEN."
+    if not settings.backup_storage:
+        yield "No backups are configured. Set raftlog's BACKUP_STORAGE and BACKUP_INTERVAL."
+
+
+def _balancer_notes(choices: Choices) -> Iterator[str]:
+    if not choices.certificate:
         redirects = ", although SECURE_SSL_REDIRECT is on" if django_settings.SECURE_SSL_REDIRECT else ""
         yield f"HAProxy will serve only plain HTTP{redirects}. For HTTPS, pass --certificate."
+
+
+def _systemd_notes(planned: Mapping[str, Any]) -> Iterator[str]:
     if media := planned["media"]:
         yield f"nginx serves {media.directory} at {media.url} to anyone. If uploads are private, pass --no-serve-media."
     elif django_settings.MEDIA_ROOT:
@@ -189,10 +300,14 @@ def _notes(settings: Settings, planned: Mapping[str, Any]) -> Iterator[str]:
             "With TLS_CA, the nodes require a client certificate. Put one, with its key, in "
             f"{planned['client_certificate']} on the balancer."
         )
-    if not settings.metrics_token:
-        yield "Prometheus cannot scrape other hosts until you set RAFTLOG['METRICS_TOKEN'] or RAFTLOG_METRICS_TOKEN."
-    if not settings.backup_storage:
-        yield "No backups are configured. Set raftlog's BACKUP_STORAGE and BACKUP_INTERVAL."
+
+
+def _container_notes(settings: Settings) -> Iterator[str]:
+    yield "The containers have no nginx, so the site must serve its static files, for example with WhiteNoise."
+    if django_settings.MEDIA_ROOT and not replicates_files():
+        yield "MEDIA_ROOT is not replicated. Keep uploads in raftlog.files.ReplicatedStorage or in an object store."
+    if settings.backup_storage and isinstance(storages[settings.backup_storage], FileSystemStorage):
+        yield "BACKUP_STORAGE is a directory. Mount a shared volume there in every container, or use an object store."
 
 
 def _has_gunicorn() -> bool:

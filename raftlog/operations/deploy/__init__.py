@@ -1,1 +1,1 @@
-"""The files that `raft deploy` writes: systemd units, HAProxy and nginx configurations, and Prometheus alert rules."""
+"""The files that `raft deploy` writes for systemd, Kubernetes and Compose, with their proxies and alert rules."""

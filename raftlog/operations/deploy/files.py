@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -18,7 +19,7 @@ register = Library()
 
 
 def render_files(plan: Mapping[str, Any], environment: Mapping[str, str]) -> dict[str, str]:
-    """Return file name -> content. Raises ImproperlyConfigured if a format cannot hold a value."""
+    """Return file name -> content, for systemd. Raises ImproperlyConfigured if a format cannot hold a value."""
     name = plan["name"]
     templates = {
         f"{name}-node.service": "node.service",
@@ -27,16 +28,33 @@ def render_files(plan: Mapping[str, Any], environment: Mapping[str, str]) -> dic
         "haproxy.cfg": "haproxy.cfg",
         f"{name}-alerts.yml": "alerts.yml",
     }
-    sources = {path.name: _LINE_OF_A_TAG.sub(r"\1", path.read_text()) for path in TEMPLATES.iterdir()}
-    engine = Engine(builtins=[__name__], loaders=[("django.template.loaders.locmem.Loader", sources)])
-    context = {**plan, "written_by": WRITTEN_BY}
-    files = {
-        file_name: engine.get_template(template).render(Context(context, autoescape=False, use_l10n=False))
-        for file_name, template in templates.items()
-    }
+    files = render_templates(templates, plan)
     # Both systemd and a shell can read this quoting.
     escaped = {key: re.sub(r'([\\"$`])', r"\\\1", value) for key, value in sorted(environment.items())}
     return files | {f"{name}.env": "".join([f"# {WRITTEN_BY}\n", *(f'{k}="{v}"\n' for k, v in escaped.items())])}
+
+
+def render_templates(templates: Mapping[str, str], plan: Mapping[str, Any]) -> dict[str, str]:
+    """Turn file name -> template name into file name -> content."""
+    sources = {path.name: _LINE_OF_A_TAG.sub(r"\1", path.read_text()) for path in TEMPLATES.iterdir()}
+    engine = Engine(builtins=[__name__], loaders=[("django.template.loaders.locmem.Loader", sources)])
+    context = {**plan, "written_by": WRITTEN_BY}
+    return {
+        file_name: engine.get_template(template).render(Context(context, autoescape=False, use_l10n=False))
+        for file_name, template in templates.items()
+    }
+
+
+@register.filter(name="json")
+def as_json(value: str) -> str:
+    """Quote a value for YAML, which would read a name such as `no` as a boolean."""
+    return json.dumps(value, ensure_ascii=False)
+
+
+@register.filter
+def compose_string(value: str) -> str:
+    """Quote a value for Compose, which substitutes variables."""
+    return as_json(value.replace("$", "$$"))
 
 
 @register.filter

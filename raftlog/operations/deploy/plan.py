@@ -84,40 +84,48 @@ def plan(settings: Settings, members: Mapping[str, str], choices: Choices) -> di
     hosts = [_host(node_id, address, choices) for node_id, address in sorted(addresses.items())]
     (here,) = [host for host in hosts if host.node_id == settings.node_id]
     _refuse_shared_ports(hosts, here)
-    _refuse_published_backups(settings)
-    # A request may wait for the node twice: for its first read, and for its commit.
-    request_timeout = max(REQUEST_TIMEOUT, round(3 * settings.proposal_timeout))
-    return {
-        "name": choices.name,
+    common = common_plan(settings, choices)
+    gunicorn = gunicorn_arguments(f"127.0.0.1:{here.web_port}", choices.workers, common["request_timeout"])
+    return common | {
         "variable": choices.name.replace("-", "_"),
-        "user": choices.user,
         "hosts": hosts,
         "here": here,
         "listen_address": _bracketed(settings.bind[0]),
         "directory": str(Path.cwd()),
         "environment_file": str(choices.output / f"{choices.name}.env"),
         "node_command": [*program.argv(), "raft", "run"],
-        "web_command": _web_command(here, choices.workers, request_timeout),
+        "web_command": [sys.executable, *gunicorn],
         "uses_postgresql": connections[settings.database].vendor == "postgresql",
         "uses_tls": settings.uses_tls,
         "client_certificate": f"/etc/haproxy/{choices.name}-probe.pem" if settings.uses_tls and settings.tls_ca else "",
-        "certificate": choices.certificate,
-        "domain": choices.domain or _allowed_host(),
-        "check_path": choices.check_path,
-        "readyz": probe_paths.READYZ,
         "fresh": probe_paths.FRESH,
         "node_url": _node_url(settings),
         "node_certificate": str(Path(settings.tls_certificate or "").absolute()),
         "node_key": str(Path(settings.tls_key or "").absolute()),
         "replicates_files": media.is_configured(),
-        "internal_paths": [PEER_PATH, CLIENT_PATH, probe_paths.DASHBOARD, *probe_paths.PATHS],
-        "request_timeout": request_timeout,
         "max_body_size": choices.max_body_size,
         "static": _served("STATIC", settings, is_wanted=True),
         "media": _served("MEDIA", settings, is_wanted=choices.serve_media),
         "media_url": _path_of_site("MEDIA"),
-        "forwarding_headers": FORWARDING_HEADERS,
         **sandbox(settings),
+    }
+
+
+def common_plan(settings: Settings, choices: Choices) -> dict[str, Any]:
+    """Return the part of the context that containers need too. Raises ImproperlyConfigured."""
+    _refuse_published_backups(settings)
+    # A request may wait for the node twice: for its first read, and for its commit.
+    request_timeout = max(REQUEST_TIMEOUT, round(3 * settings.proposal_timeout))
+    return {
+        "name": choices.name,
+        "user": choices.user,
+        "certificate": choices.certificate,
+        "domain": choices.domain or _allowed_host(),
+        "check_path": choices.check_path,
+        "readyz": probe_paths.READYZ,
+        "internal_paths": [PEER_PATH, CLIENT_PATH, probe_paths.DASHBOARD, *probe_paths.PATHS],
+        "request_timeout": request_timeout,
+        "forwarding_headers": FORWARDING_HEADERS,
         "max_backup_age": round(1.5 * (settings.backup_interval or DAY)),
     }
 
@@ -154,19 +162,22 @@ def _refuse_shared_ports(hosts: list[Host], here: Host) -> None:
 def _refuse_published_backups(settings: Settings) -> None:
     if reason := why_storage_is_published(settings.backup_storage, settings.cluster):
         raise ImproperlyConfigured(
-            f"nginx could publish the backups, because {reason}. Give BACKUP_STORAGE a location of its own."
+            f"The site could publish the backups, because {reason}. Give BACKUP_STORAGE a location of its own."
         )
 
 
-def _web_command(here: Host, workers: int, request_timeout: int) -> list[str]:
-    """Use WSGI unless the project needs ASGI. With --preload, systemd reports a release that cannot be imported."""
+def gunicorn_arguments(bind: str, workers: int, request_timeout: int) -> list[str]:
+    """Return Python's arguments for the web server, which uses WSGI unless the project needs ASGI.
+
+    With --preload, a release that cannot be imported fails before it listens.
+    """
     wsgi, asgi = django_settings.WSGI_APPLICATION, getattr(django_settings, "ASGI_APPLICATION", None)
     is_asgi = asgi and (not wsgi or apps.is_installed("channels") or apps.is_installed("daphne"))
     path = (asgi if is_asgi else wsgi) or "django.core.wsgi.get_wsgi_application()"
     return [
-        *(sys.executable, "-m", "gunicorn", ":".join(path.rsplit(".", 1))),
+        *("-m", "gunicorn", ":".join(path.rsplit(".", 1))),
         *(["--worker-class=asgi"] if is_asgi else []),
-        *(f"--bind=127.0.0.1:{here.web_port}", f"--workers={workers}", "--preload", "--no-control-socket"),
+        *(f"--bind={bind}", f"--workers={workers}", "--preload", "--no-control-socket"),
         *(f"--timeout={request_timeout}", f"--graceful-timeout={ASGI_STOP_TIMEOUT if is_asgi else request_timeout}"),
     ]
 

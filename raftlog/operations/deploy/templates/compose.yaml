@@ -1,0 +1,102 @@
+# {{ written_by }} It needs Docker Compose 2.30 or newer.
+name: {{ name|json }}
+
+x-image: &image {{ image|json }}
+
+x-restricted: &restricted
+  read_only: true
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+x-environment: &environment
+  PYTHONUNBUFFERED: "1"
+  RAFTLOG_BIND: ":{{ node_port }}"
+  RAFTLOG_MEMBERS: {{ members|json }}
+
+x-host: &host
+  <<: *restricted
+  image: *image
+  user: "{{ user }}:{{ user }}"
+  init: true
+  tmpfs: ["/tmp:mode=1777"]
+  env_file: [{path: {{ name }}.env, format: raw}]
+  # Makes the node's certificate, and runs the management command in `command`.
+  entrypoint:
+    - sh
+    - -ec
+    - |
+      {{ manage }} raft certificates >/dev/null
+      exec {{ manage }} "$$@"
+    - sh
+  command:
+    - raft
+    - run
+    - --
+    - sh
+    - -ec
+    - |
+{% for command in migrate_commands %}
+      {{ command }}
+{% endfor %}
+      exec {{ web_command }}
+  healthcheck:
+    test:
+      - CMD
+      - python
+      - -c
+      - |
+        import http.client, socket, ssl
+        socket.create_connection(("127.0.0.1", {{ web_port }})).close()
+        node = http.client.HTTPSConnection("127.0.0.1", {{ node_port }}, context=ssl._create_unverified_context())
+        node.request("GET", "{{ readyz }}")
+        raise SystemExit(node.getresponse().status != 200)
+    interval: 5s
+    start_period: 10m
+  restart: unless-stopped
+  stop_grace_period: {{ stop_timeout }}s
+  depends_on:
+    chown: {condition: service_completed_successfully}
+
+services:
+{% for host in hosts %}
+  {{ host.node_id }}:
+    <<: *host
+    environment:
+      <<: *environment
+      RAFTLOG_NODE_ID: {{ host.node_id }}
+      RAFTLOG_ADDRESS: wss://{{ host.address }}:{{ node_port }}
+    volumes: ["data-{{ forloop.counter0 }}:{{ volume_path }}:nocopy"]
+
+{% endfor %}
+  # A new volume belongs to root. This service gives the volumes to the site's user, and exits.
+  chown:
+    <<: *restricted
+    image: *image
+    user: root
+    cap_add: [CHOWN]
+    network_mode: none
+    entrypoint: [sh, -c, "chown {{ user }}:{{ user }} /volumes/*"]
+    volumes:
+{% for host in hosts %}
+      - data-{{ forloop.counter0 }}:/volumes/{{ forloop.counter0 }}
+{% endfor %}
+
+  balancer:
+    <<: *restricted
+    image: haproxy:3.2
+    ports: ["{{ public_port }}:80"{% if certificate %}, "443:443"{% endif %}]
+    volumes: ["./haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
+{% if certificate %}
+    secrets: [certificate]
+{% endif %}
+    restart: unless-stopped
+
+volumes:
+{% for host in hosts %}
+  data-{{ forloop.counter0 }}: {}
+{% endfor %}
+{% if certificate %}
+
+secrets:
+  certificate: {file: {{ certificate_file|compose_string }}}
+{% endif %}

@@ -1,0 +1,42 @@
+{% comment %}What any pod with a node needs. It ends in the container's `env`, which the including template continues.
+{% endcomment %}
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: {{ stop_timeout }}
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: {{ user }}
+        runAsGroup: {{ user }}
+        fsGroup: {{ user }}
+        # Otherwise, each start would change the permissions of every file in the volume.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: site
+          image: {{ image|json }}
+          # Makes the node's certificate, and runs the management command in `args`.
+          command:
+            - sh
+            - -ec
+            - |
+              trap 'exit 143' TERM
+              {{ manage }} raft certificates >/dev/null
+              exec {{ manage }} "$@"
+            - sh
+          securityContext:
+            readOnlyRootFilesystem: true
+            allowPrivilegeEscalation: false
+            capabilities: {drop: [ALL]}
+          # Adjust these to your site. A CPU limit would pause the node's heartbeats whenever the site is busy.
+          resources:
+            requests: {cpu: 250m, memory: 512Mi}
+          volumeMounts:
+            - {name: data, mountPath: {{ volume_path }}}
+            - {name: tmp, mountPath: /tmp}
+          envFrom:
+            - secretRef: {name: {{ name|json }}}
+          env:
+            - {name: PYTHONUNBUFFERED, value: "1"}
+            - {name: RAFTLOG_BIND, value: ":{{ node_port }}"}
+            # The initial members. Leave them as they are when you add voters.
+            - {name: RAFTLOG_MEMBERS, value: {{ members|json }}}

@@ -1,0 +1,148 @@
+"""What `raft deploy` writes and refuses for Kubernetes and Compose. tests/containers runs the files."""
+
+import json
+import sys
+
+import pytest
+import yaml
+from django.core.management import CommandError
+from django.db import connections
+
+from raftlog import conf
+from raftlog.management.raft import deploy as subcommand
+from raftlog.operations.deploy import containers
+from raftlog.utils import program
+from tests.management.running import raft
+
+
+@pytest.fixture
+def environment(monkeypatch):
+    """Replaces the real one, which takes two processes to find. test_files.py covers that."""
+    variables = {"SECRET_KEY": 'the "$ecret"', "RAFTLOG_NODE_ID": "laptop", "PYTHONPATH": "/home/me"}
+    monkeypatch.setattr(subcommand, "service_environment", lambda names: variables)
+    return variables
+
+
+@pytest.fixture
+def deploy(settings, monkeypatch, tmp_path, environment):
+    settings.ALLOWED_HOSTS, settings.RAFTLOG = ["shop.example"], {"DATA_DIR": "/data/raft"}
+    monkeypatch.setitem(connections["default"].settings_dict, "NAME", "/data/db.sqlite3")
+    monkeypatch.setattr(program, "_find", lambda: ("manage.py", (sys.executable, str(tmp_path / "manage.py"))))
+    monkeypatch.chdir(tmp_path)
+
+    def deploy(*arguments):
+        _, printed = raft("deploy", "--json", "--name=shop", "--image=shop:1", *arguments)
+        paths = [tmp_path / path for path in json.loads(printed)["files"]]
+        return {path.name: path.read_text() for path in paths}
+
+    return deploy
+
+
+@pytest.fixture
+def refusal(deploy, tmp_path):
+    def refusal(*arguments):
+        with pytest.raises(CommandError) as caught:
+            deploy(*arguments)
+        assert not (tmp_path / "deploy").exists()
+        return str(caught.value)
+
+    return refusal
+
+
+def test_every_selector_finds_the_voters_and_their_addresses_are_those_of_the_members(deploy):
+    files = deploy("--kubernetes", "--name=no", "--replicas=5", "--volume-size=1Ti")  # YAML's word for False
+    site, nodes, budget, voters = yaml.safe_load_all(files["no.yaml"])
+    pod = voters["spec"]["template"]
+    selectors = [site["spec"]["selector"], nodes["spec"]["selector"], budget["spec"]["selector"]["matchLabels"]]
+    selectors += [each["labelSelector"]["matchLabels"] for each in pod["spec"]["topologySpreadConstraints"]]
+    for selector in selectors:
+        assert {("app.kubernetes.io/name", "no")} <= selector.items() <= pod["metadata"]["labels"].items()
+    assert (voters["spec"]["replicas"], voters["spec"]["serviceName"]) == (5, nodes["metadata"]["name"])
+    assert voters["spec"]["volumeClaimTemplates"][0]["spec"]["resources"]["requests"] == {"storage": "1Ti"}
+
+    variables = {each["name"]: each.get("value") for each in pod["spec"]["containers"][0]["env"]}
+    members = dict(pair.split("=") for pair in variables["RAFTLOG_MEMBERS"].split(","))
+    address = variables["RAFTLOG_ADDRESS"].replace("$(RAFTLOG_NODE_ID)", "no-4")
+    assert conf.load_settings({"NODE_ID": "no-4", "MEMBERS": members}).address == address == "wss://no-4.no-nodes:8000"
+
+
+def test_compose_gives_each_host_a_volume_and_publishes_only_the_balancer(deploy):
+    files = deploy("--compose", "--http-port=8001", "--certificate=/etc/$shop.pem", "--user=33")
+    compose = yaml.safe_load(files["compose.yaml"])
+    services = compose["services"]
+    published = {name: each["ports"] for name, each in services.items() if "ports" in each}
+    assert published == {"balancer": ["8001:80", "443:443"]}
+    for number in range(3):
+        host = services[f"shop-{number}"]
+        assert (host["user"], host["volumes"]) == ("33:33", [f"data-{number}:/data:nocopy"])
+    assert compose["secrets"] == {"certificate": {"file": "/etc/$$shop.pem"}}
+    assert "crt /run/secrets/certificate " in files["haproxy.cfg"]
+
+
+@pytest.mark.parametrize("target", ["--kubernetes", "--compose"])
+def test_secrets_are_only_in_a_private_file_which_leaves_out_this_machine(deploy, tmp_path, target):
+    files = deploy(target)
+    assert [name for name, text in files.items() if "$ecret" in text] == ["shop.env"]
+    assert files["shop.env"].splitlines()[1:] == ['SECRET_KEY=the "$ecret"']
+    assert (tmp_path / "deploy/shop.env").stat().st_mode & 0o077 == 0
+
+
+def test_a_default_that_is_not_replicated_is_migrated_on_every_host(deploy):
+    assert list(containers._migrate_commands("replicated", "--once 7")) == [
+        "python manage.py raft lock deploy -- python manage.py migrate --noinput",
+        "python manage.py raft lock deploy --once 7 -- python manage.py migrate --noinput --database=replicated",
+    ]
+
+
+def test_the_image_runs_this_program_without_this_machines_paths(monkeypatch, tmp_path):
+    monkeypatch.delenv("RAFTLOG_PROGRAM", raising=False)
+    monkeypatch.chdir(tmp_path)
+    expected = {
+        ("manage.py", ("/venv/bin/python", f"{tmp_path}/src/manage.py")): ["python", "src/manage.py"],
+        ("bugsink-manage", ("/venv/bin/bugsink-manage",)): ["bugsink-manage"],
+        ("python -m pretalx", ("/venv/bin/python", "-m", "pretalx")): ["python", "-m", "pretalx"],
+    }
+    for found, command in expected.items():
+        monkeypatch.setattr(program, "_find", lambda found=found: found)
+        assert containers.manage_command() == command
+
+
+@pytest.mark.parametrize("target", ["--kubernetes", "--compose"])
+def test_only_sqlite_is_supported(refusal, monkeypatch, target):
+    monkeypatch.setattr(connections["default"], "vendor", "postgresql")
+    monkeypatch.setattr(connections["default"], "display_name", "PostgreSQL")
+    assert "uses PostgreSQL, but the files for Kubernetes and Compose support only SQLite" in refusal(target)
+
+
+def test_data_that_a_container_would_lose_is_refused(refusal, settings):
+    assert "['NAME'] is /data/db.sqlite3, but" in refusal("--compose", "--volume-path=/dat")
+    settings.STORAGES = {**settings.STORAGES, "default": {"BACKEND": "raftlog.files.ReplicatedStorage"}}
+    settings.MEDIA_ROOT = "/data/../media"
+    assert "MEDIA_ROOT is /data/../media, but" in refusal("--kubernetes")
+    settings.RAFTLOG = {"DATA_DIR": "/data"}
+    assert "['DATA_DIR'] is /data, but" in refusal("--kubernetes")
+
+
+def test_settings_that_the_containers_could_not_follow_are_refused(refusal, settings, environment, monkeypatch):
+    environment["KEY"] = "two\nlines"
+    assert "the line break in KEY" in refusal("--compose")
+    monkeypatch.setattr(containers.apps, "is_installed", lambda name: False)
+    assert "Add 'raftlog.contrib.locks' to INSTALLED_APPS" in refusal("--compose")
+    settings.RAFTLOG = {"TLS_CA": __file__}
+    assert "makes its own certificate" in refusal("--compose")
+
+
+def test_options_that_would_not_work_are_refused(refusal):
+    expected = {
+        "--image=": "needs the project's image",
+        "--image=registry.example:5000/shop": "names no release",
+        "--image=shop:latest": "names no release",
+        "--name=my_shop": "Use a DNS label",
+        f"--name={'a' * 53}": "at most 52",
+        "--user=0": "other than root",
+        "--replicas=2": "Use 3 to 9",
+        "--certificate=shop.pem": "only for systemd and Compose, but these files are for Kubernetes",
+    }
+    for option, message in expected.items():
+        assert message in refusal("--kubernetes", option)
+    assert "--image is only for Kubernetes and Compose" in refusal()
