@@ -54,6 +54,7 @@ nav:
       - Slow requests: howto/slow-requests.md
       - PostgreSQL setup: howto/postgresql.md
       - Deployment: howto/deploy.md
+      - Kubernetes and Compose: howto/containers.md
       - Load balancers: howto/load-balancer.md
       - Operations: operations.md
   - Contrib apps:
