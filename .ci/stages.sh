@@ -4,20 +4,31 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 export CI=true                 # a test that lacks a server or a program fails instead of being skipped, and so does any warning
 unset PYTHONDONTWRITEBYTECODE  # or each of hundreds of processes would compile all modules again
 venv=.ci/.venv                 # the stages' environment, on the oldest Python. README's command makes its own
+SKIPPED=177                    # the exit code of skip_stage
 
 # Run every stage, also after one has failed, and print their times. Fails if any of them did.
 run_stages() {
-    local name began code failed=0 summary=""
+    local name began code result failed=0 summary=""
     for name in "$@"; do
         printf '\n=== %s\n' "$name"
         began=$SECONDS
         (set -e; scratch=$(mktemp -d) servers=(); trap clean_up EXIT; chmod a+rx "$scratch"; "stage_${name//-/_}")
         code=$?
-        ((code == 0)) || failed=1
-        summary+=$(printf '\n%-14s %5d s  %s' "$name" $((SECONDS - began)) "$( ((code)) && echo FAILED || echo passed)")
+        case $code in
+            0) result=passed ;;
+            "$SKIPPED") result=skipped ;;
+            *) result=FAILED failed=1 ;;
+        esac
+        summary+=$(printf '\n%-14s %5d s  %s' "$name" $((SECONDS - began)) "$result")
     done
     printf '\n=== Stages%s\n%-14s %5d s\n' "$summary" total $SECONDS
     return $failed
+}
+
+# End a stage that this machine cannot run. The argument is the reason.
+skip_stage() {
+    echo "Skipped: $1"
+    exit $SKIPPED
 }
 
 clean_up() {

@@ -34,6 +34,9 @@ PACKAGES = {
     "nginx-light": "nginx",
     "prometheus": "promtool",
     "systemd": "systemd-analyze",
+    "iptables": "iptables",
+    "dnsmasq-base": "dnsmasq",
+    "libdevmapper1.02.1": "/lib/*/libdevmapper.so.1.02.1",  # for dockerd
     "debootstrap": "debootstrap",
     "procps": "ps",
     "wine": "wine",

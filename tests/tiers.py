@@ -22,6 +22,7 @@ _MARKS_WHOLE_FILE = re.compile(rf"^pytestmark = .*pytest\.mark\.(long|{'|'.join(
 STAGES = (
     "benchmarks",
     "browser",
+    "containers",
     "deployment",
     "endurance",
     "planted-bugs",

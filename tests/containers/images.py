@@ -1,0 +1,69 @@
+"""Builds the images of the shop in tests/deployment, with the guide's settings and this working tree's raftlog."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+from tests.containers import downloads
+from tests.containers.sandbox import Sandbox
+from tests.recipes import ROOT, recipe
+
+GUIDE = "docs/howto/containers.md"
+FIRST, NEXT, BROKEN = (f"registry.example/shop:{tag}" for tag in (1, 2, 3))
+PAUSE = "registry.example/pause:1"
+# Pods that start share this machine's cores with the leader, and can delay a writer by more than the default 5 seconds.
+TEST_SETTINGS = """
+DATABASES["default"]["OPTIONS"] = {"timeout": 20}
+SECURE_SSL_REDIRECT = False
+"""
+DOCKERFILES = {
+    FIRST: """
+        FROM base
+        WORKDIR /app
+        COPY shop .
+        COPY raftlog raftlog
+        RUN python -m compileall -q raftlog && chmod -R a+rX .
+    """,
+    NEXT: f"""
+        FROM {FIRST}
+        COPY next_release .
+    """,
+    BROKEN: f"""
+        FROM {NEXT}
+        RUN echo 'raise RuntimeError("a broken migration")' >shop/migrations/0003_broken.py
+    """,
+    # These two stand in for public images.
+    PAUSE: """
+        FROM base
+        ENTRYPOINT ["sleep", "infinity"]
+    """,
+    "haproxy:3.2": """
+        FROM base
+        USER 99
+        STOPSIGNAL SIGUSR1
+        CMD ["haproxy", "-W", "-db", "-f", "/usr/local/etc/haproxy/haproxy.cfg"]
+    """,
+}
+
+
+def write_project(directory: Path) -> Path:
+    _copy("tests/deployment/project", directory)
+    (directory / "secret-keys").write_text("unused")
+    with (directory / "project/settings.py").open("a") as settings:
+        settings.write(recipe(GUIDE, "settings") + TEST_SETTINGS)
+    return directory
+
+
+def build(sandbox: Sandbox) -> None:
+    context = sandbox.directory / "context"
+    write_project(context / "shop")
+    _copy("raftlog", context / "raftlog")
+    _copy("tests/deployment/next_release", context / "next_release")
+    sandbox.run(f"docker import --change 'ENV PATH=/usr/sbin:/usr/bin' {downloads.base_image()} base")
+    for name, dockerfile in DOCKERFILES.items():
+        sandbox.run(f"docker build --network none --tag {name} --file - context", stdin=dockerfile)
+
+
+def _copy(source: str, destination: Path) -> None:
+    shutil.copytree(ROOT / source, destination, ignore=shutil.ignore_patterns("__pycache__"))

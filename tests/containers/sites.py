@@ -1,0 +1,182 @@
+"""The deployed shop, on Kubernetes or in Compose. Tests operate it with the commands of the guide."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import shlex
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.containers import downloads, images
+from tests.containers.load import Load
+from tests.containers.sandbox import Sandbox
+from tests.deployment.customers import status_of
+from tests.recipes import recipe
+from tests.waiting import wait_until
+
+VOTERS = ["shop-0", "shop-1", "shop-2"]
+SECRET_KEY = """a $key with "double" and 'single' quotes, a \\ and a #"""
+PRINT_CUSTOMERS = """
+from shop.models import Order
+for order in Order.objects.order_by("pk"):
+    with order.picture.open("r") as picture:
+        assert picture.read() == order.customer
+    print(order.customer)
+"""
+
+
+class Site(ABC):
+    platform: str  # the prefix of its recipes
+    manifest: str
+    # Shell commands, in which {} is a host.
+    exec_command: str
+    logs_command: str
+    describe_command: str
+
+    def __init__(self, sandbox: Sandbox) -> None:
+        self.sandbox = sandbox
+        self.project = images.write_project(sandbox.directory / "shop")
+        self.image = images.FIRST
+        self.acknowledged: set[str] = set()  # the customers whose orders must exist
+
+    @abstractmethod
+    def address(self) -> str:
+        """Return where the site answers on port 80."""
+
+    @abstractmethod
+    def kill(self, host: str) -> None:
+        """End all processes of a host with SIGKILL, and have it start again."""
+
+    @abstractmethod
+    def roll_out(self) -> None:
+        """Bring all hosts to the image that the manifest names."""
+
+    def start(self) -> None:
+        self.follow("start")
+
+    def run(self, script: str) -> str:
+        return self.sandbox.run(script, cwd=self.project)
+
+    def commands_of(self, name: str) -> str:
+        lines = recipe(images.GUIDE, f"{self.platform}-{name}").splitlines()
+        return "\n".join(line.removeprefix("$ ") for line in lines)
+
+    def follow(self, name: str) -> None:
+        print(self.run(self.commands_of(name)))
+
+    def edit(self, old: str, new: str) -> None:
+        path = self.project / self.manifest
+        assert old in path.read_text()
+        path.write_text(path.read_text().replace(old, new))
+
+    def set_image(self, image: str) -> None:
+        self.edit(self.image, image)
+        self.image = image
+
+    def execute(self, host: str, *command: str) -> str:
+        return self.run(f"{self.exec_command.format(host)} {shlex.join(command)}")
+
+    def manage(self, host: str, *arguments: str) -> str:
+        return self.execute(host, "python", "manage.py", *arguments)
+
+    def members(self) -> dict:
+        return json.loads(self.manage("shop-0", "raft", "members", "--json"))
+
+    def term(self) -> int:
+        status = json.loads(self.manage("shop-0", "raft", "status", "--json"))
+        return max(member["current_term"] for member in status["members"])
+
+    def voters(self) -> list[str]:
+        return sorted(host for host, member in self.members()["members"].items() if member["voter"])
+
+    def customers(self, host: str) -> list[str]:
+        return self.manage(host, "shell", "--verbosity=0", "--command", PRINT_CUSTOMERS).split()
+
+    def logs(self, host: str) -> str:
+        return self.run(self.logs_command.format(host))
+
+    def wait_for_log(self, host: str, text: str) -> None:
+        self.sandbox.wait_for(f"cd {self.project}; {self.logs_command.format(host)} | grep -F {shlex.quote(text)}")
+
+    def wait_until_listening(self, *hosts: str) -> None:
+        for host in hosts:
+            self.wait_for_log(host, "listening on")
+
+    def describe(self) -> str:
+        """Return what helps to understand a failure."""
+        commands = [self.describe_command, *(f"{self.logs_command.format(host)} --tail 60" for host in VOTERS)]
+        return "\n".join(self.sandbox.attempt(f"{command} 2>&1", cwd=self.project).stdout for command in commands)
+
+    @contextlib.contextmanager
+    def under_load(self) -> Iterator[Load]:
+        """Run the block under load, which every voter serves before and after it. Then check the data."""
+        address, namespace = self.address(), self.sandbox.network_namespace
+        wait_until(lambda: status_of(namespace, address, 80, "/") == 200, "the site's first page")
+        load = Load(address)
+        with load.running(namespace):
+            load.wait_for_pages_from(VOTERS)
+            yield load
+            load.wait_for_pages_from(VOTERS)
+        self.acknowledged.update(load.acknowledged)
+        self.check_data()
+
+    def check_data(self) -> None:
+        """Every host has every acknowledged order, no order is stored twice, and the hosts are identical."""
+        for host in VOTERS:
+            stored = Counter(self.customers(host))
+            assert not (lost := self.acknowledged - stored.keys()), f"{host} lacks {lost}"
+            assert max(stored.values()) == 1, f"{host} has duplicates: {stored.most_common(5)}"
+        self.manage("shop-0", "raft", "digest")
+
+
+class Compose(Site):
+    platform = "compose"
+    manifest = "deploy/compose.yaml"
+    exec_command = "docker compose exec {}"
+    logs_command = "docker compose logs {}"
+    describe_command = "docker compose ps --all; docker compose logs balancer | grep -v ' 200 ' | tail -n 40"
+
+    def address(self) -> str:
+        return "127.0.0.1"
+
+    def kill(self, host: str) -> None:
+        # After `docker kill`, the restart policy would not apply.
+        self.run(f"kill -KILL $(docker inspect --format '{{{{.State.Pid}}}}' $(docker compose ps --quiet {host}))")
+
+    def roll_out(self) -> None:
+        for host in VOTERS:
+            self.run(self.commands_of("release").replace("shop-0", host))
+
+
+class Kubernetes(Site):
+    platform = "kubernetes"
+    manifest = "deploy/shop.yaml"
+    exec_command = "kubectl exec {} --"
+    logs_command = "kubectl logs {}"
+    describe_command = "kubectl get pods,pvc -o wide; kubectl events | tail -n 40"
+
+    def start(self) -> None:
+        script, plugins = Path(__file__).with_name("kubernetes.sh"), downloads.docker() / "lib/cni"
+        self.sandbox.run(f"bash {script} {plugins} {images.PAUSE} {images.FIRST} {images.NEXT} {images.BROKEN}")
+        super().start()
+
+    def get(self, resource: str) -> dict:
+        return json.loads(self.run(f"kubectl get {resource} --output json"))
+
+    def apply(self) -> None:
+        self.run(f"kubectl apply -f {self.manifest}")
+
+    def address(self) -> str:
+        return self.get("service/shop")["spec"]["clusterIP"]
+
+    def kill(self, host: str) -> None:
+        """The pod is deleted too, so that the host returns with another IP address."""
+        (container,) = self.get(f"pod/{host}")["status"]["containerStatuses"]
+        self.run(f"ctr -n k8s.io tasks kill --all -s KILL {container['containerID'].removeprefix('containerd://')}")
+        self.run(f"kubectl delete pod {host} --now")
+
+    def roll_out(self) -> None:
+        self.follow("release")

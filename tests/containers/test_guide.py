@@ -1,0 +1,99 @@
+"""The procedures of the guide, on the files that `raft deploy` has written."""
+
+import json
+
+import pytest
+
+from tests.containers import images
+from tests.containers.sites import SECRET_KEY, VOTERS, Compose, Kubernetes
+
+pytestmark = [pytest.mark.long("containers"), pytest.mark.timeout(1200)]
+
+
+class OnEachPlatform:
+    def test_the_site_runs_without_root_on_a_read_only_image_and_gets_its_secret(self, site):
+        code = "import os; print(os.stat('/proc/1').st_uid, bool(os.statvfs('/app').f_flag & os.ST_RDONLY))"
+        assert site.execute("shop-1", "python", "-c", code) == "1000 True\n"
+        assert site.execute("shop-1", "printenv", "SECRET_KEY") == f"{SECRET_KEY}\n"
+
+    def test_a_rollout_with_a_migration_fails_no_request(self, site):
+        with site.under_load() as load:
+            assert not any(page["is_next_release"] for page in load.pages)
+            site.set_image(images.NEXT)
+            site.roll_out()
+            assert all(page["is_next_release"] for page in load.wait_for_pages_from(VOTERS))
+        assert load.failures == []
+        assert sum("Applying shop.0002" in site.logs(host) for host in VOTERS) == 1
+
+    def test_a_killed_leader_loses_no_write_and_returns(self, site):
+        with site.under_load() as load:
+            term = site.term()
+            site.kill(site.members()["leader_id"])
+            load.wait_for_pages_from(VOTERS)
+        assert site.term() > term
+
+    def test_a_lost_volume_is_replaced(self, site):
+        with site.under_load():
+            site.execute("shop-2", "touch", "/data/old-volume")
+            site.kill("shop-2")
+            site.follow("new-volume")
+            site.wait_until_listening("shop-2")
+            assert "old-volume" not in site.execute("shop-2", "ls", "/data")
+            site.follow("replace")
+        assert site.voters() == VOTERS
+
+    def test_a_restore_returns_to_the_backup(self, site):
+        with site.under_load() as load:
+            before_backup = site.acknowledged | set(load.acknowledged)
+            site.follow("backup")
+            after_backup = set(site.customers("shop-0"))
+        assert load.failures == []
+        assert site.acknowledged - after_backup
+
+        site.follow("restore")
+        site.wait_until_listening(*VOTERS)
+        site.follow("add")
+        site.acknowledged = set(site.customers("shop-2"))
+        assert before_backup <= site.acknowledged <= after_backup
+        with site.under_load():
+            assert site.voters() == VOTERS
+
+
+class TestCompose(OnEachPlatform):
+    site_class = Compose
+
+
+class TestKubernetes(OnEachPlatform):
+    site_class = Kubernetes
+
+    def test_scaling_to_five_voters_and_back_fails_no_request(self, site):
+        added = ["shop-3", "shop-4"]
+        with site.under_load() as load:
+            site.edit("replicas: 3", "replicas: 5")
+            site.apply()
+            site.wait_until_listening(*added)
+            site.follow("grow")
+            load.wait_for_pages_from(added)
+            assert site.voters() == VOTERS + added
+            assert "is already done" in site.logs("shop-3")  # this release has been migrated
+            site.edit("replicas: 5", "replicas: 3")
+            site.follow("shrink")
+        assert (load.failures, site.voters()) == ([], VOTERS)
+
+    def test_a_broken_release_stops_at_one_pod_and_no_other_can_be_evicted(self, site):
+        def try_eviction():
+            eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "shop-0"}}
+            url = "/api/v1/namespaces/production/pods/shop-0/eviction?dryRun=All"
+            return site.sandbox.attempt(f"kubectl create --raw '{url}' -f -", stdin=json.dumps(eviction))
+
+        working = site.image
+        with site.under_load() as load:
+            assert try_eviction().returncode == 0
+            site.set_image(images.BROKEN)
+            site.apply()
+            site.wait_for_log("shop-2", "a broken migration")
+            assert "disruption budget" in try_eviction().stderr
+            site.set_image(working)
+            site.apply()
+            site.run("kubectl rollout status statefulset/shop")
+        assert load.failures == []
