@@ -74,7 +74,7 @@ def _leave_linux(platform):
         def __getattribute__(self, name):
             if name == "platform" and self is sys and _is_called_by_own_code():
                 return platform
-            return super().__getattribute__(name)
+            return ModuleType.__getattribute__(self, name)  # super() would recurse for a lazily loaded module
 
     sys.__class__ = System
     for module, names in ONLY_ON_LINUX.items():

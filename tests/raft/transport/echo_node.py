@@ -19,6 +19,7 @@ from raftlog.raft.server.deferred import run
 from raftlog.raft.server.ports import APPLIED, Outcome, PeerMessage, Proposal, not_proposed
 from raftlog.raft.transport.certificates import TlsFiles
 from raftlog.raft.transport.consumers import raft_application
+from raftlog.raft.transport.descriptors import raise_descriptor_limit
 from raftlog.raft.transport.handshake import Identity
 from raftlog.raft.transport.local import LocalServer
 from raftlog.raft.transport.project_loop import ProjectLoop
@@ -146,6 +147,7 @@ async def not_found(scope: dict[str, Any], receive: Any, send: Any) -> None:
 
 def main(given: dict[str, Any], parent: Connection) -> None:
     """Send the port to `parent`, or the error that keeps the node from listening. Ends when `parent` is closed."""
+    raise_descriptor_limit()  # as `raft run` does
     try:
         serve(given, parent)
     except TransportError as error:

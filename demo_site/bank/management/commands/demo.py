@@ -21,6 +21,7 @@ from demo_site.room.web import serve_page
 from raftlog.exceptions import RaftlogError
 from raftlog.management.commands.raft import HelpFormatter
 from raftlog.management.output import Output, table
+from raftlog.raft.transport.descriptors import raise_descriptor_limit
 from raftlog.testing.processes import NodeProcess, ProcessCluster
 
 MAX_NODES = 25
@@ -58,6 +59,7 @@ class Command(BaseCommand):
         parser.add_argument("--json", action="store_true", help="print the result as JSON, and progress to stderr")
 
     def handle(self, *args: Any, **options: Any) -> None:
+        raise_descriptor_limit()  # the proxies between seven nodes can need more than the 256 files of macOS
         nodes, kill = options["nodes"], options["kill"]
         nodes = (7 if options["serve"] else 3) if nodes is None else nodes
         kill = (1 if nodes > 2 else 0) if kill is None else kill
