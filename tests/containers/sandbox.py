@@ -87,7 +87,7 @@ def open_sandbox(directory: Path, environment: dict[str, str]) -> Iterator[Sandb
             enter.write_text(f'#!/bin/sh -e\n{join}exec nsenter -t {pid} -a env -i -C "$PWD" {variables} "$@"\n')
             enter.chmod(0o700)
             yield Sandbox(directory, pid)
-    shutil.rmtree(directory / "var/lib")  # the images and volumes; the logs remain
+    shutil.rmtree(directory / "var/lib")  # the volumes; the logs remain
 
 
 @contextlib.contextmanager

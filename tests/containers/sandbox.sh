@@ -17,6 +17,11 @@ for directory in /var/lib /var/log; do
     mkdir -p ".$directory"
     mount --bind ".$directory" $directory
 done
+# Deleting the files of the images from a disk can take minutes.
+for directory in /var/lib/docker/overlay2 /var/lib/containerd; do
+    mkdir -p $directory
+    mount -t tmpfs tmpfs $directory
+done
 for directory in /etc /opt; do
     mkdir -p /run/upper$directory /run/work$directory
     mount -t overlay -o lowerdir=$directory,upperdir=/run/upper$directory,workdir=/run/work$directory overlay $directory
