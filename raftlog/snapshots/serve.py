@@ -31,6 +31,7 @@ SMALL_CHUNK_BYTES: Final = 256 << 10  # of a response whose puller asks for less
 KEEP: Final = 600.0  # seconds to keep a snapshot after the last read, so that a disconnected puller can resume
 LINGER: Final = 30.0  # the same, once every puller has closed the snapshot
 MAX_SNAPSHOTS: Final = 2  # at any one time, including the one being created
+IN_USE: Final = 10.0  # seconds after a read for which a snapshot is not removed to make room for another
 WAIT: Final = 1.0  # seconds between checks for snapshots to create or remove
 
 
@@ -53,6 +54,10 @@ class Snapshot:
         self.read_at = clock.monotonic()  # when it was last opened or read; initially, when it was created
         # Nodes that opened it and have not closed it.
         self.readers: set[str] = set()
+
+    @property
+    def is_in_use(self) -> bool:
+        return bool(self.readers) and clock.monotonic() - self.read_at < IN_USE
 
     def about(self) -> dict[str, Any]:
         return {"snapshot": self.id, "index": self.index, "bytes": self.bytes}
@@ -115,6 +120,8 @@ class SnapshotServer:
         """
         minimum_index, by = int(arguments["minimum_index"]), str(arguments["by"])
         with self._lock:
+            for each in self._snapshots.values():
+                each.readers.discard(by)
             newest = max(self._snapshots.values(), key=lambda snapshot: snapshot.index, default=None)
             snapshot = self._snapshots.get(str(arguments["snapshot"]), newest)
             if snapshot is not None and snapshot.index >= minimum_index:
@@ -124,6 +131,10 @@ class SnapshotServer:
             failure, failed_at = self._failure
             if failure and clock.monotonic() - failed_at < WAIT:
                 raise SnapshotError(failure)
+            # Otherwise, nodes that start one after the other could keep each other from ever finishing.
+            busy = [each for each in self._snapshots.values() if each.is_in_use]
+            if len(busy) >= MAX_SNAPSHOTS:
+                raise SnapshotError(f"other nodes are pulling {len(busy)} older snapshots, which is the limit")
             if not self._is_making:
                 self._is_making, self._progress = True, (0, 0)
                 self._lock.notify_all()
@@ -218,7 +229,7 @@ class SnapshotServer:
         """Remove the oldest snapshots beyond the limit. Raises SnapshotError if the disk has no room for another."""
         with self._lock:
             while len(self._snapshots) >= MAX_SNAPSHOTS:
-                self._remove(min(self._snapshots.values(), key=lambda snapshot: snapshot.index))
+                self._remove(min(self._snapshots.values(), key=lambda snapshot: (snapshot.is_in_use, snapshot.index)))
         require_space("making a snapshot", [(self._directory, self._size().bytes)])
 
     def _remove_unread(self) -> None:

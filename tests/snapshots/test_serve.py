@@ -162,3 +162,15 @@ def test_a_puller_chooses_the_size_of_a_chunk_within_limits(host, monkeypatch):
     snapshot = host.open()["snapshot"]
     sizes = [len(host.ask("snapshot_read", snapshot=snapshot, offset=0, bytes=size)) for size in (-1, 20, 99)]
     assert sizes == [10, 20, 50]
+
+
+def test_snapshots_that_are_being_pulled_are_not_removed_for_a_newer_one(host):
+    first = host.open(by="x")
+    host.index = 20
+    second = host.open(minimum_index=20, by="y")
+    host.index = 30
+    with pytest.raises(SnapshotError, match="other nodes are pulling"):
+        host.open(minimum_index=30, by="z")
+    host.ask("snapshot_close", snapshot=second["snapshot"], by="y")
+    assert host.open(minimum_index=30, by="z")["index"] == 30
+    assert host.ask("snapshot_read", snapshot=first["snapshot"], offset=0, by="x")
