@@ -55,6 +55,7 @@ nav:
       - PostgreSQL setup: howto/postgresql.md
       - Deployment: howto/deploy.md
       - Kubernetes and Compose: howto/containers.md
+      - Workers and jobs: howto/temporary-learners.md
       - Load balancers: howto/load-balancer.md
       - Operations: operations.md
   - Contrib apps:

@@ -10,7 +10,13 @@ from raftlog.admin.attention import link_for
 from raftlog.admin.diagram import picture
 from raftlog.admin.pages import render, report_of_cluster, rights_of
 from raftlog.operations.status.report import ClusterReport
-from raftlog.operations.status.status import lease_sentence, primary_sentence, sentence, write_lock_sentence
+from raftlog.operations.status.status import (
+    lease_sentence,
+    primary_sentence,
+    sentence,
+    temporary_learners_sentence,
+    write_lock_sentence,
+)
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
@@ -25,6 +31,7 @@ def fragment_context(report: ClusterReport) -> dict[str, Any]:
         "sentence": sentence(report),
         "primary": primary_sentence(report),
         "write_lock": write_lock_sentence(report),
+        "temporary_learners": temporary_learners_sentence(report),
         "leases": lease_sentence(report),
         "attention": [(condition, link_for(condition)) for condition in report.conditions],
         "picture": picture(report),

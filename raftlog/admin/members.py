@@ -21,6 +21,7 @@ from raftlog.exceptions import ConfigurationChangeRefused, RaftlogError
 from raftlog.models import Cluster as ClusterModel
 from raftlog.operations.membership.members import ChangeUnconfirmed, Cluster, describe, tolerance
 from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.status import temporary_learners_sentence
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.templatetags.raftlog_cluster import with_code
 from raftlog.utils.log_fields import log_fields
@@ -148,7 +149,8 @@ def show(request: HttpRequest, context: dict[str, Any], form: NodeForm) -> HttpR
 def fragment_context(report: ClusterReport) -> dict[str, Any]:
     configuration = report.configuration
     changing = bool(configuration and configuration["goal_voters"])
-    return {"report": report, "changing": changing, **colours(report)}
+    learners = temporary_learners_sentence(report)
+    return {"report": report, "changing": changing, "temporary_learners": learners, **colours(report)}
 
 
 def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:

@@ -23,6 +23,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+import msgspec
 from django.conf import settings as django_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.encoding import force_bytes
@@ -30,6 +31,7 @@ from django.utils.encoding import force_bytes
 from raftlog.conf import environment
 from raftlog.conf.locations import default_data_dir, is_installed
 from raftlog.conf.platforms import require_unix
+from raftlog.conf.temporary import FILE_NAME, TemporaryIdentity, read_identity
 from raftlog.utils.redaction import SecretString, without_credentials
 
 KIB = 1 << 10
@@ -101,6 +103,8 @@ class Settings:
     secret_keys: list[bytes] = field(repr=False)
     # Former secrets, in both forms: as given and as derived from a SECRET_KEY. They only verify backups.
     retired_secret_keys: list[bytes] = field(default_factory=list, repr=False)
+    # Whether `raft run --temporary` has chosen `node_id` and `address`. This is not a key of RAFTLOG.
+    is_temporary: bool = False
     # Dotted paths of the project's subclasses of CommandMiddleware, outermost first.
     command_middleware: list[str] = field(default_factory=list)
 
@@ -220,23 +224,26 @@ def _short_directory(data_dir: Path) -> Path:
 
 _PATH = (str, os.PathLike)
 _SIMPLE = tuple(each for each in fields(Settings) if "limits" in each.metadata)
-_TYPES = {each.name.upper(): str(each.type) for each in fields(Settings)}
+_TYPES = {each.name.upper(): str(each.type) for each in fields(Settings) if each.name != "is_temporary"}
 KNOWN_KEYS = frozenset(_TYPES)
 
 DEFAULT_NODE_ID = "node1"
 DEFAULT_ADDRESS = "ws://127.0.0.1:8000"
 
 
-def load_settings(raw: Mapping[str, Any] | None = None) -> Settings:
-    """Read RAFTLOG and the environment, or only `raw`, a dictionary of the same keys. Raises SettingsError."""
+def load_settings(raw: Mapping[str, Any] | None = None, *, identity: TemporaryIdentity | None = None) -> Settings:
+    """Read RAFTLOG and the environment, or only `raw`, a dictionary of the same keys. Raises SettingsError.
+
+    A temporary learner's `identity`, by default the one in the data directory, replaces NODE_ID and ADDRESS.
+    """
     if raw is not None:
-        return _Reader(raw).read()
+        return _Reader(raw).read(identity)
     reader = _Reader(getattr(django_settings, "RAFTLOG", {}))
     overrides, mistakes = environment.read(_TYPES)
     reader.raw = {**reader.raw, **overrides}
     reader.problems += [Problem(*mistake) for mistake in mistakes]
     try:
-        return reader.read()
+        return reader.read(identity)
     except SettingsError as error:
         for key in overrides:  # name the variable, because that is what must be corrected
             old, new = f"RAFTLOG[{key!r}]", environment.PREFIX + key
@@ -254,9 +261,14 @@ def _is_postgresql(alias: str) -> bool:
     return engine.removesuffix(".wrapped") in _POSTGRESQL_ENGINES
 
 
+def given_settings() -> dict[str, Any]:
+    """Return the keys that RAFTLOG or the environment sets, with their values, which are not validated."""
+    return {**getattr(django_settings, "RAFTLOG", {}), **environment.read(_TYPES)[0]}
+
+
 def absorb_environment() -> dict[str, Any]:
     """Copy the environment's settings into RAFTLOG and return the result. Tests can then override any key."""
-    django_settings.RAFTLOG = merged = {**getattr(django_settings, "RAFTLOG", {}), **environment.read(_TYPES)[0]}
+    django_settings.RAFTLOG = merged = given_settings()
     environment.ignore_current()
     return merged
 
@@ -292,10 +304,17 @@ class _Reader:
     def problem(self, code: str, key: str, message: str, hint: str) -> None:
         self.problems.append(Problem(code, key, without_credentials(message), hint))
 
-    def read(self) -> Settings:
+    def read(self, identity: TemporaryIdentity | None) -> Settings:
         """Validate and return the settings. Raises SettingsError."""
         self._unknown_keys()
         values = {option.name: self._simple(option) for option in _SIMPLE}
+        data_dir = self._data_dir(str(values["database"]))
+        if identity := identity or self._stored_identity(data_dir):
+            if "ADDRESS" in self.raw:
+                self._check_address("ADDRESS", str(self.raw["ADDRESS"]), "RAFTLOG['ADDRESS']")
+            self.raw = {**self.raw, "NODE_ID": identity.node_id, "ADDRESS": identity.address}
+            # Every commit would wait for the lease of a host that may vanish at any time.
+            values |= {"is_temporary": True, "leases": values["leases"] and "LEASES" in self.raw}
         node_id = self._typed("NODE_ID", str, DEFAULT_NODE_ID)
         members = self._members()
         address = self._address(node_id, members)
@@ -306,7 +325,7 @@ class _Reader:
             "address": address,
             "bind": bind,
             "members": members or {node_id: address},
-            "data_dir": self._data_dir(str(values["database"])),
+            "data_dir": data_dir,
             "secret_keys": self._secret_keys(str(values["cluster"]), has_peers=bool(members.keys() - {node_id})),
             "command_middleware": self._dotted_paths("COMMAND_MIDDLEWARE"),
             "retired_secret_keys": [*retired, *_derived(retired, str(values["cluster"]))],
@@ -324,6 +343,14 @@ class _Reader:
         if problems := self.problems or [Problem(*found) for found in (*_conflicts(settings), *_unusable(settings))]:
             raise SettingsError(problems)
         return settings
+
+    def _stored_identity(self, data_dir: Path) -> TemporaryIdentity | None:
+        try:
+            return read_identity(data_dir)
+        except msgspec.DecodeError as error:
+            hint = "Delete this temporary learner's data directory and database."
+            self.problem("E004", "DATA_DIR", f"{data_dir / FILE_NAME} is damaged: {error}.", hint)
+            return None
 
     def _unknown_keys(self) -> None:
         for key in self.raw:
@@ -414,7 +441,8 @@ class _Reader:
             message = f"RAFTLOG['NODE_ID'] is {node_id!r}, which is not in RAFTLOG['MEMBERS'] ({', '.join(members)})."
             hint = (
                 f"Set NODE_ID to one of them, or add {node_id!r} to MEMBERS. If this node is to join a running cluster "
-                "(raft add), set its ADDRESS."
+                "(raft add), set its ADDRESS. On a host that comes and goes, start your program with "
+                "`manage.py raft run --temporary -- PROGRAM`."
             )
             self.problem("E005", "NODE_ID", message, hint)
         elif listed is not None and listed != address:

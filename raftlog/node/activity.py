@@ -110,7 +110,7 @@ class ActivityMonitor(Component):
             event, reason = causes.get(each.id, (each.event, ""))
             activities.append(replace(each, event=event, reason=reason, seconds=now - each.began_at))
         with state.monitor:
-            addresses = {node_id: server.address for node_id, server in state.raft.configuration.servers.items()}
+            addresses = {node_id: server.address for node_id, server in state.raft.configuration.all_servers.items()}
             if (lock := state.coordinator.locks.holder) is not None:
                 seconds = clock.monotonic() - lock.since
                 owner, node_id = lock.claim.owner, lock.node_id

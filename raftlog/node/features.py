@@ -42,6 +42,9 @@ class Features(Component):
         """Call this when a connection to a peer is open, before the peer counts as connected. Thread-safe."""
         self._hellos[remote.node_id] = remote
 
+    def forget(self, node_id: str) -> None:
+        self._hellos.pop(node_id, None)
+
     def _main(self, set_status: Callable[[str], None]) -> None:
         set_status("waiting for all members to support a higher feature version")
         state = self._service.state
@@ -59,7 +62,8 @@ class Features(Component):
             return 0
         if raft.configuration_index > raft.commit_index:  # a member that is being removed may yet remain
             return 0
-        version = min(self._supported_by(node_id, raft) for node_id in raft.configuration.servers)
+        awaited = [each for each in raft.configuration.all_servers if not raft.is_silent_learner(each, now)]
+        version = min(self._supported_by(node_id, raft) for node_id in awaited)
         if version <= self._machine.feature_version or (raft.current_term, version) <= self._appended:
             return 0
         self._appended = raft.current_term, version
@@ -73,5 +77,5 @@ class Features(Component):
         peer, hello = self._service.peers.get(node_id), self._hellos.get(node_id)
         if peer is None or not peer.connected or hello is None:
             return 0
-        is_member = hello.incarnation == raft.configuration.servers[node_id].incarnation
+        is_member = hello.incarnation == raft.configuration.all_servers[node_id].incarnation
         return min(hello.feature_version, features.SUPPORTED) if is_member else 0

@@ -36,5 +36,5 @@ def note_members(storage: Storage, raft: Raft) -> None:
     if configuration.servers:
         note_voters(storage, raft)
     # The database must also have all that former members have committed.
-    if configuration.servers.keys() == {raft.node_id} and index <= raft.last_applied:
+    if configuration.all_servers.keys() == {raft.node_id} and index <= raft.last_applied:
         mark(Path(storage.directory), ALONE)

@@ -23,6 +23,7 @@ from prometheus_client.core import (
 
 from raftlog.node.activity import ActivityMonitor
 from raftlog.operations.status.report import ClusterReport, NodeStatus
+from raftlog.operations.status.status import count_temporary_learners
 from raftlog.raft.server.measures import BUCKETS
 from raftlog.snapshots.tally import OUTCOMES
 
@@ -97,6 +98,8 @@ def _of_node(status: NodeStatus) -> Iterator[Metric]:
     yield from _members(status)
     prefix = f"raftlog-{status.node_id}-"
     busy = {name.removeprefix(prefix): thread["busy"] for name, thread in status.threads.items()}
+    for learner in status.temporary_learners:  # each would begin new time series
+        busy = {name: seconds for name, seconds in busy.items() if not name.endswith(f"-{learner}")}
     yield _counts("raftlog_thread_busy_seconds", "Seconds in which a thread was not waiting.", ["thread"], busy)
     yield GaugeMetricFamily("raftlog_log_bytes", "Size of the node's data directory.", status.disk["taken"])
     yield GaugeMetricFamily("raftlog_disk_free_bytes", "Free space on the data disk.", status.disk["free"])
@@ -130,6 +133,8 @@ def of_cluster(report: ClusterReport) -> Iterator[Metric]:
     leases = {(row.node_id, row.lease): 1 for row in report.members if row.lease}
     text = "1 for the state of each member's read lease: held, or the reason why it is not."
     yield _gauges("raftlog_read_lease", text, ["peer", "state"], leases)
+    learners = count_temporary_learners(report) if report.leader_id else {}
+    yield _gauges("raftlog_temporary_learners", "Temporary learners, as the leader sees them.", ["state"], learners)
 
 
 def _labelled(kind: Any, name: str, text: str, labels: list[str], values: Mapping[Any, float | None]) -> Metric:

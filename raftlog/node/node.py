@@ -35,6 +35,7 @@ from raftlog.node.from_settings import first_members, first_peers, raft_settings
 from raftlog.node.history import History
 from raftlog.node.readiness import Readiness
 from raftlog.node.status import node_status
+from raftlog.node.temporary_membership import JoinRequests, TemporaryMembership
 from raftlog.node.upkeep import Upkeep
 from raftlog.node.validation import check_entry
 from raftlog.node.worker.dispatcher import CommandDispatcher
@@ -131,6 +132,8 @@ class Node:
         self.certificate_expiry: dict[str, float] = {}
         # Set by the event thread once this node has been removed from the cluster. The process then exits.
         self.removed = threading.Event()
+        self.join_refusal = ""  # why this temporary learner can never join, which also sets `removed`
+        self.membership: TemporaryMembership | None = None  # a component, if this is a temporary learner
         self.peer_addresses = PeerAddresses(
             settings,
             lambda: self.service.state.raft.configuration,
@@ -228,6 +231,8 @@ class Node:
         for component in self.components:
             unfinished += component.join(timeout)
         self._peers.close()  # a component may have asked a peer meanwhile
+        if self.membership is not None:
+            self.membership.leave()
         if unfinished:
             logger.error(
                 "these threads did not end within %g s: %s. If the process hangs, kill it: committed entries are safe",
@@ -329,6 +334,7 @@ class Node:
             now=clock.monotonic(),
             first_members=first_members(settings) if settings.node_id in settings.members else None,
             new_cluster_id=uuid.uuid4().hex,
+            is_temporary=settings.is_temporary,
             last_applied=min(machine.last_applied, log.last_index) if is_recovering else machine.last_applied,
         )
         self.identity = Identity(
@@ -355,6 +361,7 @@ class Node:
             on_event=self._events.put,
             on_applied=self._on_applied,
         )
+        service.on_learner_removed = self._forget
         self.describe = partial(describe_applied, service.state, storage.log)
         self.readiness = Readiness(settings, service)
         self.activity = ActivityMonitor(service, self._peers.ask, settings.database)
@@ -427,6 +434,10 @@ class Node:
         yield Upkeep(service, machine, files)
         self._features = Features(service, machine)
         yield self._features
+        yield JoinRequests(settings, service, machine, self.peer_addresses)
+        if settings.is_temporary:
+            self.membership = TemporaryMembership(settings, service, storage, self.peer_addresses, self._was_refused)
+            yield self.membership
 
     def _primary_components(self, service: RaftServer, machine: DatabaseStateMachine) -> Iterator[Component]:
         from raftlog.backends.postgresql.primary.health import PrimaryProbe  # these need psycopg
@@ -487,6 +498,16 @@ class Node:
         self.peer_addresses.found(remote)
         if self._features is not None:
             self._features.hear(remote)
+
+    def _forget(self, learner: str) -> None:
+        """A temporary learner has left. Each one has a new name, so nothing may be kept about it."""
+        self.peer_addresses.forget(learner)
+        if self._features is not None:
+            self._features.forget(learner)
+
+    def _was_refused(self, reason: str) -> None:
+        self.join_refusal = reason
+        self.removed.set()
 
     def was_connected(self, remote: RemoteHello) -> None:
         """A peer has connected to this node."""

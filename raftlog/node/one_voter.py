@@ -50,7 +50,10 @@ FORK_TIMEOUT: Final = 4.0  # seconds that a fork waits for the node to stop
 
 WHY = "Run `manage.py raft run` to see how to fix this"
 OTHER_STAYS = "another process was this host's node for the whole time limit"  # that process is writing, or hangs
-HOW_TO_START = "start this host's node with `manage.py raft run`"
+HOW_TO_START = (
+    "start this host's node with `manage.py raft run` or, if the host is not a member, start this program with "
+    "`manage.py raft run --temporary -- PROGRAM`"
+)
 
 Done = Callable[[list[Outcome]], None]
 

@@ -115,7 +115,7 @@ class Readiness(Component):
             return [NotReadyReason("stopping", "this node is stopping")]
         if status.drained:
             return [NotReadyReason("drained", "this host is drained")]
-        if self._node_id not in status.members:
+        if self._node_id not in status.members and self._node_id not in status.temporary_learners:
             return [NotReadyReason("not_a_member", "this node is not a member of a cluster yet")]
         if reason := self._describe_separate_cluster():
             return [NotReadyReason("separate_cluster", f"this node {reason}")]

@@ -134,6 +134,12 @@ def _run(
         local.close()
         inbound.close()
         set_current_node(None)
+    return _report_end(node)
+
+
+def _report_end(node: Node) -> int:
+    """Record and log why the node has stopped, unless it was asked to, and return the exit code."""
+    settings = node.settings
     if node.failed.is_set():
         keep_last_end(settings, "ended", node.failure)
         logger.critical(
@@ -142,6 +148,11 @@ def _run(
             extra=log_fields("node_stopped", node=settings.node_id, reason=node.failure),
         )
         return FAILED
+    if node.join_refusal:
+        keep_last_end(settings, "ended", node.join_refusal)
+        fields = log_fields("node_stopped", node=settings.node_id, reason=node.join_refusal)
+        logger.critical("%s cannot join the cluster: %s", settings.node_id, node.join_refusal, extra=fields)
+        return REMOVED
     if node.removed.is_set():
         keep_last_end(settings, "removed", "it was removed from the cluster")
         logger.warning(

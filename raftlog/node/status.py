@@ -8,8 +8,9 @@ from typing import Any
 
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.operations.backup.cluster_ids import DRILL_NOTICE, is_drill
-from raftlog.operations.status.report import MemberStatus, NodeStatus, WithheldLease
+from raftlog.operations.status.report import MemberStatus, NodeStatus, TemporaryLearnerStatus, WithheldLease
 from raftlog.raft.consensus.configuration import Configuration, configuration_as_data
+from raftlog.raft.consensus.progress import ProgressState
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.read_leases import LeaseState, follower_lease_state, holds_lease, own_lease_state
 from raftlog.raft.consensus.state import Role
@@ -51,8 +52,10 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeS
             has_read_lease=holds_lease(raft, now),
             write_lock=_write_lock(state, now),
             members=members,
-            former_members=former_members([configuration for _, configuration in raft.log.configurations]),
+            temporary_learners=_temporary_learners(raft, now),
+            is_temporary=raft.is_temporary,
         )
+        history = raft.log.configurations.copy()  # temporary learners make it too long to search inside the monitor
         problems = [f"the disk is full: {state.disk_full}"] if state.disk_full else []
         if state.disk_stalled:
             problems.append(state.disk_stalled)
@@ -73,6 +76,7 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeS
         problems += [f"apply: {text}" for text in (machine.last_error, machine.waits_for()) if text]
         status.database = machine.release
     status.problems = problems
+    status.former_members = former_members([configuration for _, configuration in history])
     if is_drill(status.cluster_id):
         status.warnings.append(DRILL_NOTICE)
     status.threads = {
@@ -124,6 +128,18 @@ def _write_lock(state: ConsensusState, now: float) -> dict[str, Any]:
         "waiting": list(map(described, write_locks.waiting)),
         "held_back": sum(len(each.payloads) for each in write_locks.held_back),
     }
+
+
+def _temporary_learners(raft: Raft, now: float) -> dict[str, TemporaryLearnerStatus]:
+    """The caller must hold the monitor."""
+    learners = {}
+    for node_id, server in sorted(raft.configuration.temporary_learners.items()):
+        learners[node_id] = status = TemporaryLearnerStatus(address=server.address)
+        if (progress := raft.progress.get(node_id)) is not None:
+            status.is_silent = raft.is_silent_learner(node_id, now)
+            status.is_fetching_snapshot = progress.state is ProgressState.SNAPSHOT
+            status.lag = max(raft.commit_index - progress.applied_index, 0)
+    return learners
 
 
 def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now: float) -> MemberStatus:

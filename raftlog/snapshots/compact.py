@@ -138,7 +138,8 @@ class Compactor:
             last_index = raft.log.stable_index
             floors = {"entries that are not applied yet": raft.last_applied}
             floors["a follower that is pulling a snapshot"] = raft.compaction_floor(now)
-            heard = [each for each in raft.progress.values() if now - each.acked_at < raft.settings.catch_up_timeout]
+            awaited = [each for peer, each in raft.progress.items() if not raft.is_silent_learner(peer, now)]
+            heard = [each for each in awaited if now - each.acked_at < raft.settings.catch_up_timeout]
             sent_to_all = min((each.match_index for each in heard), default=last_index)
         if (free := self._free_space()) < settings.compact_log_bytes:
             settings = replace(settings, compact_log_bytes=free)

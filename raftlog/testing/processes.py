@@ -105,6 +105,7 @@ class NodeProcess:
         self.database = directory / "db.sqlite3"
         self.log_file = directory / "node.log"
         self.command = list(command)
+        self.run_arguments: list[str] = []  # of `raft run`
         self.environment = dict(environment) | {
             "RAFTLOG_NODE_ID": self.node_id,
             "RAFTLOG_DATA_DIR": str(self.settings.data_dir),
@@ -166,7 +167,7 @@ class NodeProcess:
             # The node gets a process session (setsid) of its own, so that Ctrl-C in the terminal reaches only this
             # process.
             self.process = subprocess.Popen(
-                ending_with_caller(*self.command, "raft", "run"),
+                ending_with_caller(*self.command, "raft", "run", *self.run_arguments),
                 env=self.environment,
                 stdin=subprocess.DEVNULL,
                 stdout=output,
@@ -315,6 +316,22 @@ class ProcessCluster:
         raw["MEMBERS"] = {each: node.address for each, node in self.nodes.items() if each != name}
         self.nodes[name] = self.node_class(raw, home, any_node.command, any_node.environment)
         return self.nodes[name]
+
+    def new_temporary_learner(self, name: str, *program: str) -> NodeProcess:
+        """Prepare and return a node that runs with `--temporary`, and with `program` if there is one.
+
+        `name` is its key in this object and the name of its directory. The node chooses its own name in the cluster.
+        """
+        any_node, home = next(iter(self)), self.directory / name
+        raw = {key: value for key, value in any_node.options.items() if key != "BIND"}
+        raw["DATA_DIR"] = str(home / "raft")
+        node = self.nodes[name] = self.node_class(raw, home, any_node.command, any_node.environment)
+        (port,) = free_ports(1)
+        node.node_id, node.address = name, f"ws://127.0.0.1:{port}"
+        node.run_arguments = ["--temporary", f"--bind=127.0.0.1:{port}"]
+        if program:
+            node.run_arguments += ["--", *program]
+        return node
 
     def __enter__(self) -> ProcessCluster:
         return self

@@ -20,6 +20,7 @@ ROOT = Path(raftlog.__file__).parent
 HANDLING = {name: handling for handling, names in TABLE.items() for name in names}
 # Only nodes, subcommands and test tools raise these and their subclasses, so they never reach a view.
 NOT_IN_VIEWS = {
+    "ConcurrentChange",
     *("ApplyStopped", "InvalidEntry", "ProtocolViolation", "SnapshotError", "StorageError", "TransportError"),
     *("BackupError", "ChangeUnconfirmed", "NoSuchSnapshot", "ProcessTimeout", "RequestFailed", "SurvivorError"),
     *("TableRewritten", "WrongSignature"),

@@ -23,6 +23,7 @@ class Leader:
             configuration=Configuration("", {n: Server("", f"disk-{n}") for n in "abc"}, ("a", "b"), learners=("c",)),
             configuration_index=1,
             commit_index=1,
+            is_silent_learner=lambda node_id, now: False,
             append_own=self.appended.extend,
         )
         self.peers = {n: SimpleNamespace(connected=True) for n in "bc"}
@@ -72,3 +73,12 @@ REASONS = {
 def test_it_is_held_back_by(leader, reason):
     REASONS[reason](leader)
     assert leader.check() == []
+
+
+def test_an_old_temporary_learner_holds_it_back_only_while_it_responds(leader):
+    leader.raft.configuration.temporary_learners["x"] = Server("", "disk-x")
+    leader.peers["x"] = SimpleNamespace(connected=True)
+    leader.hear("x", 1)
+    assert leader.check() == []
+    leader.raft.is_silent_learner = lambda node_id, now: node_id == "x"
+    assert leader.check() == [3]

@@ -92,12 +92,12 @@ def _removed_server_counts() -> list[Patch]:
 
 @mutation("based-on-ignored", "a change is taken that was made from an older configuration")
 def _based_on_ignored() -> list[Patch]:
-    original = membership._refusal
+    original = membership._conflict
 
-    def refusal(state: ServerState, target: Configuration, based_on: int, leadership: Leadership) -> str:
-        return original(state, target, state.configuration_index, leadership)
+    def conflict(state: ServerState, based_on: int, leadership: Leadership) -> str:
+        return original(state, state.configuration_index, leadership)
 
-    return [(membership, "_refusal", refusal)]
+    return [(membership, "_conflict", conflict)]
 
 
 @mutation("removed-server-is-not-told", "who asks for a vote is not told that he was removed")

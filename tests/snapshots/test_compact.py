@@ -138,6 +138,7 @@ def quiet(tmp_path, monkeypatch):
     raft = Mock(last_applied=3, progress={}, compaction_floor=lambda now: 3, settings=RaftSettings())
     raft.log = Mock(stable_index=3, base=LogBase())
     raft.base_at = lambda index: LogBase(index, 1)
+    raft.is_silent_learner = lambda peer, now: False
     state = MagicMock(raft=raft, log_store=storage.log, log_writer_busy=False, stopping=False)
     state.end_log_write = lambda *_, **__: setattr(state, "log_writer_busy", False)
     state.monitor.monotonic, state.settle = lambda: 100.0, lambda now: []

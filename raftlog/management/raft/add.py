@@ -9,7 +9,8 @@ progress for 30 seconds, the change is abandoned. Making, sending and installing
 command waits until the node has the database. The command first checks that the leader and the new host have the disk
 space.
 
-Without arguments, every node in MEMBERS that is not yet a member is added in a single change.
+Without arguments, every node in MEMBERS that is not yet a member is added in a single change. Several of these
+commands may run at the same time, and then take turns. For hosts that come and go, see `raft run --temporary`.
 
 examples:
   manage.py raft add                                              add the other hosts after `raft init --adopt`
@@ -20,6 +21,7 @@ examples:
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
@@ -29,6 +31,7 @@ from raftlog.management.output import Output
 from raftlog.management.raft.members import add_change_arguments, apply_configurations, stable_cluster
 from raftlog.operations.membership.members import describe, tolerance
 from raftlog.raft.consensus.configuration import Server
+from raftlog.raft.consensus.membership import ConcurrentChange
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -44,6 +47,12 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
+    while True:
+        with suppress(ConcurrentChange):  # nothing was changed, so begin again with the new members
+            return _add(options, output)
+
+
+def _add(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
     cluster = stable_cluster(options, output)
     before = target = cluster.configuration
@@ -60,8 +69,8 @@ def run(options: dict[str, Any], output: Output) -> None:
             )
         server = Server(address, incarnation, options["priority"])
         target = target.with_server(node_id, server, voter=not options["learner"])
-    output.line(f"Before: {tolerance(len(before.voters))}. After: {tolerance(len(target.voters))}.")
     apply_configurations(cluster, [target], options, output)
+    output.line(f"Before: {tolerance(len(before.voters))}. After: {tolerance(len(target.voters))}.")
     output.result({"added": list(added), "voters": target.voters, "learners": target.learners})
     role = ("learner" if options["learner"] else "voter") + "s" * (len(added) > 1)
     done = f"Added {', '.join(added)} as {role}" if added else "Every node in MEMBERS is already a member"

@@ -45,6 +45,8 @@ def run(options: dict[str, Any], output: Output) -> int:
     warning = f" {down} cannot be reached, and may need a snapshot afterwards." if down else ""
     confirm(output, f"Remove the entries up to {index:,} from the log of every node?{warning}", options)
     addresses = {node_id: member.found_at or member.address for node_id, member in cluster.members.items()}
+    learners = cluster.status.temporary_learners
+    addresses |= {node_id: learner.address for node_id, learner in learners.items() if not learner.is_silent}
     before = nodes = {node_id: compact(cluster.settings, address, index) for node_id, address in addresses.items()}
     deadline = clock.monotonic() + options["timeout"]
     with output.progress("compacted nodes", counts=ITEMS) as on_progress:

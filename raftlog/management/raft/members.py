@@ -76,9 +76,13 @@ def run(options: dict[str, Any], output: Output) -> None:
         connected = is_leader or member.connected
         may_lead = member.may_lead if member.voter else None
         rows.append([node_id, role, is_leader, member.priority, may_lead, connected, member.lag, member.address])
+    learners = cluster.status.temporary_learners
+    for node_id, each in learners.items():
+        rows.append([node_id, "temporary learner", False, None, None, not each.is_silent, each.lag, each.address])
     output.result(
         {"leader_id": cluster.leader_id, "index": cluster.status.configuration_index}
         | {"configuration": cluster.status.configuration, "members": msgspec.to_builtins(cluster.members)}
+        | {"temporary_learners": msgspec.to_builtins(learners)}
     )
     output.line(f"{tolerance(len(configuration.voters))}: {describe(configuration)}", style="bold")
     output.show(table(COLUMNS, rows))

@@ -8,16 +8,21 @@ shell) send their writes through that node.
 With a program after `--`, one command runs a whole container. The program starts once the node is ready, and receives
 the signals. The node stops after the program has ended. If the node ends first, the program is terminated.
 
+With --temporary, the node joins the cluster of MEMBERS under a generated name, never votes, and leaves when it stops.
+Use this for task workers, jobs and autoscaled web servers. It needs no persistent storage, and requires SQLite.
+
 examples:
   manage.py raft run                        use the RAFTLOG settings
   manage.py raft run --bind 0.0.0.0:8000    listen on all interfaces, overriding BIND and ADDRESS
   manage.py raft run -- gunicorn shop.wsgi  also run the web server
+  manage.py raft run --temporary -- celery -A shop worker
 
 exit codes:
   0  stopped on request
   1  could not start; the message says what is wrong with the settings, data directory or database
   2  stopped because a disk, database or thread failed; the last lines of output say which
-  3  removed from the cluster (to rejoin, empty the data directory, start the node and `raft add` it)
+  3  removed from the cluster (to rejoin, empty the data directory, start the node and `raft add` it), or refused as a
+     temporary learner
 With a program, the exit code is the program's, unless the node ends first. 127 means that the program could not be
 started, and 128 + N that signal N killed it or arrived before it had started.
 """
@@ -62,6 +67,7 @@ from raftlog.management.node_and_program import run_with_program
 from raftlog.management.output import Output, in_plain_text, render_condition
 from raftlog.node.node import Node
 from raftlog.node.run import keep_last_end, run_node
+from raftlog.node.temporary_identity import become_temporary
 from raftlog.operations.backup.elsewhere import find_member
 from raftlog.operations.status.conditions import describe_condition
 from raftlog.raft.log.data_directory import METADATA
@@ -88,6 +94,7 @@ FRESH_READS = True  # this subcommand serves the project's ASGI application
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--bind", metavar="HOST:PORT", help="where to listen, instead of BIND or ADDRESS")
+    parser.add_argument("--temporary", action="store_true", help="join as a temporary learner, and leave at the end")
     parser.add_argument(
         "program", nargs=argparse.REMAINDER, metavar="-- PROGRAM", help="a program to run once the node is ready"
     )
@@ -97,19 +104,31 @@ def run(options: dict[str, Any], output: Output) -> int:
     if os.getpid() == 1:  # the kernel discards a signal for which a container's first process has no handler
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
     program = program_of(options)
-    # Skip the database checks, because the node creates the database or waits until it is available.
-    BaseCommand().check(databases=[])
-    settings = load_settings()
-    if options["bind"]:
-        try:
-            settings = dataclasses.replace(settings, bind=conf.parse_bind(options["bind"]))
-        except ValueError as error:
-            raise CommandError(f"--bind {options['bind']}: {error}. Use HOST:PORT.") from error
+    settings = checked_settings(options)
     if program:
         return run_with_program(
             partial(serve, settings, output), program, lambda text: output.note(f"raft run: {text}")
         )
     return serve(settings, output, lambda node: None)
+
+
+def checked_settings(options: dict[str, Any]) -> conf.Settings:
+    """Apply the options to the settings, and run the system checks."""
+    try:
+        bind = conf.parse_bind(options["bind"]) if options["bind"] else None
+    except ValueError as error:
+        raise CommandError(f"--bind {options['bind']}: {error}. Use HOST:PORT.") from error
+    if options["temporary"]:
+        become_temporary(bind)
+    # Skip the database checks, because the node creates the database or waits until it is available.
+    BaseCommand().check(databases=[])
+    settings = load_settings()
+    if settings.is_temporary and not options["temporary"]:
+        raise CommandError(
+            f"{settings.data_dir} is the data directory of the temporary learner {settings.node_id}. Pass --temporary "
+            "or, to make this host a permanent member, delete that directory and the database first."
+        )
+    return dataclasses.replace(settings, bind=bind or settings.bind)
 
 
 def program_of(options: dict[str, Any]) -> list[str]:
@@ -138,7 +157,9 @@ def serve(settings: conf.Settings, output: Output, on_listening: Callable[[Node]
         node = current_node()
         if node is None:
             return
-        if not node.service.state.raft.configuration.servers:
+        if node.membership is not None:
+            node.membership.wake()  # the leader can now connect to this node
+        elif not node.service.state.raft.configuration.servers:
             members = " or ".join(settings.members)
             waits = describe_condition("waits_to_be_added", settings.node_id, address=settings.address, member=members)
             output.show(render_condition(waits))

@@ -68,6 +68,7 @@ from raftlog.operations.status.status import (
     role_word,
     sentence,
     snapshot_of,
+    temporary_learners_sentence,
     write_lock_sentence,
 )
 from raftlog.utils import clock
@@ -111,7 +112,8 @@ def rendered(report: ClusterReport) -> RenderableType:
     summary = " ".join(filter(None, [sentence(report), report.health, write_lock_sentence(report)]))
     shown = Foldable(columns, [list(row.values()) for row in rows], at=columns.index("trip"))
     dates = date_sentences(report, clock.wall_microseconds() / 1e6)
-    sentences = [primary_sentence(report), lease_sentence(report), feature_sentence(report), *dates]
+    subjects = (temporary_learners_sentence, primary_sentence, lease_sentence, feature_sentence)
+    sentences = [*(describe(report) for describe in subjects), *dates]
     facts = [*links(report), *releases(report), *map(Text, filter(None, sentences))]
     return Group(Text(summary, style="bold"), shown, *facts, *map(render_condition, report.conditions))
 

@@ -166,7 +166,8 @@ def _members(payload: bytes) -> dict[str, Any]:
         "voters": list(configuration.voters),
         "outgoing": list(configuration.outgoing),
         "learners": list(configuration.learners),
-        "addresses": {node_id: server.address for node_id, server in configuration.servers.items()},
+        "temporary_learners": sorted(configuration.temporary_learners),
+        "addresses": {node_id: server.address for node_id, server in configuration.all_servers.items()},
     }
 
 
@@ -365,6 +366,8 @@ def summary_of(entry: dict[str, Any]) -> str:
     if "members" in entry:
         members = entry["members"]
         parts = [f"{name} {', '.join(members[name])}" for name in ("voters", "outgoing", "learners") if members[name]]
+        if members["temporary_learners"]:
+            parts.append(f"temporary learners {', '.join(members['temporary_learners'])}")
         return "; ".join(parts)
     return f"client session {entry['session']} of {entry['opened_by']}" if "opened_by" in entry else ""
 

@@ -7,21 +7,21 @@ import socket
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from raftlog.conf import Settings, parse_address
-from raftlog.exceptions import ConfigurationChangeRefused, NodeUnavailable, RaftlogError
+from raftlog.exceptions import ConfigurationChangeRefused, NodeUnavailable, NotLeader, RaftlogError
 from raftlog.operations.ask import ask, fetch_status
 from raftlog.operations.status.catching_up import CatchingUp, OnProgress
 from raftlog.operations.status.report import MemberStatus, NodeStatus
 from raftlog.operations.status.status import in_directory
 from raftlog.raft.consensus.configuration import Configuration, configuration_as_data, configuration_from_data
+from raftlog.raft.consensus.membership import ConcurrentChange
 from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock
 
 POLL_INTERVAL: Final = 0.1  # seconds between polls of a change in progress
 SLOWER: Final = 3  # times as long while a node pulls a snapshot
 FOLLOW_OR_CANCEL: Final = "Follow it with `manage.py raft members`, or cancel it with `raft members --abandon`."
+_RETRYABLE: Final = (ConcurrentChange.__name__, NotLeader.__name__)
 
 
 class ChangeUnconfirmed(RaftlogError):
@@ -92,6 +92,8 @@ class Cluster:
         return configuration_from_data(self.status.configuration)
 
     def member(self, node_id: str) -> MemberStatus:
+        if node_id in self.status.temporary_learners:
+            raise ConfigurationChangeRefused(_is_temporary(node_id))
         if node_id not in self.members:
             raise ConfigurationChangeRefused(f"{node_id} is not a member. Choose one of {', '.join(self.members)}.")
         return self.members[node_id]
@@ -105,9 +107,10 @@ class Cluster:
 
         The leader completes a change even if the requesting command was killed.
         """
-        joining, nodes = self.configuration, CatchingUp(on_progress)
-        addresses = {n: joining.servers[n].address for n in joining.goal_voters if not joining.is_voter(n)}
-        while self.configuration.goal_voters or not self.status.configuration_committed:
+        nodes = CatchingUp(on_progress)
+        addresses: dict[str, str] = {}
+        while (joining := self.configuration).goal_voters or not self.status.configuration_committed:
+            addresses |= {n: joining.servers[n].address for n in joining.goal_voters if not joining.is_voter(n)}
             self._poll(nodes, addresses, timeout)
         while nodes.behind(self.status.configuration_index) and set(addresses) <= set(self.members):
             self._poll(nodes, addresses, timeout)
@@ -122,9 +125,9 @@ class Cluster:
                 "Check `manage.py raft members` before you retry."
             ) from error
         except RaftlogError as error:
-            raise ConfigurationChangeRefused(
-                f"{self.leader_id} refused: {error}. See `manage.py raft members`"
-            ) from error
+            may_retry = isinstance(error, RequestFailed) and error.error in _RETRYABLE
+            refusal = ConcurrentChange if may_retry else ConfigurationChangeRefused
+            raise refusal(f"{self.leader_id} refused: {error}. See `manage.py raft members`") from error
 
     def hand_over(self, to: str, asked_by: str) -> str:
         """Transfer leadership to the voter `to`, or to the best candidate if it is "". Returns that voter's ID."""
@@ -145,9 +148,20 @@ class Cluster:
             )
 
     def change_to(self, target: Configuration) -> None:
-        """Start the change."""
-        arguments = {"target": configuration_as_data(target), "based_on": self.status.configuration_index}
-        self.request("change_members", arguments)
+        """Start the change. Raises ConcurrentChange if the permanent members have changed since the last refresh()."""
+        before, deadline = self.configuration, clock.monotonic() + self._leader_timeout
+        while True:
+            arguments = {"target": configuration_as_data(target), "based_on": self.status.configuration_index}
+            try:
+                self.request("change_members", arguments)
+                return
+            except ConcurrentChange as error:
+                clock.sleep(POLL_INTERVAL)
+                self.refresh()
+                if self.configuration != before or before.goal_voters:
+                    raise
+                if clock.monotonic() >= deadline:
+                    raise ConfigurationChangeRefused(str(error)) from error
 
     def require_space(self, target: Configuration) -> None:
         """Raise if a new member of `target` has no room for the database, or the leader has none for a snapshot."""
@@ -177,11 +191,11 @@ class Cluster:
         """
         promoted = {n: target.servers[n].address for n in target.voters if not self.configuration.is_voter(n)}
         addresses, nodes = self._newcomers(target) | promoted, CatchingUp(on_progress)
-        unchanged = {n for n, server in target.servers.items() if server == self.configuration.servers.get(n)}
+        changed = _differing(self.configuration, target)
         self.change_to(target)
         self.refresh()
         self._note_progress(nodes, addresses)
-        while not self._is_done(target, unchanged, nodes) or nodes.behind(self.status.configuration_index):
+        while not self._is_done(target, changed, nodes) or nodes.behind(self.status.configuration_index):
             self._poll(nodes, addresses, timeout)
 
     def _note_progress(self, nodes: CatchingUp, addresses: dict[str, str]) -> None:
@@ -206,13 +220,10 @@ class Cluster:
         self.refresh()
         self._note_progress(nodes, addresses)
 
-    def _is_done(self, target: Configuration, unchanged: set[str], nodes: CatchingUp) -> bool:
+    def _is_done(self, target: Configuration, changed: set[str], nodes: CatchingUp) -> bool:
+        """Only the `changed` members count, because someone else's change may have followed already."""
         configuration = self.configuration
-        # The leader may have recorded a new address meanwhile, such as its own once the first peer has reached it.
-        servers = dict(target.servers)
-        for node_id in unchanged & configuration.servers.keys():
-            servers[node_id] = replace(servers[node_id], address=configuration.servers[node_id].address)
-        if configuration == replace(target, servers=servers):
+        if not configuration.is_joint and changed.isdisjoint(_differing(configuration, target)):
             return self.status.configuration_committed
         if not configuration.goal_voters:
             raise ConfigurationChangeRefused(
@@ -237,6 +248,8 @@ class Cluster:
             raise ConfigurationChangeRefused(
                 f"The node at {address} is {status.node_id}, not {node_id}. Correct the address or the ID."
             )
+        if status.is_temporary:
+            raise ConfigurationChangeRefused(_is_temporary(node_id))
         if status.cluster_id not in ("", self.configuration.cluster_id):
             raise ConfigurationChangeRefused(
                 f"The node at {address} belongs to another cluster ({status.cluster_id}). To add it to this one, "
@@ -250,6 +263,19 @@ class Cluster:
                 f"only {supported}. Install the release that the other hosts run there, and restart the node."
             )
         return status.incarnation
+
+
+def _differing(one: Configuration, other: Configuration) -> set[str]:
+    """Return the members that only one of the two has, or whose details or votes differ."""
+    servers = {node_id for node_id, _ in one.servers.items() ^ other.servers.items()}
+    return servers | (set(one.voters) ^ set(other.voters))
+
+
+def _is_temporary(node_id: str) -> str:
+    return (
+        f"{node_id} is a temporary learner, which cannot be promoted or changed. To remove it, stop its process. "
+        "For a permanent member, start a node without --temporary, and use `manage.py raft add`."
+    )
 
 
 def poll(why_not: Callable[[], str], timeout: float) -> str:

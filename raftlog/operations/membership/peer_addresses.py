@@ -99,7 +99,7 @@ class PeerAddresses:
         return hints[attempt % len(hints)]
 
     def _hints(self, peer: str) -> list[str]:
-        server = self._configuration().servers.get(peer)
+        server = self._configuration().find(peer)
         hints = [
             server.address if server is not None else "",
             self._named.get(peer, ""),
@@ -121,12 +121,19 @@ class PeerAddresses:
         with self._lock:
             self._answering.pop(peer, None)
 
+    def forget(self, peer: str) -> None:
+        """Drop what is known about a former temporary learner."""
+        with self._lock:
+            for table in (self._found, self._attempts, self._runs, self._answering, self._copied):
+                table.pop(peer, None)
+
     # For the lookup through other members (address_lookup.py)
 
     def connected(self) -> dict[str, str]:
-        """Return the address of each peer to which this node is connected."""
+        """Return the address of each permanent member to which this node is connected."""
+        members = self._configuration().servers
         with self._lock:
-            answering = {peer for peer, (run, _) in self._answering.items() if run}
+            answering = {peer for peer, (run, _) in self._answering.items() if run and peer in members}
             return {peer: address for peer, address in self._found.items() if peer in answering}
 
     def unreachable(self) -> set[str]:

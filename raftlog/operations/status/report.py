@@ -47,6 +47,15 @@ class MemberStatus(Struct, kw_only=True):
     lease_withheld: WithheldLease | None = None
 
 
+class TemporaryLearnerStatus(Struct, kw_only=True):
+    """A temporary learner as one node sees it. Only the leader knows more than its address."""
+
+    address: str = ""
+    is_silent: bool = False
+    is_fetching_snapshot: bool = False
+    lag: int | None = None  # entries that it has not applied
+
+
 class CommitFailure(Struct):
     """Why a host's applications cannot commit on the PostgreSQL server of the member `server`, which is the primary."""
 
@@ -84,6 +93,8 @@ class NodeStatus(Struct, kw_only=True):
     write_lock: Section | None = None
     members: dict[str, MemberStatus] = {}
     former_members: dict[str, MemberStatus] = {}
+    temporary_learners: dict[str, TemporaryLearnerStatus] = {}  # they are not among the `members`
+    is_temporary: bool = False  # whether this node runs as one
     problems: list[str] = []
     warnings: list[str] = []
     database: str = ""  # the release of SQLite or PostgreSQL
@@ -199,6 +210,7 @@ class ClusterReport(Struct, kw_only=True):
     primary: Section | None = None
     configuration: Section | None = None
     members: list[MemberReport] = []
+    temporary_learners: dict[str, TemporaryLearnerStatus] = {}  # only this host's own node has a row in `members` too
     feature_version: int | None = None
     last_backup: Section | None = None
     first_expiry: Section | None = None

@@ -16,7 +16,7 @@ from raftlog.exceptions import RaftlogError
 from raftlog.operations.backup.cluster_ids import is_drill
 from raftlog.operations.backup.survivors import SurvivorError, read_directory
 from raftlog.operations.status.dates import dates_of
-from raftlog.operations.status.diagnosis import SILENT, diagnose, merge_diverged
+from raftlog.operations.status.diagnosis import FAR_BEHIND, SILENT, diagnose, merge_diverged
 from raftlog.operations.status.reach import SILENCE, Errors, Probe, cause_of
 from raftlog.operations.status.report import (
     UNKNOWN,
@@ -43,6 +43,8 @@ WHY_NO_LEASE: Final[dict[str, str]] = {
     LeaseState.BEHIND: "the log or the database there is not up to date",
     LeaseState.SUSPENDED: "the leader or the membership is changing",
 }
+
+LEARNER_STATES: Final = {"up": "up", "catching_up": "catching up", "silent": "silent and about to be removed"}
 
 # (address of a member or None for the local node) -> its status. Raises RaftlogError, OSError.
 Ask = Callable[[str | None], NodeStatus]
@@ -207,6 +209,7 @@ def summarize(
         primary=_primary(statuses.values()),
         configuration=newest.configuration or None,
         members=rows,
+        temporary_learners=newest.temporary_learners,
         feature_version=max(filter(None, (row.feature_version for row in rows)), default=None),
         **dates_of(rows),
     )
@@ -262,7 +265,7 @@ def _row(
         lag=seen_by_leader.lag,
         lease=_lease_of(node_id, status, seen_by_leader),
         lease_withheld=seen_by_leader.lease_withheld,
-        kind=kind_of(node_id, newest.configuration),
+        kind="temporary" if status and status.is_temporary else kind_of(node_id, newest.configuration),
         priority=member.priority if member.address else None,
         runs=next((each.runs for each in seen_by_others if each.runs), []),
     )
@@ -364,6 +367,31 @@ def primary_sentence(report: ClusterReport) -> str:
     if not (primary := report.primary):
         return ""
     return f"{primary['node_id']} is the primary since entry {primary['epoch']}: {primary['address']}"
+
+
+def temporary_learners_sentence(report: ClusterReport) -> str:
+    """Count the temporary learners by their state, or return "" if there are none."""
+    if not (learners := report.temporary_learners):
+        return ""
+    total = "1 temporary learner" if len(learners) == 1 else f"{len(learners)} temporary learners"
+    if report.leader_id is None:
+        return f"{total}."
+    counts = count_temporary_learners(report)
+    parts = [f"{counts[state]} {text}" for state, text in LEARNER_STATES.items() if counts[state]]
+    return f"{total}: {', '.join(parts)}."
+
+
+def count_temporary_learners(report: ClusterReport) -> dict[str, int]:
+    """Return the number of temporary learners in each of LEARNER_STATES, as the leader sees them."""
+    counts = dict.fromkeys(LEARNER_STATES, 0)
+    for learner in report.temporary_learners.values():
+        if learner.is_silent:
+            counts["silent"] += 1
+        elif learner.is_fetching_snapshot or (learner.lag or 0) > FAR_BEHIND:
+            counts["catching_up"] += 1
+        else:
+            counts["up"] += 1
+    return counts
 
 
 def lease_sentence(report: ClusterReport) -> str:

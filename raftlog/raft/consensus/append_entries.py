@@ -90,12 +90,11 @@ def next_append_entries(
     With `urgent`, the message carries no entries.
     """
     progress = state.progress.get(peer)
-    if progress is None or (peer not in state.configuration.servers and membership.drop_removed_peer(state, peer, now)):
+    if progress is None or (not state.configuration.find(peer) and membership.drop_removed_peer(state, peer, now)):
         return None
     if now >= progress.retry_at:
         progress.on_retry_deadline()
-    # The needed entries are gone.
-    if progress.state is ProgressState.SNAPSHOT or progress.next_index <= state.log.base.index:
+    if progress.state is ProgressState.SNAPSHOT or install_snapshot.needs_snapshot(state, peer, progress):
         return install_snapshot.next_offer(state, peer, progress, now)
     last_index = membership.last_index_for(state, peer)
     due_at = inf if urgent else entries_due_at(state, progress, last_index)

@@ -20,7 +20,7 @@ def acknowledge_match(state: ServerState, peer: str, match_index: int, now: floa
             f"{state.log.last_index}"
         )
     progress = state.progress[peer]
-    if progress.state is ProgressState.SNAPSHOT and match_index >= state.log.base.index:
+    if progress.state is ProgressState.SNAPSHOT and match_index >= max(state.log.base.index, 1):
         progress.become_probe()  # entries that were in flight have brought the follower there, so it needs no snapshot
     rose = progress.on_success(match_index, now, state.settings.election_timeout)
     if rose:

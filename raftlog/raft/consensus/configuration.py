@@ -40,6 +40,7 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     4. `goal_voters` and `goal_members` are the voters and all servers at the end of a change that is under way. Both
        are empty except during a change, and set whenever the configuration is joint.
     5. `newcomers` are the `goal_voters` that were not members before the change. They leave if it is abandoned.
+    6. `servers` are the permanent members. None of the `temporary_learners` is among them, so none can vote.
 
     `recovered_from` is set only in the first configuration of a cluster that took over another cluster's log, and is
     the ID of that other cluster (`raft recover`, `raft restore`). `shared_index` is set with it: up to that index, this
@@ -56,6 +57,7 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     newcomers: tuple[str, ...] = ()
     recovered_from: str = ""
     shared_index: int = 0
+    temporary_learners: dict[str, Server] = {}  # only temporary_learners.py changes these
 
     @property
     def is_joint(self) -> bool:
@@ -64,6 +66,20 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     @property
     def all_voters(self) -> frozenset[str]:
         return frozenset(self.voters) | frozenset(self.outgoing)
+
+    @property
+    def all_servers(self) -> dict[str, Server]:
+        """All servers that receive the log: the permanent members and the temporary learners."""
+        return self.servers | self.temporary_learners
+
+    @property
+    def permanent_part(self) -> Configuration:
+        """What an operator sees and changes. It lacks the temporary learners, and the fields of a recovery."""
+        return msgspec.structs.replace(self, temporary_learners={}, recovered_from="", shared_index=0)
+
+    def find(self, node_id: str) -> Server | None:
+        """The permanent member or temporary learner with this ID, or None."""
+        return self.servers.get(node_id) or self.temporary_learners.get(node_id)
 
     def is_voter(self, node_id: str) -> bool:
         return node_id in self.voters or node_id in self.outgoing
@@ -102,6 +118,8 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
                 raise _invalid(f"configuration.{name} names {sorted(missing)}, not among its servers")
         if overlap := set(self.learners) & self.all_voters:
             raise _invalid(f"{sorted(overlap)} are both learners and voters")
+        if overlap := self.temporary_learners.keys() & self.servers.keys():
+            raise _invalid(f"{sorted(overlap)} are both temporary learners and permanent members")
         if idle := set(self.servers) - self.all_voters - set(self.learners):
             raise _invalid(f"{sorted(idle)} are neither voters nor learners")
         if non_members := set(self.goal_voters) - set(self.goal_members):
@@ -137,7 +155,7 @@ def decode_configuration(payload: bytes) -> Configuration:
 
 
 def configuration_as_data(configuration: Configuration) -> dict[str, Any]:
-    """For status, and for the target of a change. It lacks `recovered_from`, which no later configuration may have."""
+    """The permanent part as plain data, for status and for the target of a change."""
     data: dict[str, Any] = {name: list(getattr(configuration, name)) for name in _MEMBER_LISTS}
     servers = {node_id: msgspec.structs.asdict(server) for node_id, server in configuration.servers.items()}
     return data | {"cluster_id": configuration.cluster_id, "servers": servers}
@@ -147,10 +165,8 @@ def configuration_from_data(data: Mapping[str, Any]) -> Configuration:
     """The inverse of configuration_as_data(). Raises InvalidEntry if `data` is not a valid configuration."""
     try:
         servers = {node_id: Server(**server) for node_id, server in data["servers"].items()}
-        lists = {name: tuple(map(str, data[name])) for name in _MEMBER_LISTS}
-        configuration = Configuration(
-            cluster_id=str(data["cluster_id"]), servers=servers, recovered_from="", shared_index=0, **lists
-        )
+        lists: dict[str, Any] = {name: tuple(map(str, data[name])) for name in _MEMBER_LISTS}
+        configuration = Configuration(cluster_id=str(data["cluster_id"]), servers=servers, **lists)
     except (AttributeError, KeyError, TypeError) as error:
         raise _invalid(f"a configuration of {sorted(data)}: {type(error).__name__} {error}") from error
     configuration.check()

@@ -200,6 +200,18 @@ class MemberLeft(Event, frozen=True):
     peer: str = ""
 
 
+class TemporaryLearnerJoined(Event, frozen=True):
+    TEXT = "adds the temporary learner {e.peer} at {e.address}"
+    peer: str = ""
+    address: str = ""
+
+
+class TemporaryLearnerRemoved(Event, frozen=True):
+    TEXT = "removes the temporary learner {e.peer}: {e.reason}"
+    peer: str = ""
+    reason: str = ""
+
+
 class RemovedFromCluster(Event, frozen=True):
     """This server is not in the configuration that was committed at `index`, so it has nothing more to do."""
 

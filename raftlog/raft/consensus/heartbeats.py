@@ -62,7 +62,7 @@ def join_round(state: ServerState, progress: Progress, now: float) -> None:
 
 def member(state: ServerState, peer: str) -> Server:
     """A server that this leader sends the log to."""
-    return state.configuration.servers.get(peer) or state.as_leader.leaving[peer]
+    return state.configuration.find(peer) or state.as_leader.leaving[peer]
 
 
 def process_response(state: ServerState, message: HeartbeatResponse, now: float) -> Progress | None:
@@ -85,6 +85,7 @@ def process_response(state: ServerState, message: HeartbeatResponse, now: float)
 
 def _record_follower_state(state: ServerState, progress: Progress, message: HeartbeatResponse, now: float) -> None:
     """Record what the follower reports about its log, its clock and whether it may lead."""
+    progress.heard_at = now
     progress.last_log_index = message.last_log_index
     progress.applied_index = message.applied_index
     asked_at = progress.time_answer(message.round, now)

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import msgspec
 
-from raftlog.raft.consensus import heartbeats, membership, primary, recovery, removal, roles
+from raftlog.raft.consensus import heartbeats, membership, primary, recovery, removal, roles, temporary_learners
 from raftlog.raft.consensus.clocks import own_clock
 from raftlog.raft.consensus.commit import acknowledge_match
 from raftlog.raft.consensus.events import SnapshotNeeded, SnapshotOffered, SnapshotRestored
@@ -31,6 +31,27 @@ DATABASE_AHEAD = "The database is newer than the log: restore a database and a D
 # The leader
 
 
+def needs_snapshot(state: ServerState, peer: str, progress: Progress) -> bool:
+    """Whether the entries that `peer` needs are gone, or it is a temporary learner that has none.
+
+    Such a learner starts often and must start quickly, and the log can be many times as large as the database.
+    """
+    if progress.next_index <= state.log.base.index:
+        return True
+    return progress.next_index == 1 and state.last_applied > 0 and peer in state.configuration.temporary_learners
+
+
+def _index_to_offer(state: ServerState, peer: str, now: float) -> int:
+    """Temporary learners that start at about the same time are offered the same index, and so share one snapshot."""
+    if peer not in state.configuration.temporary_learners:
+        return state.last_applied
+    leadership = state.as_leader
+    if now >= leadership.shared_snapshot_until or leadership.shared_snapshot_index < state.log.base.index:
+        leadership.shared_snapshot_index = state.last_applied
+        leadership.shared_snapshot_until = now + state.settings.catch_up_timeout
+    return leadership.shared_snapshot_index
+
+
 def next_offer(state: ServerState, peer: str, progress: Progress, now: float) -> InstallSnapshot | None:
     """The offer that is due to `peer`: one at once, then as often as heartbeats."""
     is_new = progress.state is not ProgressState.SNAPSHOT or progress.snapshot_index < state.log.base.index
@@ -38,19 +59,21 @@ def next_offer(state: ServerState, peer: str, progress: Progress, now: float) ->
         # Either this is the first offer, or the log was compacted past the last one, which makes any snapshot that the
         # peer is pulling useless.
         next_index = progress.next_index
-        progress.become_snapshot(state.last_applied, now)
+        progress.become_snapshot(_index_to_offer(state, peer, now), now)
         state.events.append(
             SnapshotOffered(state.current_term, peer, next_index, state.log.first_index, progress.snapshot_index)
         )
     elif not heartbeats.is_heartbeat_due(state, peer, now):
         return None
     heartbeats.join_round(state, progress, now)
+    # Replication resumes after this entry. A temporary learner is not sent the earlier ones, even if the log has them.
+    base_index = progress.snapshot_index if peer in state.configuration.temporary_learners else state.log.base.index
     return InstallSnapshot(
         term=state.current_term,
         sender=state.node_id,
         recipient=peer,
-        base_index=state.log.base.index,
-        base_term=state.log.base.term,
+        base_index=base_index,
+        base_term=state.log.term_at(base_index),
         snapshot_index=progress.snapshot_index,
         round=progress.sent_round,
         recipient_incarnation=heartbeats.member(state, peer).incarnation,
@@ -70,7 +93,7 @@ def on_install_snapshot_response(state: ServerState, message: InstallSnapshotRes
         if transfer != progress.transfer or transfer.is_busy:  # any change is progress
             progress.transfer, progress.moved_at = transfer, now
         # An answer to an older offer may name an older base, which this log no longer holds.
-        if message.match_index >= state.log.base.index:
+        if message.match_index >= max(state.log.base.index, 1):
             progress.become_probe()
     if message.match_index and state.role is Role.LEADER:
         acknowledge_match(state, message.sender, message.match_index, now)
@@ -98,7 +121,9 @@ def compaction_floor(state: ServerState, now: float) -> int:
     log.stable_index, because a reset to log.base may still be waiting for the log writer.
     """
     floor = state.last_applied
-    for progress in state.progress.values():
+    for peer, progress in state.progress.items():
+        if temporary_learners.is_silent(state, peer, now):
+            continue
         if progress.snapshot_index and now - progress.moved_at < state.settings.catch_up_timeout:
             floor = min(floor, max(progress.snapshot_index, progress.match_index))
     return max(floor, state.log.base.index)

@@ -56,7 +56,7 @@ def may_have_promised(state: ServerState) -> bool:
     configurations = state.log.configurations
     committed = [index for index, _ in configurations if index <= state.commit_index]
     recent = [each for index, each in configurations if index >= max(committed, default=0)]
-    is_alone = recent and all(each.servers.keys() == {state.node_id} for each in recent)
+    is_alone = recent and all(each.all_servers.keys() == {state.node_id} for each in recent)
     return state.current_term > 0 and not (is_alone and state.voted_for == state.node_id)
 
 

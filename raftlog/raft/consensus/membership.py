@@ -35,18 +35,27 @@ from raftlog.raft.consensus.timeout_now import transfer_leadership
 from raftlog.raft.consensus.timing import hears_leader
 
 
+class ConcurrentChange(ConfigurationChangeRefused):
+    """Another change came first, or is not committed yet. Read the members again, and retry."""
+
+
 def change_configuration(state: ServerState, target: Configuration, based_on: int, now: float) -> EntryId:
     """As the leader, start changing the members to the ones of `target`. Returns the ID of the change's first entry.
 
     Args:
         target: A configuration of this cluster that is not joint and has no goal. New servers need an incarnation.
-        based_on: The index of the configuration from which `target` was derived (compare-and-set).
+        based_on: The index of the configuration from which `target` was derived (compare-and-set). Temporary
+            learners may have joined or left since then. They stay as they are, whatever `target` says.
 
     Raises:
-        NotLeader, ConfigurationChangeRefused, InvalidEntry.
+        NotLeader, ConfigurationChangeRefused (ConcurrentChange if a retry may succeed), InvalidEntry.
     """
     state.latest_now = now
-    if reason := _refusal(state, target, based_on, state.must_lead()):
+    leadership = state.must_lead()
+    _postpone_temporary_learners(state, now)
+    if reason := _conflict(state, based_on, leadership):
+        raise ConcurrentChange(reason)
+    if reason := _refusal(state.configuration, target):
         raise ConfigurationChangeRefused(reason)
     target.check()
     current = state.configuration
@@ -58,9 +67,25 @@ def change_configuration(state: ServerState, target: Configuration, based_on: in
     return _append(state, _joint(current, target), now)
 
 
-def _refusal(state: ServerState, target: Configuration, based_on: int, leadership: Leadership) -> str:
+def _postpone_temporary_learners(state: ServerState, now: float) -> None:
+    """An uncommitted batch makes the leader refuse a change. The next batch must not overtake the operator's retry."""
+    state.as_leader.next_batch_at = now + 2 * state.settings.election_timeout
+
+
+def _is_current(state: ServerState, index: int) -> bool:
+    """Whether there is a configuration at `index`, and only temporary learners have joined or left since."""
+    current = state.configuration.permanent_part
+    for at, configuration in reversed(state.log.configurations):
+        if configuration.permanent_part != current:
+            return False
+        if at <= index:
+            return at == index
+    return False
+
+
+def _conflict(state: ServerState, based_on: int, leadership: Leadership) -> str:
     current = state.configuration
-    if based_on != state.configuration_index:
+    if not _is_current(state, based_on):
         return (
             f"it is based on the configuration at index {based_on}, but the one at {state.configuration_index} is in "
             "force: check the members again"
@@ -72,6 +97,10 @@ def _refusal(state: ServerState, target: Configuration, based_on: int, leadershi
     if current.is_joint or current.goal_voters:
         voters = ", ".join(current.goal_voters or current.voters)
         return f"another change is under way, to the voters {voters}: wait, or run `manage.py raft members --abandon`"
+    return ""
+
+
+def _refusal(current: Configuration, target: Configuration) -> str:
     if target.is_joint or target.goal_voters or not target.voters:
         return "its target must name voters, and neither outgoing voters nor a goal"
     if target.cluster_id != current.cluster_id:
@@ -82,6 +111,8 @@ def _refusal(state: ServerState, target: Configuration, based_on: int, leadershi
 def _refusal_of_servers(current: Configuration, target: Configuration) -> str:
     for node_id, server in sorted(target.servers.items()):
         known = current.servers.get(node_id)
+        if node_id in current.temporary_learners:
+            return f"{node_id} is a temporary learner, which cannot become a permanent member: add another node"
         if not server.incarnation:
             return f"the incarnation of {node_id} is unknown: start that node and try again"
         if known is not None and known.incarnation != server.incarnation and current.is_voter(node_id):
@@ -115,6 +146,13 @@ def _joint(current: Configuration, target: Configuration) -> Configuration:
 
 
 def _append(state: ServerState, configuration: Configuration, now: float) -> EntryId:
+    """Append a change of the permanent members, which keeps the temporary learners."""
+    learners = state.configuration.temporary_learners
+    return append_configuration(state, msgspec.structs.replace(configuration, temporary_learners=learners), now)
+
+
+def append_configuration(state: ServerState, configuration: Configuration, now: float) -> EntryId:
+    """Append `configuration`, which is in force at once. The caller has checked can_append()."""
     configuration.check()
     index = state.append_own([encode_configuration(configuration)])
     roles.refresh_configuration(state, now)
@@ -247,7 +285,7 @@ def _write_addresses(state: ServerState, now: float) -> None:
 
 def after_response(state: ServerState, peer: str, now: float) -> None:
     """After a follower's response, advance a membership change or stop replicating to a removed server."""
-    if peer not in state.configuration.servers:
+    if not state.configuration.find(peer):
         drop_removed_peer(state, peer, now)
     if state.configuration.goal_voters:
         advance(state, now)
@@ -298,7 +336,7 @@ def knows(state: ServerState, node_id: str, now: float) -> bool:
     has_promised = state.current_term or state.recovery_id
     if state.log.is_empty and state.first_members is not None and not has_promised:
         return node_id in state.first_members.servers
-    is_known = any(node_id in configuration.servers for _, configuration in state.log.configurations)
+    is_known = any(configuration.find(node_id) for _, configuration in reversed(state.log.configurations))
     # If earlier configurations were compacted, any server of this cluster may have been in one.
     if is_known or node_id == state.leader_id or state.log.base.configuration_index > 1:
         return True
@@ -308,5 +346,7 @@ def knows(state: ServerState, node_id: str, now: float) -> bool:
 
 
 def sends_to(state: ServerState, node_id: str) -> bool:
-    """Whether this server has, or may soon have, a message for `node_id`."""
+    """Whether this server has, or may soon have, a message for `node_id`. Temporary learners exchange none."""
+    if node_id in state.configuration.temporary_learners:
+        return not state.is_temporary
     return node_id in state.configuration.servers or node_id in state.progress

@@ -103,6 +103,9 @@ class Progress:
     # Newest round acknowledged, and when that round began: check-quorum counts them. Changes: rounds.py.
     acked_round: int = 0
     acked_at: float = field(init=False)
+    # When any response last arrived. Unlike acked_at, this also follows a server that answers each round too late to
+    # count. Changes: heartbeats.py.
+    heard_at: float = field(init=False)
     # How long an answer takes, smoothed, in seconds; None before the first answer.
     round_trip: float | None = None
     # One message at a time is timed, the first of its round: that round (0: none is timed), and when the message was
@@ -153,6 +156,7 @@ class Progress:
 
     def __post_init__(self, now: float) -> None:
         self.waiting_since = self.acked_at = self.catch_up_began_at = self.moved_at = self.ready_since = now
+        self.heard_at = now
 
     def on_sent(self, round_: int, now: float) -> None:
         """A message of heartbeat round `round_` is about to leave."""

@@ -34,6 +34,7 @@ from raftlog.raft.consensus import (
     recovery,
     request_vote,
     roles,
+    temporary_learners,
     timeout_now,
     timing,
 )
@@ -135,6 +136,8 @@ class Raft(ServerState):
                 timeout_now.stand_for_reelection(self, now)
             elif now >= log_time.new_term_deadline(self):
                 self.resign(now, "log time is far behind the clock, which a new term will correct")
+            else:
+                temporary_learners.advance(self, now)
         elif now >= self.election_deadline:
             reason = "lost the connection to the leader" if self.suspected_at > -inf else WHY_CAMPAIGN[self.role]
             request_vote.start_pre_vote(self, now, reason)
@@ -195,6 +198,10 @@ class Raft(ServerState):
 
     change_configuration = membership.change_configuration
     abandon_change = membership.abandon_change
+    request_join = temporary_learners.request_join
+    request_leave = temporary_learners.request_leave
+    must_ask_to_join = temporary_learners.must_ask_to_join
+    is_silent_learner = temporary_learners.is_silent
     transfer_leadership = timeout_now.transfer_leadership
     best_successor = priority.best_successor
     set_ineligible = priority.set_ineligible
@@ -204,6 +211,7 @@ class Raft(ServerState):
         """When a leader needs a tick() for a membership change, a transfer, a new term or a read lease, or inf."""
         return min(
             membership.change_deadline(self),
+            temporary_learners.batch_deadline(self),
             priority.handover_deadline(self),
             timeout_now.reelection_deadline(self),
             log_time.new_term_deadline(self),

@@ -138,7 +138,7 @@ def grant(state: ServerState, peer: str, progress: Progress, last_index: int, no
 
 
 def _keeps_up(state: ServerState, peer: str, progress: Progress, now: float) -> bool:
-    if peer not in state.configuration.servers or progress.state is not ProgressState.REPLICATE or progress.recovery_id:
+    if not state.configuration.find(peer) or progress.state is not ProgressState.REPLICATE or progress.recovery_id:
         return False
     if slow_followers.is_withheld(progress, now) or slow_followers.is_stuck(state, progress, now):
         return False

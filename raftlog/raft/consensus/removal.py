@@ -2,7 +2,7 @@
 
 If the server was offline, its own log may not say so, because a leader soon stops sending to a removed server. Messages
 from leaders and responses from voters therefore carry the index of the committed configuration that excludes the
-removed server.
+removed server. A temporary learner is never told, because it joins again (temporary_learners.py).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from raftlog.raft.consensus.server_state import ServerState
 def removed_index(state: ServerState, node_id: str) -> int:
     """Index of the configuration in force, if it is committed and without `node_id`; else 0."""
     is_committed = 0 < state.configuration_index <= state.commit_index
-    return state.configuration_index if is_committed and node_id not in state.configuration.servers else 0
+    return state.configuration_index if is_committed and not state.configuration.find(node_id) else 0
 
 
 def learn_removal(state: ServerState, index: int, now: float) -> None:

@@ -132,7 +132,7 @@ def _decide(state: ServerState, now: float) -> None:
 
 def has_recorded_incarnation(state: ServerState, peer: str, incarnation: str) -> bool:
     """Whether the configuration records this incarnation of `peer`. No other one counts (rule: first election)."""
-    server = state.configuration.servers.get(peer)
+    server = state.configuration.find(peer)
     if server is None and state.leadership is not None:
         server = state.leadership.leaving.get(peer)
     if server is None:

@@ -163,12 +163,17 @@ def refresh_configuration(state: ServerState, now: float) -> None:
 
 def _refresh_progress(state: ServerState, before: Configuration, now: float) -> None:
     leadership = state.as_leader
-    servers, leaving = state.configuration.servers, leadership.leaving
+    servers, leaving = state.configuration.all_servers, leadership.leaving
     leaving.update({node_id: server for node_id, server in before.servers.items() if node_id in state.progress})
     for node_id in servers.keys() & leaving.keys():
         if leaving.pop(node_id).incarnation != servers[node_id].incarnation:
             del state.progress[node_id]  # a new data directory, without the entries that the old one acknowledged
-    leadership.leaving_until = now + 2 * state.settings.election_timeout
+    if before.temporary_learners == state.configuration.temporary_learners:  # or batches would prolong it for ever
+        leadership.leaving_until = now + 2 * state.settings.election_timeout
+    for node_id, server in before.temporary_learners.items():
+        if servers.get(node_id) != server:  # it was removed, or has joined again from another address
+            state.progress.pop(node_id, None)
+            leadership.clocks.pop(node_id, None)
     peers = [node_id for node_id in sorted(servers.keys() | leaving.keys()) if node_id != state.node_id]
     # A peer without progress is probed with the newest entry, which is the no-op or the configuration itself.
     state.progress = {peer: state.progress.get(peer) or Progress(state.log.last_index, now) for peer in peers}

@@ -140,6 +140,15 @@ class Leadership:
     leaving: dict[str, Server] = field(default_factory=dict)
     leaving_until: float = field(init=False)
 
+    # What the next batch of temporary learners adds and removes, and the earliest time for that batch.
+    # Changes: temporary_learners.py. membership.change_configuration() also postpones the batch.
+    join_requests: dict[str, Server] = field(default_factory=dict)
+    leave_requests: set[str] = field(default_factory=set)
+    next_batch_at: float = -inf
+    # The snapshot index that temporary learners are offered, and until when. Changes: install_snapshot.py.
+    shared_snapshot_index: int = 0
+    shared_snapshot_until: float = -inf
+
     # How far each known clock is from the median, in microseconds, and the servers whose clock is too far from the
     # median. Changes: clocks.py.
     clock_errors: dict[str, int] = field(default_factory=dict)
@@ -178,6 +187,8 @@ class ServerState:
     # Used only while the log is empty (rule: first election).
     first_members: Configuration | None = None
     new_cluster_id: str = ""
+    # Whether this server joins as a temporary learner (temporary_learners.py).
+    is_temporary: bool = False
     # Highest index applied to the state machine. The index is below log.base.index if the database is gone, or older
     # than the log (install_snapshot.py). Changes: applied_to(), machine_is_at(), need_snapshot(). Invariant: decreases
     # only if the database was lost or replaced, or needs a snapshot.

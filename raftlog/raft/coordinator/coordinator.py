@@ -107,6 +107,11 @@ class Coordinator:
         if (request.claims and request.needs_response) or request.allocations:
             self._owed_response.add(sender)
 
+    def forget(self, node_id: str) -> None:
+        """Drop the last request of a node that has left. Its claims expire by themselves."""
+        self._requests.pop(node_id, None)
+        self._sequences.allocated.pop(node_id, None)
+
     def _is_intact(self, claim: WriteLockClaim) -> bool:
         """A schema lock has entries of its own, and each is rejected if others have written before that entry."""
         log = self._raft.log

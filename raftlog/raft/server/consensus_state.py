@@ -265,6 +265,12 @@ class ConsensusState(LogWriter):
         if peer == self.raft.leader_id:
             self.coordinator.resend()
 
+    def forget(self, peer: str) -> None:
+        """Drop what is kept about a former temporary learner, because each one has a new name. Monitor: held."""
+        self.reply_routes.pop(peer, None)
+        self.arrivals.pop(peer, None)
+        self.coordinator.forget(peer)
+
     def call_locked(self, action: Callable[[Raft, float], T]) -> T:
         """Call `action(raft, now)` inside the monitor, and return the result. Monitor: takes it.
 

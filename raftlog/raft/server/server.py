@@ -100,6 +100,9 @@ class RaftServer:
         # Every other member -> that member's connection. Changes: _add_peer(), _follow_members(), inside the monitor.
         self.peers: dict[str, Peer] = {}
         self.state.peers = self.peers
+        self._temporary_learners: set[str] = set()  # as of the last _follow_members()
+        # Called outside the monitor with the name of a former temporary learner. The node sets this before start().
+        self.on_learner_removed: Callable[[str], None] = lambda node_id: None
         self._channel_factory = channel_factory
         self._jitter = rng.random
         self._is_started = False  # start() sets this. From then on a new peer's thread starts at once
@@ -149,10 +152,17 @@ class RaftServer:
                 return
             for peer in [peer for peer in self.peers if not raft.sends_to(peer)]:
                 ending.append(self.peers.pop(peer))
-            for peer in sorted(raft.configuration.servers.keys() - self.peers.keys() - {raft.node_id}):
-                self._add_peer(peer)
+            for peer in sorted(raft.configuration.all_servers.keys() - self.peers.keys() - {raft.node_id}):
+                if raft.sends_to(peer):
+                    self._add_peer(peer)
+            departed = self._temporary_learners - raft.configuration.temporary_learners.keys()
+            self._temporary_learners = set(raft.configuration.temporary_learners)
+            for peer in departed:
+                self.state.forget(peer)
         for left in ending:
             left.close()
+        for peer in departed:
+            self.on_learner_removed(peer)
 
     def _on_event(self, event: Event) -> None:
         """Handle an event. Called by the thread that has just left the monitor."""

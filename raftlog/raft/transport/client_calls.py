@@ -65,7 +65,10 @@ def may_be_restarting(error: BaseException) -> bool:
 
 def unreachable(target: str) -> str:
     """Return the message for a call that waited for its node in vain."""
-    return f"the node at {target} cannot be reached. Start it with `manage.py raft run`, or see `manage.py raft status`"
+    return (
+        f"the node at {target} cannot be reached. Start it with `manage.py raft run`, or see `manage.py raft status`. "
+        "On a host that is not a member, use `manage.py raft run --temporary -- PROGRAM`"
+    )
 
 
 def end(proposals: Iterable[Proposal], requests: Iterable[PendingRequest], why: str = LOST.text) -> None:

@@ -38,6 +38,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.instance }} has {{ $value }} entries to apply. Run `raft threads` there."}
+      - alert: RaftlogTemporaryLearnersBehind
+        expr: max by (job) (raftlog_temporary_learners{state="catching_up"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} temporary learners have not caught up. Run `raft members`."}
       - alert: RaftlogJobOverdue
         expr: raftlog_overdue_jobs > 0
         for: 2m

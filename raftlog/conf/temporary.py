@@ -1,0 +1,28 @@
+"""The name and address that `raft run --temporary` has chosen, which replace NODE_ID and ADDRESS on its host.
+
+They are in a file of the data directory rather than in the environment, so that a process which `raft run` has not
+started, such as a shell in the same container, finds them too.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+FILE_NAME: Final = "temporary_learner"
+
+
+class TemporaryIdentity(msgspec.Struct, frozen=True):
+    node_id: str
+    address: str
+
+
+def read_identity(data_dir: Path) -> TemporaryIdentity | None:
+    """Return the identity, or None if this process can read none. Raises msgspec.DecodeError if the file is damaged."""
+    try:
+        content = (data_dir / FILE_NAME).read_bytes()
+    except OSError:
+        return None
+    return msgspec.json.decode(content, type=TemporaryIdentity)

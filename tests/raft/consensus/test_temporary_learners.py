@@ -1,0 +1,193 @@
+"""Temporary learners join and leave by themselves, and never affect the voters (rule: temporary learners)."""
+
+import pytest
+
+from raftlog.exceptions import ConfigurationChangeRefused, InvalidEntry, LeaderBusy
+from raftlog.raft.consensus.configuration import Configuration, Server
+from raftlog.raft.consensus.log_base import Transfer
+from raftlog.raft.consensus.membership import ConcurrentChange
+from raftlog.raft.consensus.messages import AppendEntries
+from raftlog.raft.consensus.temporary_learners import REMOVED_AFTER, SILENT_AFTER
+from tests.raft.consensus.cluster import SETTINGS, add_host, change, cluster_of, pulled, target
+
+BATCH_INTERVAL = SETTINGS.election_timeout
+SILENCE = SILENT_AFTER * SETTINGS.election_timeout
+REMOVAL = REMOVED_AFTER * SETTINGS.election_timeout
+STEP = 0.1  # seconds, for long runs
+
+
+@pytest.fixture
+def cluster():
+    cluster = cluster_of(*"abc")
+    cluster.apply("a")
+    return cluster
+
+
+def ask_to_join(cluster, node_id, cluster_id="c" * 32, port=1):
+    if node_id not in cluster.disks:
+        add_host(cluster, node_id)
+        cluster.rafts[node_id].is_temporary = True
+    server = Server(f"{node_id}:{port}", f"directory-{node_id}")
+    cluster.do(cluster.leader.node_id, lambda raft: raft.request_join(node_id, server, cluster_id, cluster.now))
+
+
+def join(cluster, node_id):
+    ask_to_join(cluster, node_id)
+    cluster.run(1, STEP)
+    pulled(cluster, node_id)
+    cluster.run(0.3, STEP)
+
+
+def write(cluster):
+    cluster.propose("a", "x")
+    cluster.settle()
+    cluster.apply("a")
+
+
+def learners(cluster):
+    return "".join(sorted(cluster.leader.configuration.temporary_learners))
+
+
+def test_a_learner_starts_from_a_snapshot_although_the_leader_has_the_whole_log(cluster):
+    write(cluster)
+    applied = cluster.leader.last_applied
+    join(cluster, "x")
+    assert cluster.rafts["x"].commit_index == cluster.leader.log.last_index
+    assert not cluster.rafts["x"].must_ask_to_join(cluster.now)
+    batches = [each.entries for each in cluster.sent if isinstance(each, AppendEntries) and each.recipient == "x"]
+    assert min(batch.first_index for batch in batches if batch.payloads) == applied + 1
+
+
+def test_joins_and_removals_are_batched(cluster):
+    for node_id in "wxyz":
+        ask_to_join(cluster, node_id)
+        cluster.settle()
+    cluster.do("a", lambda raft: raft.request_leave("w", cluster.now))
+    cluster.run(3 * BATCH_INTERVAL, STEP)
+    history = [each for _, each in cluster.leader.log.configurations]
+    assert ["".join(each.temporary_learners) for each in history] == ["", "w", "xyz"]
+    assert all(each.permanent_part == target(*"abc") for each in history)
+
+
+def test_learners_that_start_together_are_offered_one_snapshot(cluster):
+    for node_id in "xy":
+        ask_to_join(cluster, node_id)
+        cluster.run(1, STEP)
+        write(cluster)
+    assert cluster.rafts["x"].wanted_snapshot.minimum_index == cluster.rafts["y"].wanted_snapshot.minimum_index
+
+
+def test_a_silent_learner_is_removed_but_a_silent_permanent_member_is_not():
+    cluster = cluster_of(*"abc", learners="d")
+    cluster.apply("a")
+    join(cluster, "x")
+    for node_id in "cdx":
+        cluster.crash(node_id)
+    cluster.do("a", lambda raft: raft.request_leave("c", cluster.now))
+    cluster.run(REMOVAL - 1, STEP)
+    assert learners(cluster) == "x"
+    cluster.run(2, STEP)
+    assert cluster.leader.configuration == target(*"abc", learners="d")
+    assert not cluster.leader.sends_to("x")
+
+
+def test_a_new_leader_counts_the_silence_from_its_election(cluster):
+    join(cluster, "x")
+    cluster.crash("x")
+    cluster.run(REMOVAL - 2, STEP)
+    cluster.crash("a")
+    cluster.elect("b")
+    cluster.run(REMOVAL - 1, STEP)
+    assert learners(cluster) == "x"
+    cluster.run(2, STEP)
+    assert learners(cluster) == ""
+
+
+def test_fetching_a_snapshot_is_not_silence(cluster):
+    ask_to_join(cluster, "x")
+    cluster.run(REMOVAL + 2, STEP)
+    assert cluster.rafts["x"].wanted_snapshot
+    assert learners(cluster) == "x"
+
+
+def test_a_silent_learner_does_not_hold_back_compaction(cluster):
+    ask_to_join(cluster, "x")
+    cluster.rafts["x"].transfer = Transfer(is_busy=True)
+    cluster.run(1, STEP)
+    write(cluster)
+    assert cluster.leader.compaction_floor(cluster.now) < cluster.leader.last_applied
+    cluster.crash("x")
+    cluster.run(SILENCE + STEP, STEP)
+    assert cluster.leader.compaction_floor(cluster.now) == cluster.leader.last_applied
+
+
+def test_a_removed_learner_joins_again_and_continues_its_log(cluster):
+    join(cluster, "x")
+    cluster.partition("abc", "x")
+    cluster.run(REMOVAL + 1, STEP)
+    write(cluster)
+    cluster.heal()
+    learner = cluster.rafts["x"]
+    assert learners(cluster) == ""
+    assert learner.must_ask_to_join(cluster.now)
+    ask_to_join(cluster, "x")
+    cluster.run(1, STEP)
+    assert learner.commit_index == cluster.leader.log.last_index
+    assert not learner.is_removed
+
+
+def test_a_learner_joins_no_other_cluster_and_takes_no_members_name(cluster):
+    with pytest.raises(ConfigurationChangeRefused, match="belongs to cluster d"):
+        ask_to_join(cluster, "x", cluster_id="d" * 32)
+    with pytest.raises(ConfigurationChangeRefused, match="permanent member"):
+        ask_to_join(cluster, "b")
+
+
+def test_a_learner_gets_another_address_only_once_the_old_one_is_silent(cluster):
+    join(cluster, "x")
+    with pytest.raises(LeaderBusy, match="still responds at x:1"):
+        ask_to_join(cluster, "x", port=2)
+    cluster.crash("x")
+    cluster.run(SILENCE + STEP, STEP)
+    ask_to_join(cluster, "x", port=2)
+    assert cluster.leader.configuration.temporary_learners["x"].address == "x:2"
+
+
+def test_a_learner_cannot_be_promoted(cluster):
+    join(cluster, "x")
+    for wanted in (target(*"abcx"), target(*"abc", learners="x")):
+        with pytest.raises(ConfigurationChangeRefused, match="x is a temporary learner"):
+            change(cluster, wanted)
+    with pytest.raises(InvalidEntry, match="both temporary learners and permanent members"):
+        Configuration("", {"x": Server("")}, ("x",), temporary_learners={"x": Server("")}).check()
+
+
+def test_learners_exchange_no_messages_with_each_other(cluster):
+    join(cluster, "x")
+    join(cluster, "y")
+    assert cluster.rafts["x"].sends_to("b")
+    assert not cluster.rafts["x"].sends_to("y")
+
+
+def test_joins_wait_for_a_change_of_voters_which_keeps_the_learners(cluster):
+    join(cluster, "x")
+    change(cluster, target(*"abcd"))
+    ask_to_join(cluster, "y")
+    cluster.run(4 * BATCH_INTERVAL, STEP)
+    assert learners(cluster) == "x"
+    add_host(cluster, "d")
+    cluster.run(4 * BATCH_INTERVAL, STEP)
+    assert cluster.leader.configuration.permanent_part == target(*"abcd")
+    assert learners(cluster) == "xy"
+
+
+def test_the_next_batch_yields_to_a_change_that_an_uncommitted_one_has_delayed(cluster):
+    based_on = cluster.leader.configuration_index
+    ask_to_join(cluster, "x")
+    ask_to_join(cluster, "y")
+    with pytest.raises(ConcurrentChange, match="not committed yet"):
+        change(cluster, target(*"ab"), based_on)
+    cluster.run(1.5 * BATCH_INTERVAL, STEP)
+    change(cluster, target(*"ab"), based_on)
+    assert cluster.leader.configuration.is_joint
+    assert learners(cluster) == "x"
