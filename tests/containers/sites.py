@@ -67,8 +67,8 @@ class Site(ABC):
     def follow(self, name: str) -> None:
         print(self.run(self.commands_of(name)))
 
-    def edit(self, old: str, new: str) -> None:
-        path = self.project / self.manifest
+    def edit(self, old: str, new: str, manifest: str = "") -> None:
+        path = self.project / (manifest or self.manifest)
         assert old in path.read_text()
         path.write_text(path.read_text().replace(old, new))
 
@@ -165,6 +165,22 @@ class Kubernetes(Site):
 
     def get(self, resource: str) -> dict:
         return json.loads(self.run(f"kubectl get {resource} --output json"))
+
+    def set_image(self, image: str) -> None:
+        for manifest in ("deploy/shop-web.yaml", "deploy/shop-job.yaml"):
+            self.edit(self.image, image, manifest)
+        super().set_image(image)
+
+    def learners(self) -> list[str]:
+        return list(self.members()["temporary_learners"])
+
+    def web_pods(self) -> list[str]:
+        return [pod["metadata"]["name"] for pod in self.get("pods -l app.kubernetes.io/component=web")["items"]]
+
+    def remove_web_pods(self) -> None:
+        self.run("kubectl scale deployment/shop-web --replicas=0")
+        self.run("kubectl wait --for=delete pods -l app.kubernetes.io/component=web --timeout=5m")
+        wait_until(lambda: not self.learners(), "all temporary learners have left")
 
     def apply(self) -> None:
         self.run(f"kubectl apply -f {self.manifest}")

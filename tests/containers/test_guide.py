@@ -1,13 +1,24 @@
 """The procedures of the guide, on the files that `raft deploy` has written."""
 
 import json
+import re
+import textwrap
 
 import pytest
 
 from tests.containers import images
 from tests.containers.sites import SECRET_KEY, VOTERS, Compose, Kubernetes
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.long("containers"), pytest.mark.timeout(1200)]
+
+JOB = """
+import raftlog
+from shop.commands import open_session
+from shop.models import Order
+with raftlog.lock("job"):
+    print("session", open_session.propose(Order.objects.count()))
+"""
 
 
 class OnEachPlatform:
@@ -97,3 +108,32 @@ class TestKubernetes(OnEachPlatform):
             site.apply()
             site.run("kubectl rollout status statefulset/shop")
         assert load.failures == []
+
+    def test_scaling_temporary_learners_to_four_and_back_fails_no_request(self, site):
+        with site.under_load() as load:
+            site.follow("learners")
+            pods = site.web_pods()
+            assert len(pods) == len(site.learners()) == 4
+            load.wait_for_pages_from(pods)
+            site.remove_web_pods()
+        assert (load.failures, site.voters()) == ([], VOTERS)
+
+    def test_a_killed_temporary_learner_is_removed_and_loses_no_write(self, site):
+        with site.under_load() as load:
+            site.run(site.commands_of("learners").replace("--replicas=4", "--replicas=1"))
+            (pod,), (learner,) = site.web_pods(), site.learners()
+            load.wait_for_pages_from([pod])
+            site.kill(pod)
+            wait_until(lambda: learner not in site.learners(), "the removal of the killed learner")
+            assert any(f"{learner}: it has not responded" in site.logs(host) for host in VOTERS)
+            site.remove_web_pods()
+
+    def test_a_job_on_a_temporary_learner_reads_takes_a_lock_and_calls_a_command(self, site):
+        with site.under_load():
+            pass
+        script = textwrap.indent(f"shell --verbosity=0 --command '{JOB}'", " " * 14).lstrip()
+        site.edit("showmigrations", script, "deploy/shop-job.yaml")
+        (key,) = re.findall(r"^session (\w+)$", site.run(site.commands_of("job")), re.MULTILINE)
+        code = f"from shop.commands import SessionStore; print(SessionStore({key!r})['orders'])"
+        assert int(site.manage("shop-1", "shell", "--verbosity=0", "--command", code)) == len(site.customers("shop-1"))
+        assert site.learners() == []

@@ -146,3 +146,16 @@ def test_options_that_would_not_work_are_refused(refusal):
     for option, message in expected.items():
         assert message in refusal("--kubernetes", option)
     assert "--image is only for Kubernetes and Compose" in refusal()
+
+
+def test_the_web_pods_and_the_job_are_temporary_learners_and_only_the_web_pods_get_requests(deploy):
+    files = deploy("--kubernetes")
+    site, nodes, budget, _ = (each["spec"] for each in yaml.safe_load_all(files["shop.yaml"]))
+    for name, gets_requests in (("shop-web.yaml", True), ("shop-job.yaml", False)):
+        pod = yaml.safe_load(files[name])["spec"]["template"]
+        labels, (container,) = pod["metadata"]["labels"].items(), pod["spec"]["containers"]
+        assert (site["selector"].items() <= labels) == gets_requests
+        assert not nodes["selector"].items() <= labels
+        assert not budget["selector"]["matchLabels"].items() <= labels
+        assert container["command"] + container["args"][:3] == ["python", "manage.py", "raft", "run", "--temporary"]
+        assert all("emptyDir" in volume for volume in pod["spec"]["volumes"])

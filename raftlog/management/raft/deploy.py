@@ -160,7 +160,11 @@ def _for_kubernetes(settings: Settings, options: dict[str, Any]) -> Deployment:
     ]
     return Deployment(
         containers.kubernetes_files(settings, choices, service_environment(options["env"])),
-        {"To start the site": commands, "In your Ingress or Gateway": [f"route to port 80 of the Service {name}"]},
+        {
+            "To start the site": commands,
+            "In your Ingress or Gateway": [f"route to port 80 of the Service {name}"],
+            "For further web pods, which you can autoscale": [f"kubectl apply -f {directory}/{name}-web.yaml"],
+        },
         [*_notes(settings, choices), *_container_notes(settings)],
     )
 

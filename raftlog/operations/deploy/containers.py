@@ -53,8 +53,11 @@ def kubernetes_files(settings: Settings, choices: ContainerChoices, environment:
     # The addresses leave out the namespace, so the manifests work in any, and never reach the pods of another.
     context = _plan(settings, choices, domain_suffix=f".{name}-nodes", lock_options='--once "$RELEASE"')
     _refuse_moving_tag(choices.image)
+    context |= {"manage_arguments": manage_command(), "learner_commands": _learner_commands(settings.database)}
     templates = {
         f"{name}.yaml": "kubernetes.yaml",
+        f"{name}-web.yaml": "kubernetes-web.yaml",
+        f"{name}-job.yaml": "kubernetes-job.yaml",
         f"{name}-maintenance.patch": "kubernetes-maintenance.yaml",
         f"{name}-alerts.yml": "alerts.yml",
     }
@@ -119,6 +122,13 @@ def _migrate_commands(alias: str, lock_options: str) -> Iterator[str]:
         yield f"{lock} -- {migrate}"  # on every host, because each may have a `default` of its own
         migrate += f" --database={shlex.quote(alias)}"
     yield " ".join(filter(None, [lock, lock_options, "--", migrate]))
+
+
+def _learner_commands(alias: str) -> list[str]:
+    """A web pod does not serve a release before the voters have migrated the replicated database for it."""
+    *unreplicated, _ = _migrate_commands(alias, "")
+    check = shlex.join([*manage_command(), "migrate", "--check", f"--database={alias}"])
+    return [*unreplicated, f"{check} || {{ echo 'Roll this release out to the voters first.' >&2; exit 1; }}"]
 
 
 def _refuse_unsupported(settings: Settings) -> None:

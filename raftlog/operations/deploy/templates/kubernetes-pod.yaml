@@ -14,6 +14,9 @@
       containers:
         - name: site
           image: {{ image|json }}
+{% if is_temporary %}
+          command: {{ manage_arguments|json }}
+{% else %}
           # Makes the node's certificate, and runs the management command in `args`.
           command:
             - sh
@@ -23,6 +26,7 @@
               {{ manage }} raft certificates >/dev/null
               exec {{ manage }} "$@"
             - sh
+{% endif %}
           securityContext:
             readOnlyRootFilesystem: true
             allowPrivilegeEscalation: false

@@ -1,4 +1,5 @@
 import os
+import socket
 
 from django.db import transaction
 from django.http import HttpResponse, JsonResponse
@@ -22,7 +23,7 @@ def orders(request, customer):
         {
             "ids": list(Order.objects.filter(customer=customer).order_by("pk").values_list("pk", flat=True)),
             "in_session": request.session.get("orders", 0),
-            "host": os.environ["RAFTLOG_NODE_ID"],
+            "host": os.environ.get("RAFTLOG_NODE_ID") or socket.gethostname(),
             "is_next_release": hasattr(Order, "is_gift"),
         }
     )

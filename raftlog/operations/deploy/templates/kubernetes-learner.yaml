@@ -1,0 +1,13 @@
+{% comment %}The pod of a temporary learner. It ends in the container's `args`, to which the including template adds a program.
+{% endcomment %}
+      volumes:
+        - name: data
+          emptyDir:
+            sizeLimit: {{ volume_size }}
+        - {name: tmp, emptyDir: {}}
+{% include "kubernetes-pod.yaml" with is_temporary=True %}
+          args:
+            - raft
+            - run
+            - --temporary
+            - --
