@@ -51,7 +51,9 @@ def request_join(state: ServerState, node_id: str, server: Server, cluster_id: s
     if known is not None and known != server and not is_silent(state, node_id, now):
         raise LeaderBusy(f"{node_id} still responds at {known.address}. Do not copy a data directory")
     leadership.leave_requests.discard(node_id)
-    if known != server:
+    if known == server:
+        leadership.join_requests.pop(node_id, None)  # an earlier request may have named another address
+    else:
         leadership.join_requests[node_id] = server
     advance(state, now)
 

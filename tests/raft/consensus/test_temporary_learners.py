@@ -153,6 +153,17 @@ def test_a_learner_gets_another_address_only_once_the_old_one_is_silent(cluster)
     assert cluster.leader.configuration.temporary_learners["x"].address == "x:2"
 
 
+def test_a_learner_that_asks_from_its_recorded_address_cancels_a_waiting_move(cluster):
+    join(cluster, "x")
+    cluster.crash("x")
+    cluster.run(SILENCE + STEP, STEP)
+    ask_to_join(cluster, "y")  # the following requests must wait for the next batch
+    ask_to_join(cluster, "x", port=2)
+    ask_to_join(cluster, "x", port=1)
+    cluster.run(2 * BATCH_INTERVAL, STEP)
+    assert cluster.leader.configuration.temporary_learners["x"].address == "x:1"
+
+
 def test_a_learner_cannot_be_promoted(cluster):
     join(cluster, "x")
     for wanted in (target(*"abcx"), target(*"abc", learners="x")):
