@@ -104,7 +104,7 @@ class SimulatedClient:
             simulation = self.simulation
             nodes = simulation.nodes_in_order
             if simulation.is_ending or len(nodes) > simulation.options.nodes:
-                nodes = [node for node in nodes if simulation.is_member(node)] or nodes
+                nodes = simulation.serving_nodes() or nodes
             self.node = self.rng.choice(nodes)
 
     # Commands
@@ -163,6 +163,8 @@ class SimulatedClient:
         else:
             self.simulation.history.complete(operation, answer, at=self.simulation.moment())
             self._remember(operation, answer)
+            if self.node.is_temporary:
+                self.simulation.count("reads on learners" if operation.action == "get" else "writes on learners")
         self._think(QUERY_TIME if self.accepts_lease else 0.0)
 
     def _remember(self, operation: Operation, answer: Any) -> None:
@@ -196,6 +198,7 @@ class SimulatedClient:
             return False
         simulation, machine = self.simulation, node.machine
         simulation.count("reads by lease")
+        simulation.counters["reads by lease on learners"] += node.is_temporary
         simulation.counters["reads by lease while other keys are marked"] += bool(lease.marks)
         simulation.counters["reads by lease of a node that is not running"] += node.is_blocked or not node.is_up
         self._finish(machine.read(key))  # type: ignore[attr-defined]

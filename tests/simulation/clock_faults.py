@@ -59,7 +59,7 @@ def wall_clock_jump(simulation: Simulation, rng: random.Random) -> str:
     """Set one node's clock wrong. During the whole run, only a minority may have wrong clocks."""
     node = _some_node(simulation, rng)
     wrong = {other for other in simulation.nodes_in_order if other.wall_clock.greatest_error > MINUTE} | {node}
-    if len(wrong) * 2 >= len(simulation.nodes_in_order):
+    if len(wrong) * 2 >= len(simulation.permanent_nodes):
         return ""
     error = rng.choice((10 * MINUTE, HOUR, 10 * YEAR)) * rng.uniform(0.5, 1.5) * rng.choice((1, 1, -1))
     before = node.wall_clock.error

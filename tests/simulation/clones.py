@@ -45,7 +45,7 @@ class World:
         self._member = member
         self._rng = rng
         self.network = self
-        self.safety = self.lease_checks = Unchecked()
+        self.safety = self.lease_checks = self.learner_checks = Unchecked()
         # Peer -> the time until which it listens to the copy.
         self._heard_until: dict[str, float] = {}
         machine: Any = member.machine
@@ -94,7 +94,7 @@ class World:
 
 
 class Unchecked:
-    """Stands for Safety and LeaseChecks, and checks nothing."""
+    """Stands for Safety, LeaseChecks and LearnerChecks, and checks nothing."""
 
     def __getattr__(self, name: str) -> Any:
         return lambda *arguments: None

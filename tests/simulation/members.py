@@ -79,9 +79,9 @@ class Operator:
 def _spare(simulation: Simulation, rng: random.Random) -> SimulatedNode | None:
     """A running host, perhaps a new one, that no possible configuration has."""
     known = {node_id for configuration in simulation.safety.possible() for node_id in configuration.servers}
-    spares = [node for node in simulation.nodes_in_order if node.node_id not in known]
-    if not spares or (len(simulation.nodes) < MAX_HOSTS and rng.random() < 0.3):
-        if len(simulation.nodes) >= MAX_HOSTS:
+    spares = [node for node in simulation.permanent_nodes if node.node_id not in known]
+    if not spares or (len(simulation.permanent_nodes) < MAX_HOSTS and rng.random() < 0.3):
+        if len(simulation.permanent_nodes) >= MAX_HOSTS:
             return None
         node = simulation.add_node()
         simulation.restart(node)

@@ -25,6 +25,7 @@ class Mutation:
     workload: str = "kv"  # of the simulation that finds it
     # The only fault of that run, if any, so that the bug stays easy to find when the protocol changes.
     fault: str = ""
+    learners: int = 0  # the most temporary learners in that run
 
     @property
     def leases(self) -> bool:
@@ -36,12 +37,12 @@ MUTATIONS: Final[dict[str, Mutation]] = {}
 
 
 def mutation(
-    name: str, bug: str, *, workload: str = "kv", fault: str = ""
+    name: str, bug: str, *, workload: str = "kv", fault: str = "", learners: int = 0
 ) -> Callable[[Callable[[], list[Patch]]], Callable[[], list[Patch]]]:
     """Put a mutation into the registry."""
 
     def register(patches: Callable[[], list[Patch]]) -> Callable[[], list[Patch]]:
-        MUTATIONS[name] = Mutation(name, bug, patches, workload, fault)
+        MUTATIONS[name] = Mutation(name, bug, patches, workload, fault, learners)
         return patches
 
     return register

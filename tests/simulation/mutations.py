@@ -22,6 +22,7 @@ from tests.simulation import (
     known_bugs,  # noqa: F401  (these modules fill the registry)
     known_bugs_of_change,  # noqa: F401
     known_bugs_of_clocks,  # noqa: F401
+    known_bugs_of_learners,  # noqa: F401
     known_bugs_of_leases,  # noqa: F401
 )
 from tests.simulation.mutation import MUTATIONS, Mutation, mutated
@@ -49,7 +50,9 @@ def recorded() -> dict[str, dict[str, Any]]:
 
 def options_of(name: str, seed: int, nodes: int, events: int) -> Options:
     bug = MUTATIONS[name]
-    return Options(seed, nodes, events, workload=bug.workload, leases=bug.leases, fault=bug.fault)
+    return Options(
+        seed, nodes, events, workload=bug.workload, leases=bug.leases, fault=bug.fault, learners=bug.learners
+    )
 
 
 def is_still_found(name: str, entry: dict[str, Any]) -> bool:

@@ -8,10 +8,13 @@ from typing import Final
 
 from raftlog.raft.consensus.leases import CLOCK_DRIFT
 from raftlog.raft.consensus.settings import RaftSettings
+from raftlog.raft.consensus.temporary_learners import REMOVED_AFTER, SILENT_AFTER
 from tests.simulation.network import NetworkProfile
 
 INFINITY: Final = float("inf")
 RIGHT_CLOCK_SKEW: Final = CLOCK_DRIFT / 2.2  # rates within this of 1 differ by just under CLOCK_DRIFT
+# The most temporary learners at once -> the percentage of seeds. Large numbers are rare, because those runs are slow.
+LEARNER_COUNTS: Final = {0: 80.0, 2: 9.0, 4: 7.5, 10: 2.5, 50: 1.0}
 
 
 @dataclass(slots=True)
@@ -52,6 +55,17 @@ class Profile:
     has_wrong_clocks: bool = True
     # The nodes whose settings differ from `settings`.
     other_settings: dict[str, RaftSettings] = field(default_factory=dict)
+    # The most temporary learners that run at once, and the mean number of events between two operations on them.
+    learners: int = 0
+    events_per_learner_fault: float = INFINITY
+    # These replace SILENT_AFTER and REMOVED_AFTER of temporary_learners.py, in election timeouts.
+    silent_after: int = SILENT_AFTER
+    removed_after: int = REMOVED_AFTER
+
+    @property
+    def steps_per_event(self) -> float:
+        """How much longer the run is than its options say, because the messages of learners use up steps."""
+        return 1 + self.learners / 8
 
     @property
     def has_leases(self) -> bool:
@@ -63,6 +77,7 @@ class Profile:
             f"faults {', '.join(self.faults) or 'none'} every {self.events_per_fault:.0f} events, "
             f"besides {' and '.join(self.features) or 'nothing'} every {self.events_per_action:.0f} events, "
             f"against leases {', '.join(self.lease_faults) or 'nothing'}, "
+            f"up to {self.learners} temporary learners, removed after {self.removed_after} election timeouts, "
             f"other settings on {', '.join(self.other_settings) or 'no node'}"
         )
 
@@ -131,6 +146,22 @@ def draw_unequal_hosts(rng: random.Random, profile: Profile, node_ids: list[str]
             replace(profile.settings, election_timeout=1.0, heartbeat_interval=0.2),
         )
         profile.other_settings = {node_id: rng.choice(others) for node_id in sorted(rng.sample(node_ids, 2))}
+
+
+def draw_learners(rng: random.Random, profile: Profile, count: int | None) -> None:
+    """Let up to `count` temporary learners come and go while operators change the members. None draws the number."""
+    (drawn,) = rng.choices(list(LEARNER_COUNTS), list(LEARNER_COUNTS.values()))
+    profile.learners = drawn if count is None else count
+    if not profile.learners:
+        return
+    profile.events_per_learner_fault = rng.choice((60.0, 150.0))
+    # Learners need snapshots, which draw_features() does not combine with old disks either.
+    profile.features = tuple(sorted({*profile.features, "members"} - {"old-disks"}))
+    # Each request of an operator postpones the batches, and a learner can join only while there is a leader.
+    profile.events_per_action = max(profile.events_per_action, rng.choice((200.0, 500.0)))
+    profile.events_per_fault = max(profile.events_per_fault, rng.choice((50.0, 200.0)))
+    if rng.random() < 0.85:  # few simulated leaders last long enough for the real limits
+        profile.silent_after, profile.removed_after = rng.choice(((1, 2), (2, 4)))
 
 
 def draw_profile(rng: random.Random, fault_names: list[str]) -> Profile:

@@ -115,6 +115,7 @@ class Safety:
         self.configuration_index = 0
         # The indices of all committed configurations, in ascending order.
         self.committed_configurations: list[int] = []
+        self.most_learners = 0  # the most temporary learners in any of them
         # index - 1 -> term of the committed entry; and the term in which it was first known to be committed.
         self.committed: list[int] = []
         self.committed_in: list[int] = []
@@ -247,7 +248,7 @@ class Safety:
         for peer, progress in raft.progress.items():
             if not progress.match_index:
                 continue
-            server = raft.configuration.servers.get(peer) or raft.leadership.leaving[peer]  # type: ignore[union-attr]
+            server = raft.configuration.find(peer) or raft.leadership.leaving[peer]  # type: ignore[union-attr]
             acknowledged = self.acknowledged.get((term, leader, peer, server.incarnation), 0)
             if progress.match_index > acknowledged:
                 raise Violation(
@@ -338,6 +339,7 @@ class Safety:
                 if (index, term) in self.configurations:
                     self.configuration, self.configuration_index = self.configurations[index, term], index
                     self.committed_configurations.append(index)
+                    self.most_learners = max(self.most_learners, len(self.configuration.temporary_learners))
             elif self.committed[index - 1] != term:
                 raise Violation(
                     "state machine safety",

@@ -71,6 +71,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--without", type=numbers, default=[], help="leave out the planned faults of these numbers")
     parser.add_argument("--leases", action=argparse.BooleanOptionalAction, help="by default, most seeds have them")
     parser.add_argument("--fault", choices=names_of("leases", "applications"), default="", help="no fault but this one")
+    parser.add_argument("--learners", type=int, help="the most temporary learners at once; by default, up to 50")
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--trace", metavar="FILE", help="write every event of a single seed")
     parser.add_argument("--html", metavar="FILE", help="write the timeline of a history that is not linearizable")
@@ -82,8 +83,12 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     if options.mutation and options.leases is None:
         options.leases = MUTATIONS[options.mutation].leases
         options.fault = options.fault or MUTATIONS[options.mutation].fault
+    if options.mutation and options.learners is None:
+        options.learners = MUTATIONS[options.mutation].learners
     if not options.workload:
         options.workload = MUTATIONS[options.mutation].workload if options.mutation else "kv"
+    if options.learners and options.workload != "kv":
+        parser.error("--learners requires --workload kv, because only that workload has snapshots")
     return options
 
 
@@ -101,7 +106,16 @@ def numbers(text: str) -> Sequence[int]:
 def _reports(options: argparse.Namespace) -> Iterator[Report]:
     without = frozenset(options.without)
     work = [
-        Options(seed, options.nodes, options.events, without, options.workload, options.leases, options.fault)
+        Options(
+            seed,
+            options.nodes,
+            options.events,
+            without,
+            options.workload,
+            options.leases,
+            options.fault,
+            options.learners,
+        )
         for seed in options.seeds
     ]
     keep_trace = bool(options.trace)
@@ -138,6 +152,7 @@ class _Totals:
 
     def __init__(self) -> None:
         self.runs = self.steps = self.operations = self.unknown = self.entries = self.undecided = 0
+        self.runs_with_learners = self.most_learners = 0
         self.virtual_seconds = 0.0
         self.counters: Counter[str] = Counter()
 
@@ -148,6 +163,8 @@ class _Totals:
         self.unknown += report.unknown
         self.entries += report.entries
         self.undecided += report.undecided
+        self.runs_with_learners += report.most_learners > 0
+        self.most_learners = max(self.most_learners, report.most_learners)
         self.virtual_seconds += report.virtual_seconds
         self.counters.update(report.counters)
 
@@ -163,6 +180,8 @@ class _Totals:
             "unknown_outcomes": self.unknown,
             "undecided_histories": self.undecided,
             "committed_entries": self.entries,
+            "seeds_with_learners": self.runs_with_learners,
+            "most_learners": self.most_learners,
             "seconds": round(seconds, 2),
             "cpu_seconds": round(sum(os.times()[:4]), 2),
             "jobs": jobs,
@@ -221,6 +240,7 @@ def _describe(summary: dict[str, Any], failures: int) -> str:
         f"{summary['virtual_seconds']} virtual seconds, {summary['operations']} operations "
         f"({summary['unknown_outcomes']} of unknown outcome), {summary['committed_entries']} entries\n"
         f"{counters}\n"
+        f"{summary['seeds_with_learners']} seeds had temporary learners, up to {summary['most_learners']} at once\n"
         f"{summary['undecided_histories']} histories undecided; {failures or 'no'} violation{'s' * (failures != 1)}; "
         f"{summary['seconds']} s ({summary['cpu_seconds']} s of CPU), "
         f"{summary['seeds_per_minute_per_core']} seeds a minute and core"

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from raftlog.exceptions import ConfigurationChangeRefused, NotLeader
 from raftlog.raft.consensus.configuration import Configuration
+from raftlog.raft.consensus.membership import ConcurrentChange
 from raftlog.raft.consensus.messages import AppendEntries, InstallSnapshot, ReadIndexRequest, RequestVote, TimeoutNow
 from raftlog.raft.coordinator.messages import CoordinatorRequest
 from raftlog.raft.coordinator.reads import ReadDone
@@ -18,6 +19,7 @@ from tests.simulation.safety import Violation
 from tests.simulation.simulated_state import SimulatedSender, SimulatedState
 
 if TYPE_CHECKING:
+    from tests.simulation.simulated_node import SimulatedNode
     from tests.simulation.simulation import Simulation
 
 REQUESTS: Final = (
@@ -120,12 +122,25 @@ class NodeCalls:
 
     def _change_members(self, target: Configuration, based_on: int) -> None:
         before = self.state.raft.configuration_index
-        self.state.call_locked(lambda raft, now: raft.change_configuration(target, based_on, now))
-        if based_on != before:
+        is_current = self._has_same_members_since(based_on)
+        node, checks = cast("SimulatedNode", self), self.simulation.learner_checks
+        checks.change_requested(node)
+        try:
+            self.state.call_locked(lambda raft, now: raft.change_configuration(target, based_on, now))
+        except ConcurrentChange as error:
+            if is_current:
+                checks.current_change_refused(node, str(error))
+            raise
+        if not is_current:
             raise Violation(
                 "compare and set",
                 f"{self.node_id} takes a change made from the configuration at {based_on}, {before} is in force",
             )
+
+    def _has_same_members_since(self, index: int) -> bool:
+        """Whether the log has a configuration at `index`, and all later ones have the same permanent members."""
+        since = {at: each.permanent_part for at, each in self.state.raft.log.configurations if at >= index}
+        return index in since and all(each == since[index] for each in since.values())
 
     def abandon_change(self, done: Callable[[str], None]) -> None:
         self._when_free(

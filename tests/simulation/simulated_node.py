@@ -24,7 +24,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from raftlog.exceptions import DiskFull, LogCompacted, LogDamaged, LogTruncated, StorageError, StorageFailed
-from raftlog.raft.consensus.events import Event, RemovedFromCluster
+from raftlog.raft.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
 from raftlog.raft.consensus.log import FetchEntries, UnstableEntries
 from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, InstallSnapshotResponse
 from raftlog.raft.consensus.raft import Raft
@@ -62,10 +62,13 @@ class SimulatedNode(NodeCalls):
     raft_class: type[Raft] = Raft
     state_class: type[SimulatedState] = SimulatedState
 
+    is_temporary = False
+
     def __init__(self, simulation: Simulation, node_id: str, rng: random.Random) -> None:
         self.simulation = simulation
         self.node_id = node_id
         self.rng = rng
+        self.settings = simulation.profile.other_settings.get(node_id, simulation.profile.settings)
         self.disk = SimulatedDisk(rng)
         self.machine: Machine = simulation.workload.machine(self)
         self.clock = NodeClock(rng.uniform(1, 1000), 1.0)
@@ -89,6 +92,7 @@ class SimulatedNode(NodeCalls):
         self.busy_until = 0.0
         # All other nodes. The configuration decides which of them this node talks with.
         self.peers = [other for other in simulation.node_ids if other != node_id]
+        self._temporary_learners: set[str] = set()  # as of the last change of its configuration
         self.raft: Raft
         self.state: SimulatedState
         self.storage: Storage
@@ -148,13 +152,14 @@ class SimulatedNode(NodeCalls):
         self.raft = self.raft_class(
             node_id=self.node_id,
             incarnation=self.incarnation,
-            settings=profile.other_settings.get(self.node_id, profile.settings),
+            settings=self.settings,
             log=log,
             hard_state=hard_state,
             rng=random.Random(self.rng.getrandbits(64)),
             now=now,
             first_members=None if self.joins else simulation.first_members,
             new_cluster_id=self.rng.randbytes(16).hex(),
+            is_temporary=self.is_temporary,
             last_applied=min(applied, log.last_index) if hard_state.recovery_id else applied,
         )
         self.state = self.state_class(
@@ -257,6 +262,11 @@ class SimulatedNode(NodeCalls):
     def is_blocked(self) -> bool:
         return max(self.paused_until, self.busy_until) > self.simulation.now
 
+    @property
+    def is_free(self) -> bool:
+        """Whether the process would handle a call at once."""
+        return not (self.is_blocked or self._inbox)
+
     def pause(self, seconds: float) -> None:
         self.paused_until = max(self.paused_until, self.simulation.now + seconds)
         self.simulation.trace("pause", self.node_id, round(seconds, 3))
@@ -269,11 +279,11 @@ class SimulatedNode(NodeCalls):
 
     def _when_free(self, action: Callable[[], None]) -> None:
         """Do the action now, or as soon as the process runs again and has left the monitor."""
-        if self.is_blocked or self._inbox:
+        if self.is_free:
+            self.act(action)
+        else:
             self._inbox.append(action)
             self._schedule_inbox()
-        else:
-            self.act(action)
 
     def _schedule_inbox(self, again: bool = False) -> None:
         """`again`: it was scheduled for later, which does no harm."""
@@ -328,6 +338,7 @@ class SimulatedNode(NodeCalls):
         elif is_request:
             state.handle_requests(message.sender, [message], self._reply)
         else:
+            self.simulation.learner_checks.received(self, message)
             state.handle_answers(message.sender, (message,))
 
     def _waits(self, sender: str) -> bool:
@@ -349,6 +360,7 @@ class SimulatedNode(NodeCalls):
         repairing.finish(self)
         self.simulation.safety.check_node(self.raft)
         self.simulation.lease_checks.after_step(self)
+        self.simulation.learner_checks.after_step(self)
         if self.simulation.profile.has_leases:
             self.leases.keep_reading()
         if self.simulation.has_snapshots:
@@ -380,6 +392,7 @@ class SimulatedNode(NodeCalls):
                     return True
             if message is None:
                 break
+            self.simulation.learner_checks.sent(self, peer, message)
             send(message, waited)
         else:
             return True
@@ -468,6 +481,18 @@ class SimulatedNode(NodeCalls):
         self.simulation.count(type(event).__name__)
         if isinstance(event, RemovedFromCluster):
             self._later(0.0, self._leave)
+        elif isinstance(event, ConfigurationChanged):
+            self._follow_learners()
+
+    def _follow_learners(self) -> None:
+        """As RaftServer._follow_members(). A learner may have been destroyed before this host was added."""
+        learners = set(self.raft.configuration.temporary_learners)
+        for peer in sorted(self._temporary_learners - learners):
+            self.state.forget(peer)
+        self._temporary_learners = learners
+        if not self.is_temporary:
+            for peer in sorted(learners.difference(self.peers)):
+                self.meet(peer)
 
     def _leave(self) -> None:
         """The node was removed, and knows it: its process ends (exit code 3 of `raft run`)."""

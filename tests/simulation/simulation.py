@@ -7,9 +7,9 @@ event by event.
     report = simulate(Options(seed=7))
     assert report.violation is None, report.violation
 
-A run has two parts. While faults happen, the invariants of `safety.py` and `lease_checks.py` are checked after every
-step. Then everything is healed. Within a time limit, there must be a leader, all nodes must catch up, and all clients
-must get answers. At the end the history must be linearizable.
+A run has two parts. While faults happen, the invariants of `safety.py`, `lease_checks.py` and `learner_checks.py` are
+checked after every step. Then everything is healed. Within a time limit, there must be a leader, all nodes must catch
+up, and all clients must get answers. At the end the history must be linearizable.
 """
 
 from __future__ import annotations
@@ -23,12 +23,16 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
+from raftlog.raft.consensus import temporary_learners
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.state import Role
 from tests.simulation import clones, lease_faults, members, repairing  # noqa: F401  they fill the registry
 from tests.simulation.disk import UNLIMITED
 from tests.simulation.faults import OPERATIONS, PlannedFault, names_of, plan_faults
+from tests.simulation.learner_checks import LearnerChecks
+from tests.simulation.learners import TemporaryNode, start_learners
 from tests.simulation.lease_checks import LeaseChecks
+from tests.simulation.mutation import patched
 from tests.simulation.network import SimulatedNetwork
 from tests.simulation.old_disks import is_kept_from
 from tests.simulation.profile import (
@@ -36,6 +40,7 @@ from tests.simulation.profile import (
     Profile,
     draw_application_faults,
     draw_features,
+    draw_learners,
     draw_leases,
     draw_profile,
     draw_unequal_hosts,
@@ -62,6 +67,7 @@ class Options:
     workload: str = "kv"  # or "sql"
     leases: bool | None = None  # None: the seed decides
     fault: str = ""  # one of lease_faults.py, if a run with leases is to have no other
+    learners: int | None = None  # the most temporary learners at once, with "kv". None: the seed decides
 
     def command(self, mutation: str = "") -> str:
         """The command that replays the run."""
@@ -73,6 +79,8 @@ class Options:
             parts.append("--leases" if self.leases else "--no-leases")
         if self.fault:
             parts.append(f"--fault {self.fault}")
+        if self.learners is not None:
+            parts.append(f"--learners {self.learners}")
         if self.without:
             parts.append(f"--without {','.join(map(str, sorted(self.without)))}")
         if mutation:
@@ -93,6 +101,7 @@ class Report:
     operations: int = 0
     unknown: int = 0
     entries: int = 0
+    most_learners: int = 0  # temporary ones, in a committed configuration
     undecided: bool = False
     counters: Counter[str] = field(default_factory=Counter)
     faults: list[PlannedFault] = field(default_factory=list)
@@ -112,17 +121,9 @@ class Simulation:
         self.step = 0  # the number of events so far
         self.is_ending = False  # True once the faults are over and all is healed
         seed = options.seed
-        self.profile: Profile = draw_profile(self.rng("profile"), names_of(""))
-        if options.workload == "kv":
-            draw_features(self.rng("features"), self.profile)
-        else:
-            draw_application_faults(self.rng("features"), self.profile, is_targeted=self._targets_applications)
         self.node_ids = [f"n{number}" for number in range(1, options.nodes + 1)]
-        if self.rng("has leases").random() < LEASE_SHARE if options.leases is None else options.leases:
-            draw_leases(self.rng("leases"), self.profile, [options.fault] if options.fault else names_of("leases"))
-            if options.workload == "kv" and not options.fault:
-                draw_unequal_hosts(self.rng("unequal hosts"), self.profile, self.node_ids)
-        self.has_snapshots = "snapshots" in self.profile.features
+        self.profile = self._draw_profile(options)
+        self.has_snapshots = "snapshots" in self.profile.features or self.profile.learners > 0
         self.has_write_locks = options.workload == "sql"  # otherwise, reports of no claims would only use up events
         self.has_repair = "repair" in self.profile.features
         self.first_members = Configuration(
@@ -130,6 +131,7 @@ class Simulation:
         )
         self.safety = Safety()
         self.lease_checks = LeaseChecks(self)
+        self.learner_checks = LearnerChecks(self)
         # The most seconds by which a majority's clocks have been ahead (clock_faults.py).
         self.log_time_error = 0.0
         # The earliest and the latest log time of proposals; empty before the first. Changes: check_log_time().
@@ -148,10 +150,27 @@ class Simulation:
         self.history = self.workload.history
         self.nodes = {node_id: self.node_class(self, node_id, self.rng(node_id)) for node_id in self.node_ids}
         self.nodes_in_order = list(self.nodes.values())
+        # The two parts of nodes_in_order. A learner that was destroyed remains only in `nodes`.
+        self.permanent_nodes = list(self.nodes_in_order)
+        self.learners: list[TemporaryNode] = []
         self.clients = self.workload.clients()
         self._clients_at_work = len(self.clients)
         self.faults = [fault for fault in self._plan() if fault.number not in options.without]
         self.trace("seed", str(seed))
+
+    def _draw_profile(self, options: Options) -> Profile:
+        profile = draw_profile(self.rng("profile"), names_of(""))
+        if options.workload == "kv":
+            draw_features(self.rng("features"), profile)
+        else:
+            draw_application_faults(self.rng("features"), profile, is_targeted=self._targets_applications)
+        if self.rng("has leases").random() < LEASE_SHARE if options.leases is None else options.leases:
+            draw_leases(self.rng("leases"), profile, [options.fault] if options.fault else names_of("leases"))
+            if options.workload == "kv" and not options.fault:
+                draw_unequal_hosts(self.rng("unequal hosts"), profile, self.node_ids)
+        if options.workload == "kv" and (options.learners or not options.fault):
+            draw_learners(self.rng("learners"), profile, options.learners)
+        return profile
 
     @property
     def _targets_applications(self) -> bool:
@@ -169,6 +188,8 @@ class Simulation:
         rng = self.rng("clones")  # clones have their own random source and plan, so that old seeds give the same runs
         if self.options.workload == "kv" and rng.random() < 0.3:
             plan += plan_faults(rng, names_of("clones"), rng.choice((100.0, 400.0)), events, len(plan))
+        rng = self.rng("learner faults")
+        plan += plan_faults(rng, names_of("learners"), profile.events_per_learner_fault, events, len(plan))
         return sorted(plan, key=lambda fault: (fault.at, fault.number))
 
     def rng(self, purpose: str) -> random.Random:
@@ -227,17 +248,40 @@ class Simulation:
 
     def add_node(self) -> SimulatedNode:
         """Add a new host with an empty disk. It waits until an operator adds it to the cluster."""
-        node_id = f"n{len(self.node_ids) + 1}"
-        for other in self.nodes_in_order:
-            other.meet(node_id)
-        self.node_ids.append(node_id)
-        node = self.nodes[node_id] = self.node_class(self, node_id, self.rng(node_id))
-        self.nodes_in_order.append(node)
-        self.set_clocks(node, self.rng(f"start {node_id}"))
+        node_id = f"n{len(self.permanent_nodes) + 1}"
+        node = self.node_class(self, node_id, self.rng(node_id))
+        self.permanent_nodes.append(node)
+        self._connect(node)
         return node
 
+    def add_learner(self) -> TemporaryNode:
+        """Add a host with a new name, which joins by itself once it is started."""
+        node_id = f"t{len(self.nodes) - len(self.permanent_nodes) + 1}"
+        learner = TemporaryNode(self, node_id, self.rng(node_id))
+        self.learners.append(learner)
+        self._connect(learner)
+        return learner
+
+    def _connect(self, node: SimulatedNode) -> None:
+        for peer in node.peers:
+            self.nodes[peer].meet(node.node_id)
+        self.nodes[node.node_id] = node
+        self.node_ids.append(node.node_id)
+        self.nodes_in_order.append(node)
+        self.set_clocks(node, self.rng(f"start {node.node_id}"))
+
+    def remove_learner(self, learner: TemporaryNode) -> None:
+        self.learners.remove(learner)
+        self.node_ids.remove(learner.node_id)
+        self.nodes_in_order.remove(learner)
+
+    def serving_nodes(self) -> list[SimulatedNode]:
+        """The permanent members, and the temporary learners that have a copy, even if they have been removed."""
+        learners = [learner for learner in self.learners if learner.machine.last_applied]
+        return [*filter(self.is_member, self.permanent_nodes), *learners]
+
     def is_member(self, node: SimulatedNode) -> bool:
-        """Whether the newest committed configuration has this node, in its present incarnation."""
+        """Whether the newest committed configuration has this permanent member, in its present incarnation."""
         if not self.is_formed():
             return not node.is_wiped
         server = self.safety.configuration.servers.get(node.node_id)
@@ -285,15 +329,22 @@ class Simulation:
 
     def run(self) -> None:
         """Raises Violation."""
-        self.begin()
-        faults = deque(self.faults)
-        while self.step < self.options.events:
-            while faults and faults[0].at <= self.step:
+        with (
+            patched(temporary_learners, "SILENT_AFTER", self.profile.silent_after),
+            patched(temporary_learners, "REMOVED_AFTER", self.profile.removed_after),
+        ):
+            self.begin()
+            self._run_with_faults()
+            self.heal()
+            self._converge()
+        self.workload.check_end()
+
+    def _run_with_faults(self) -> None:
+        faults, scale = deque(self.faults), self.profile.steps_per_event
+        while self.step < self.options.events * scale:
+            while faults and faults[0].at * scale <= self.step:
                 self._inject(faults.popleft())
             self._next()
-        self.heal()
-        self._converge()
-        self.workload.check_end()
 
     def begin(self) -> None:
         rng = self.rng("start")
@@ -302,6 +353,7 @@ class Simulation:
             self.after(rng.choice((0.0, 0.0, 0.3, 1.0)) * rng.random(), partial(self.restart, node))
         for client in self.clients:
             client.start()
+        start_learners(self, self.rng("first learners"))
 
     def set_clocks(self, node: SimulatedNode, rng: random.Random) -> None:
         skew = self.profile.clock_skew
@@ -333,13 +385,16 @@ class Simulation:
                 self.after(0.05, partial(self.restart, node))
 
     def _converge(self) -> None:
-        deadline = self.now + LIVENESS_BOUND
+        bound = LIVENESS_BOUND
+        if self.profile.learners:
+            bound += self.profile.removed_after * max(node.settings.election_timeout for node in self.permanent_nodes)
+        deadline = self.now + bound
         check_at = self.now
         while not (self.now >= check_at and self._is_settled()):
             if self.now >= check_at:
                 check_at = self.now + 0.05
             if self.now > deadline:
-                raise Violation("liveness", self._why_unsettled())
+                raise Violation("liveness", f"{bound} s after the last fault, {self._why_unsettled()}")
             self._next()
 
     def _is_settled(self) -> bool:
@@ -349,10 +404,12 @@ class Simulation:
         configuration, last_index = leader.raft.configuration, leader.raft.log.last_index
         if configuration.goal_voters or leader.raft.commit_index < leader.raft.configuration_index:
             return False  # the present change will end by itself
+        if configuration.temporary_learners.keys() != {learner.node_id for learner in self.learners}:
+            return False
         return all(self._has_caught_up(node, leader, last_index) for node in self.nodes_in_order)
 
     def _has_caught_up(self, node: SimulatedNode, leader: SimulatedNode, last_index: int) -> bool:
-        if self.is_member(node):
+        if node.is_temporary or self.is_member(node):
             is_whole = node.is_up and not node.raft.recovery_id
             return is_whole and node.raft.last_applied == last_index and node.raft.leader_id == leader.node_id
         # Other nodes wait to become members, have stopped, or learn of their removal when they ask a member for a vote.
@@ -376,7 +433,9 @@ class Simulation:
                 f"{node.node_id} {raft.role.value} of term {raft.current_term}, leader {raft.leader_id or 'none'}, "
                 f"last {raft.log.last_index}, committed {raft.commit_index}, applied {raft.last_applied}"
             )
-        return f"{LIVENESS_BOUND} s after the last fault, {self._clients_at_work} clients wait; {'; '.join(nodes)}"
+        if self.profile.learners:
+            nodes.append(f"the configuration has the learners {sorted(self.safety.configuration.temporary_learners)}")
+        return f"{self._clients_at_work} clients wait; {'; '.join(nodes)}"
 
     def report(self) -> Report:
         operations, unknown = self.workload.operations()
@@ -388,6 +447,7 @@ class Simulation:
             operations=operations,
             unknown=unknown,
             entries=len(self.safety.committed),
+            most_learners=self.safety.most_learners,
             undecided=bool(self.counters["histories undecided"]),
             counters=self.counters,
             faults=self.faults,

@@ -39,7 +39,7 @@ def test_a_deposed_leader_that_campaigns_does_not_hold_up_its_followers_election
     n3 had stepped down in term 8, and asked for votes. n5 still took it for the leader of term 8. So n5 took every
     request for a heartbeat, refused its vote, and never campaigned.
     """
-    simulation = Simulation(Options(1, nodes=3))
+    simulation = Simulation(Options(1, nodes=3, learners=0))
     for node in simulation.nodes_in_order:
         node.start()
     while simulation.leader() is None or any(not node.raft.leader_id for node in simulation.nodes_in_order):

@@ -35,7 +35,7 @@ def test_the_simulation_finds(name):
 
 
 def test_a_mutation_is_switched_off_again():
-    options = Options(recorded()["no-dedup"]["seed"], leases=False)
+    options = Options(recorded()["no-dedup"]["seed"], leases=False, learners=0)
     before = simulate(options)
     with mutated("no-dedup"):
         assert simulate(options).violation

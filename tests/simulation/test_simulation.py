@@ -19,7 +19,10 @@ from tests.simulation.simulate import main, numbers
 from tests.simulation.simulation import Options, Report, simulate
 
 ROOT = Path(__file__).parents[2]
-HASHES = "from tests.simulation.simulation import *; print([simulate(Options(s)).trace_hash for s in (3, 4)])"
+HASHES = (
+    "from tests.simulation.simulation import *; "
+    "print([simulate(Options(seed, learners=learners)).trace_hash for seed, learners in ((3, 0), (4, 4))])"
+)
 
 
 def run(*arguments):
@@ -43,12 +46,37 @@ def test_hosts_read_by_their_leases_while_they_are_attacked():
     missing |= {"commits that wait for a holder", "LeaseWithheld", "TransferAbandoned"}
     missing |= {"fault: clock-stops", "fault: stop-reading", "fault: stuck-holder"}
     for seed, fault in product(range(40), ("", "stuck-holder")):  # a random mix seldom stalls one holder twice
-        report = simulate(Options(seed, leases=True, fault=fault))
+        report = simulate(Options(seed, leases=True, fault=fault, learners=0))
         assert not report.violation, report.options.command()
         missing -= set(+report.counters)
         if not missing:
             break
     assert not missing
+
+
+@pytest.mark.seeds
+def test_temporary_learners_serve_clients_while_they_come_and_go():
+    """Learners that never join would pass most checks too, so this test counts the work."""
+    missing = {"reads on learners", "writes on learners", "reads by lease on learners"}
+    missing |= {"elections with learners", "changes of voters with learners"}
+    missing |= {"learners removed for silence", "learners that joined again"}
+    for seed in range(40):
+        report = simulate(Options(seed, learners=4))
+        assert not report.violation, report.options.command()
+        missing -= set(+report.counters)
+        if not missing:
+            break
+    assert not missing
+
+
+@pytest.mark.long("scenarios")
+def test_fifty_temporary_learners_are_members_at_once():
+    for seed in range(10):
+        report = simulate(Options(seed, learners=50))
+        assert not report.violation, report.options.command()
+        if report.most_learners >= 50:
+            break
+    assert report.most_learners >= 50
 
 
 @pytest.mark.seeds
@@ -90,8 +118,9 @@ def test_the_same_seed_gives_the_same_run_event_by_event():
 @pytest.mark.seeds
 def test_a_run_that_loses_much_is_the_same_again_too(name):
     """Several files have unsynced writes at a crash. Their losses must come in a fixed order, not in that of a set."""
+    options = Options(0, learners=0)
     with mutated(name):
-        runs = {(report.trace_hash, report.violation) for report in (simulate(Options(seed)) for seed in (0, 0, 0))}
+        runs = {(report.trace_hash, report.violation) for report in (simulate(options) for _ in range(3))}
     assert len(runs) == 1
 
 
@@ -114,7 +143,7 @@ def test_a_run_does_not_depend_on_the_order_of_sets():
 @pytest.mark.seeds
 def test_clusters_work_while_they_are_attacked():
     """All invariants hold for an idle cluster, too. So this test counts the work."""
-    reports = [simulate(Options(seed)) for seed in range(12)]
+    reports = [simulate(Options(seed, learners=0)) for seed in range(12)]
     assert [report.violation for report in reports if report.violation] == []
     assert sum(report.operations for report in reports) > 300
     assert sum(report.entries for report in reports) > 300
