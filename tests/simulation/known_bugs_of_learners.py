@@ -21,6 +21,19 @@ learner_mutation = partial(mutation, learners=4)
 # Silence and removal
 
 
+@learner_mutation("silent-member-removed", "a permanent learner is removed for its silence, like a temporary one")
+def _silent_member_removed() -> list[Patch]:
+    original = temporary_learners.advance
+
+    def advance(state: ServerState, now: float) -> None:
+        for peer in state.configuration.learners:
+            if temporary_learners._may_append_batch(state) and now >= temporary_learners._removal_deadline(state, peer):
+                membership._append(state, state.configuration.without(peer), now)
+        original(state, now)
+
+    return [(temporary_learners, "advance", advance)]
+
+
 @learner_mutation("silence-before-election", "a new leader counts the time before its election as silence")
 def _silence_before_election() -> list[Patch]:
     original = roles.become_leader
@@ -61,6 +74,18 @@ def _removed_learner_never_rejoins() -> list[Patch]:
     return [(Raft, "must_ask_to_join", lambda state, now: state.log.is_empty)]
 
 
+@learner_mutation("removal-forgets-lease", "commits do not wait for a removed learner's lease", fault="isolate-reader")
+def _removal_forgets_lease() -> list[Patch]:
+    original = temporary_learners.advance
+
+    def advance(state: ServerState, now: float) -> None:
+        original(state, now)
+        leases = state.as_leader.granted_leases
+        state.as_leader.granted_leases = {key: lease for key, lease in leases.items() if key[0] in state.progress}
+
+    return [(temporary_learners, "advance", advance)]
+
+
 # Batches
 
 
@@ -74,6 +99,30 @@ def _joins_not_batched() -> list[Patch]:
         state.as_leader.next_batch_at = next_batch_at
 
     return [(temporary_learners, "advance", advance)]
+
+
+@learner_mutation("batch-during-change", "a batch is appended while the voters are changing")
+def _batch_during_change() -> list[Patch]:
+    def may_append_batch(state: ServerState) -> bool:
+        return membership.can_append(state) and not state.as_leader.transfer_to
+
+    return [(temporary_learners, "_may_append_batch", may_append_batch)]
+
+
+@learner_mutation("batch-during-transfer", "a batch is appended while leadership is being transferred")
+def _batch_during_transfer() -> list[Patch]:
+    def may_append_batch(state: ServerState) -> bool:
+        return membership.can_append(state) and not state.configuration.goal_voters
+
+    return [(temporary_learners, "_may_append_batch", may_append_batch)]
+
+
+@learner_mutation("batch-before-commit", "a batch is appended before the last configuration is committed")
+def _batch_before_commit() -> list[Patch]:
+    def may_append_batch(state: ServerState) -> bool:
+        return not (state.configuration.goal_voters or state.as_leader.transfer_to)
+
+    return [(temporary_learners, "_may_append_batch", may_append_batch)]
 
 
 # Operators
@@ -128,6 +177,15 @@ def _other_cluster_joined() -> list[Patch]:
         return original(state, node_id, server, state.configuration.cluster_id)
 
     return [(temporary_learners, "_refusal", refusal)]
+
+
+@learner_mutation("responding-learner-replaced", "a learner gets another address while the old one still responds")
+def _responding_learner_replaced() -> list[Patch]:
+    def request_join(state: ServerState, node_id: str, server: Server, cluster_id: str, now: float) -> None:
+        with patched(temporary_learners, "is_silent", lambda state, peer, now: True):
+            temporary_learners.request_join(state, node_id, server, cluster_id, now)
+
+    return [(Raft, "request_join", request_join)]
 
 
 # Snapshots
