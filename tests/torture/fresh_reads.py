@@ -40,19 +40,24 @@ class FreshReads(Workload):
 
     def __init__(self, cluster: ProcessCluster, options: Options) -> None:
         super().__init__(cluster, options)
-        self._board = Board(self.directory, len(cluster), options.threads)
+        self._board = Board(self.directory, self.count_hosts(), options.threads)
         self._slots: dict[str, int] = {}  # by client
 
     def count_clients(self) -> int:
         return len(self.cluster)
 
+    def count_hosts(self) -> int:
+        return len(self.cluster)
+
+    def _work(self, name: str, host: int) -> Work:
+        return Work(name, host, self.count_hosts(), self.options.threads, self.options.seed, str(self.directory))
+
     def launch(self, name: str, slot: int) -> Launch:
         self._slots[name] = slot
-        work = Work(name, slot, len(self.cluster), self.options.threads, self.options.seed, str(self.directory))
-        return Launch(list(self.cluster)[slot], "tests.torture.fresh_reads_client", work)
+        return Launch(list(self.cluster)[slot], "tests.torture.fresh_reads_client", self._work(name, slot))
 
     def start(self) -> None:
-        self.prepare(f"from tests.torture.fresh_reads_client import fill; fill({len(self.cluster)})")
+        self.prepare(f"from tests.torture.fresh_reads_client import fill; fill({self.count_hosts()})")
         self.clients.start()
 
     def _checked(self) -> int:

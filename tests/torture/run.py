@@ -17,6 +17,7 @@ from tests.torture.disks import Disks
 from tests.torture.exactly_once import ExactlyOnce
 from tests.torture.feed import Feed
 from tests.torture.fresh_reads import FreshReads
+from tests.torture.learners import Learners
 from tests.torture.locks import Locks
 from tests.torture.machines import Machines
 from tests.torture.mixed import Mixed
@@ -38,6 +39,7 @@ WORKLOADS: dict[str, type[Workload]] = {
     "exactly-once": ExactlyOnce,
     "feed": Feed,
     "fresh-reads": FreshReads,
+    "learners": Learners,
     "locks": Locks,
     "mixed": Mixed,
     "random-commands": RandomCommands,

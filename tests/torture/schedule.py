@@ -74,7 +74,7 @@ SICK_HOST_KINDS: Final = (
     Kind("mute", 1, "a node that hears and cannot send"),
     Kind("deaf_leader", 1, "a leader that sends and does not hear", at_leader=True),
 )
-# Only the workload `fresh-reads` has these.
+# Only the workloads `fresh-reads` and `learners` use these.
 LEASE_KINDS: Final = (
     Kind("kill_follower", 1, "SIGKILL of a follower, then a restart"),
     Kind("transfer", 0, "the leader asked to hand over", at_leader=True),

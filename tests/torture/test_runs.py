@@ -112,6 +112,7 @@ def test_every_query_is_fresh_on_postgresql(directory):
     [
         ("exactly-once --clients 3", {"jobs": 100, "attempts": 200, "connections cut": 1}),
         ("feed", {"snapshots installed": 1, "changes read": 30}),
+        ("learners --threads 1", {"reads checked on learners": 100, "ledger lines from learners": 10}),
         ("locks --clients 3 --threads 2", {"leases": 1, "contenders paused": 1}),
         ("reads", {"writes": 10, "bounded reads": 1} | {f"linearizable reads on {name}": 1 for name in "abc"}),
         ("random-commands", {"acknowledged": 50, "raised CommandFailed": 5}),
@@ -150,6 +151,7 @@ PLANTED = {
     "no-key": ("exactly-once --nodes 1 --clients 2 --faults kill_client", "were done more than once: c0"),
     "no-barrier": ("reads", "cannot be placed any more"),
     "commit-passes-holders": ("fresh-reads --faults isolate,pause --reads 1000", "(?s)stale reads.*by its lease"),
+    "learners-read-locally": ("learners --threads 1 --faults transfer", "(?s)stale reads.*on host [45]"),
 }
 
 

@@ -103,6 +103,16 @@ def commit_passes_holders() -> None:
     read_leases.commit_limit = commit_limit
 
 
+def learners_read_locally() -> None:
+    """Answer a temporary learner's queries from its copy, without asking the leader."""
+    from django.conf import settings
+
+    from raftlog.conf import load_settings
+
+    if load_settings().is_temporary:
+        settings.RAFTLOG["MAX_STALENESS"] = float("inf")
+
+
 MUTATIONS: Final[dict[str, Callable[[], None]]] = {
     "skip-certification-of-reads": skip_certification_of_reads,
     "skip-certification": skip_certification,
@@ -110,4 +120,5 @@ MUTATIONS: Final[dict[str, Callable[[], None]]] = {
     "local-clock-after": local_clock_after,
     "no-expiry": no_expiry,
     "commit-passes-holders": commit_passes_holders,
+    "learners-read-locally": learners_read_locally,
 }
