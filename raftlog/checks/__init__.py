@@ -78,7 +78,7 @@ def check(
             is_requested = tag != checks.Tags.database if databases is None else alias in databases
             if raftlog_engine and not (is_requested and _has_raftlog_engine(alias)):
                 return []
-            if multi_node and len(settings.members) < 2:
+            if multi_node and len(settings.members) < 2 and not settings.is_temporary:
                 return []
             with local_reads():
                 return [message for message in find(settings) if message.is_serious() or _shows_warnings(shown_by)]

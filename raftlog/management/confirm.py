@@ -43,6 +43,16 @@ def refuse_running_node(settings: Settings, advice: str = "Stop it first.") -> N
         raise CommandError(f"This host's node ({settings.node_id}) is running. {advice}")
 
 
+def refuse_temporary_learner(settings: Settings) -> None:
+    """Raise CommandError on a temporary learner, whose generated name must not become that of a voter."""
+    if settings.is_temporary:
+        raise CommandError(
+            f"{settings.data_dir} is the data directory of the temporary learner {settings.node_id}. Run this command "
+            "on a permanent member. If this host has the only copy of the data, run `manage.py raft leave --force`, "
+            "give it a NODE_ID, and run `manage.py raft init --adopt`."
+        )
+
+
 def confirm(output: Output, question: str, options: dict[str, Any]) -> None:
     """Prompt for confirmation. Raises CommandError unless the answer is yes, or if prompting is impossible."""
     if options["noinput"]:

@@ -126,9 +126,10 @@ class TemporaryMembership(Component):
         self._storage = storage
         self._addresses = addresses
         self._on_refused = on_refused
-        # Only this component's thread changes these two.
+        # Only this component's thread changes these three.
         self._problem = ""  # why the last attempt to join failed
         self._may_be_member = False
+        self._was_unreachable = False  # for the leader, at the last attempt
         self.add_thread("join", self._main)
 
     def status(self) -> dict[str, Any]:
@@ -141,6 +142,7 @@ class TemporaryMembership(Component):
             with self._state.monitor:
                 must_ask = self._state.raft.must_ask_to_join(self._state.monitor.monotonic())
             self._may_be_member |= not must_ask
+            self._was_unreachable &= must_ask
             try:
                 set_status("asking to join")
                 self._note_problem(self._ask_to_join() if must_ask else "")
@@ -175,7 +177,9 @@ class TemporaryMembership(Component):
             if failure.error == ConfigurationChangeRefused.__name__:
                 raise ConfigurationChangeRefused(failure.text) from failure
             raise
-        if not error:
+        # After a restart, the leader's first answer is about the time when this node was down.
+        is_repeated, self._was_unreachable = self._was_unreachable, bool(error)
+        if not (error and is_repeated):
             return ""
         return f"{leader.node_id} cannot connect to {address} ({error}). Open that port, or set RAFTLOG_ADDRESS"
 

@@ -132,7 +132,8 @@ class Files(Component):
             set_status("comparing MEDIA_ROOT with the log")
             began_at = clock.monotonic()
             with contextlib.suppress(OSError, sqlite3.Error):  # a snapshot may be replacing the catalog
-                self._changed = self._changed_files({}) if len(self._state.raft.configuration.servers) > 1 else None
+                has_peers = len(self._state.raft.configuration.all_servers) > 1
+                self._changed = self._changed_files({}) if has_peers else None
             pause = min(max(CHECK_INTERVAL, CHECK_REST * (clock.monotonic() - began_at)), STEP_TIMEOUT / 2)
 
     def install(self, path: Path, section: FilesSection) -> None:

@@ -3,6 +3,7 @@
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
+from raftlog.checks import check_caches
 from raftlog.conf import SettingsError, load_settings
 from raftlog.exceptions import IdentityMismatch
 from raftlog.node import temporary_identity
@@ -47,6 +48,13 @@ def test_the_address_follows_bind_unless_it_is_given(options):
 def test_it_makes_its_own_certificate(options):
     options["MEMBERS"] = {"a": "wss://127.0.0.1:8001"}
     assert made_certificates(become_temporary(None))
+
+
+def test_the_checks_for_several_hosts_run_beside_a_single_voter(options, settings):
+    settings.CACHES = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}
+    del options["MEMBERS"]["b"]
+    become_temporary(None)
+    assert [message.id for message in check_caches(None)] == ["raftlog.W002"]
 
 
 def test_a_permanent_members_directory_is_refused(options):

@@ -112,6 +112,32 @@ def test_a_killed_learner_is_removed_and_the_cluster_stays_healthy(cluster):
 
 
 @scenario
+def test_the_history_on_a_learner_has_the_calls_from_before_its_start(cluster):
+    cluster["a"].shell(f"{IMPORTS}buy.propose(item_id=Item.objects.create(pk=3, stock=1).pk, quantity=1)")
+    code = f"{IMPORTS}print([call.position for call in raftlog.history()])"
+    assert start_learner(cluster, "historian").shell(code) == cluster["a"].shell(code) != "[]"
+
+
+@scenario
+def test_a_learners_directory_founds_no_cluster_and_gets_advice_that_works(cluster):
+    learner = start_learner(cluster, "stopped")
+    learner.stop()
+    for arguments in (["init", "--adopt"], ["restore", "backup", "--replace"], ["recover", "--execute"]):
+        with pytest.raises(RaftlogError, match="Run this command on a permanent member"):
+            learner.manage("raft", *arguments, "--noinput")
+    (learner.settings.data_dir / "metadata").write_bytes(b"damaged")
+    learner.start()
+    assert learner.wait(TIMEOUT) == 1
+    status = learner.manage("raft", "status")
+    for advice in (learner.output(), status, learner.manage("raft", "recover", "--rejoin", "--move-aside=all")):
+        assert "raft run --temporary" in advice
+        assert "raft add" not in advice
+        assert "raft replace" not in advice
+    learner.start()
+    wait_for_learners(cluster, 1)
+
+
+@scenario
 def test_a_learner_that_returns_joins_again_and_serves_nothing_stale(cluster):
     learner = start_learner(cluster, "frozen")
     code = f"{IMPORTS}for _ in range(2): print(Item.objects.filter(pk=2).exists()); input()"

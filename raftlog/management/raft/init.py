@@ -34,7 +34,12 @@ from django.db import connections
 from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
-from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
+from raftlog.management.confirm import (
+    add_confirm_arguments,
+    confirm_loss,
+    refuse_running_node,
+    refuse_temporary_learner,
+)
 from raftlog.management.output import PERCENT, Output, in_plain_text, render_steps
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.backup.adopt import (
@@ -67,6 +72,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     if not options["adopt"]:
         raise CommandError("Pass --adopt to use existing data. If the databases are empty, just use `raft run`.")
     settings = load_settings()
+    refuse_temporary_learner(settings)
     refuse_running_node(settings)
     BaseCommand().check(databases=[])  # the same checks as `raft run`
     tables = prepare(settings, options, output)

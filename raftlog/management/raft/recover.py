@@ -28,7 +28,13 @@ from django.core.management.base import CommandParser
 
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
-from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss, refuse_running_node
+from raftlog.management.confirm import (
+    add_confirm_arguments,
+    confirm,
+    confirm_loss,
+    refuse_running_node,
+    refuse_temporary_learner,
+)
 from raftlog.management.output import Output, render_steps, table, utc
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.backup.empty import move_aside
@@ -37,7 +43,7 @@ from raftlog.operations.backup.losses import rows_that_no_member_has
 from raftlog.operations.backup.new_cluster import open_directory
 from raftlog.operations.backup.recover import Plan, execute_plan, make_plan
 from raftlog.operations.backup.survivors import Survivor, SurvivorError, encode_report, read, read_directory
-from raftlog.operations.status.conditions import raft_step
+from raftlog.operations.status.conditions import raft_step, steps_for_temporary_learner
 from raftlog.operations.status.reach import SILENCE, cause_of
 
 
@@ -70,6 +76,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     if options["rejoin"]:
         rejoin(settings, options, output)
         return
+    refuse_temporary_learner(settings)
     local = read_directory(settings.data_dir)
     if options["ignore_restore"]:
         ignore_restore(settings, local.cluster_id, options, output)
@@ -113,6 +120,8 @@ def rejoin(settings: Settings, options: dict[str, Any], output: Output) -> None:
         notes.append(note)
     member = next((each for each in settings.members if each != settings.node_id), "a member")
     steps = [raft_step(settings.node_id, "run"), raft_step(member, f"add {settings.node_id} {settings.address}")]
+    if settings.is_temporary:
+        steps = steps_for_temporary_learner(steps)
     output.line("Then:", style="green")
     output.show(render_steps(steps))
     output.result({"node_id": settings.node_id, "done": True, "notes": notes, "steps": steps})

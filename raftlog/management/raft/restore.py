@@ -34,7 +34,12 @@ from typing import Any
 from django.core.management.base import CommandError, CommandParser
 
 from raftlog.conf import Settings, load_settings
-from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
+from raftlog.management.confirm import (
+    add_confirm_arguments,
+    confirm_loss,
+    refuse_running_node,
+    refuse_temporary_learner,
+)
 from raftlog.management.output import Output, render_steps, utc
 from raftlog.management.raft.log import parse_time
 from raftlog.operations.backup.choose_store import store_to_restore
@@ -83,6 +88,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
     if bool(options["file"]) == bool(options["storage"]):
         raise CommandError("Pass either FILE or --storage NAME, but not both.")
+    refuse_temporary_learner(settings)
     refuse_running_node(settings)
     time = parse_time(options["to_time"], "--to-time")
     goal = Goal(options["to_index"], round(time.timestamp() * 1e6) if time else None)

@@ -69,7 +69,7 @@ from raftlog.node.node import Node
 from raftlog.node.run import keep_last_end, run_node
 from raftlog.node.temporary_identity import become_temporary
 from raftlog.operations.backup.elsewhere import find_member
-from raftlog.operations.status.conditions import describe_condition
+from raftlog.operations.status.conditions import describe_condition, steps_for_temporary_learner
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.server.component import requests_of
 from raftlog.utils import loggers
@@ -178,8 +178,14 @@ def serve(settings: conf.Settings, output: Output, on_listening: Callable[[Node]
         if logger.hasHandlers():  # without a handler, logging would print the error a second time
             fields = log_fields("start_refused", node=settings.node_id, reason=str(error))
             logger.critical("%s could not start: %s", settings.node_id, error, extra=fields)
-        found = describe_condition(condition, settings.node_id, address=settings.address, member=member, detail=reason)
-        raise CommandError(in_plain_text(found)) from error
+        raise CommandError(refusal_message(settings, condition, reason, member)) from error
+
+
+def refusal_message(settings: conf.Settings, condition: str, reason: str, member: str) -> str:
+    found = describe_condition(condition, settings.node_id, address=settings.address, member=member, detail=reason)
+    if settings.is_temporary:
+        found["steps"] = steps_for_temporary_learner(found["steps"])
+    return in_plain_text(found)
 
 
 def refusal(settings: conf.Settings, error: Exception) -> tuple[str, str, str]:

@@ -17,6 +17,7 @@ from raftlog.exceptions import HistoryUnavailable, InvalidEntry
 from raftlog.operations.ask import is_listening
 from raftlog.operations.inspection.kept_entries import FIRST_WRITE, KeptEntries
 from raftlog.operations.inspection.read_log import DirectorySource, LogSource, NodeSource
+from raftlog.operations.membership.members import Cluster
 from raftlog.raft.consensus.entries import FRAGMENT, HEADER_BYTES, WRITE_SET_KINDS
 
 FRAGMENT_WINDOW: Final = 8  # entries that are read at a time, backwards, to find a transaction's last fragments
@@ -37,10 +38,23 @@ def log_directory_replaced(find: Callable[[], Path]) -> Iterator[None]:
         _directory_finders.remove(find)
 
 
-def _open_log(settings: Settings) -> LogSource:
+def _open_log(settings: Settings, cluster_id: str) -> LogSource:
     if _directory_finders:
         return DirectorySource(_directory_finders[-1]())
+    if settings.is_temporary:
+        return _open_leaders_log(settings, cluster_id)
     return NodeSource(settings) if is_listening(settings) else DirectorySource(settings.data_dir)
+
+
+def _open_leaders_log(settings: Settings, cluster_id: str) -> LogSource:
+    """A temporary learner starts from a snapshot, so its own log has nothing from before its start."""
+    leader = Cluster(settings).status
+    if leader.cluster_id != cluster_id:
+        raise HistoryUnavailable(
+            f"this host's database is from cluster {cluster_id}, but {leader.node_id} leads cluster "
+            f"{leader.cluster_id}. Replace this temporary learner"
+        )
+    return NodeSource(settings, leader.address)
 
 
 def logged_calls(
@@ -51,7 +65,7 @@ def logged_calls(
     A large call has its arguments only if it `is_wanted`. Raises the errors of KeptEntries, and InvalidEntry.
     """
     last = rejections.applied_index
-    with contextlib.closing(_open_log(settings)) as source:
+    with contextlib.closing(_open_log(settings, rejections.cluster_id)) as source:
         archives = former_clusters | {rejections.cluster_id: sys.maxsize}
         kept = KeptEntries(settings, source, archives, last, rejections.applied_term)
         first = _first_index(kept, start)

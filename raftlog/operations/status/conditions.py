@@ -263,6 +263,13 @@ def raft_step(node_id: str, arguments: str) -> dict[str, str]:
     return {"on": node_id, "run": reword(f"{_RAFT} {arguments}")}
 
 
+def steps_for_temporary_learner(steps: list[dict[str, str]]) -> list[dict[str, str]]:
+    """Adapt the steps that fix a node to one that starts with --temporary, and that nobody adds or replaces."""
+    run, add, replace = (reword(f"{_RAFT} {subcommand}") for subcommand in ("run", "add", "replace"))
+    needed = [step for step in steps if not step["run"].startswith((add, replace))]
+    return [step | {"run": f"{run} --temporary"} if step["run"] == run else step for step in needed]
+
+
 def describe_condition(name: str, node_id: str = "", **fields: Any) -> dict[str, Any]:
     """Describe a condition in the format of `raft status --json`. `node_id` is "" for cluster-wide conditions."""
     condition = CONDITIONS[name]

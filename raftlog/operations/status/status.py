@@ -15,6 +15,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.backup.cluster_ids import is_drill
 from raftlog.operations.backup.survivors import SurvivorError, read_directory
+from raftlog.operations.status.conditions import steps_for_temporary_learner
 from raftlog.operations.status.dates import dates_of
 from raftlog.operations.status.diagnosis import FAR_BEHIND, SILENT, diagnose, merge_diverged
 from raftlog.operations.status.reach import SILENCE, Errors, Probe, cause_of
@@ -105,7 +106,11 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     if probe is not None:
         found = probe({node_id: answer.address or None for node_id, answer in answers.items() if answer.status})
         answers = {node_id: answer._replace(reaches=found.get(node_id)) for node_id, answer in answers.items()}
-    return summarize(answers, here, _newest(answers, known), settings.members)
+    report = summarize(answers, here, _newest(answers, known), settings.members)
+    for condition in report.conditions:
+        if settings.is_temporary and condition["node_id"] == here:
+            condition["steps"] = steps_for_temporary_learner(condition["steps"])
+    return report
 
 
 def in_directory(settings: Settings) -> NodeStatus:
