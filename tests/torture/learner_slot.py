@@ -17,7 +17,7 @@ from tests.torture.clients import Clients, Launch
 
 STOPPED, KILLED, FROZEN, RESTARTED = FAULTS = ("stopped", "killed", "frozen until removed", "restarted")
 STEP_TIMEOUT: Final = 120.0  # seconds, during which the voters have faults too
-LONGEST_WORK: Final = 8.0  # seconds between a learner's first write and its next fault
+LONGEST_WORK: Final = 20.0  # seconds between a learner's first write and its next fault
 LONGEST_START: Final = 3.0  # seconds after its start at which a learner may be killed before it has served
 
 Steps = Iterator[None]  # yields whenever it has to wait

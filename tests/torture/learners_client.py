@@ -20,7 +20,10 @@ def add_to_ledger(work: Work, stopping: Callable[[], bool]) -> None:
     from tests.torture.torture_site.commands import change
     from tests.torture.torture_site.models import Entry
 
-    ways = [partial(change.propose, action="get", key="any"), transaction.atomic(Entry.objects.create)]
+    ways: list[Callable[..., object]] = [
+        partial(change.propose, action="get", key="any"),
+        transaction.atomic(Entry.objects.create),
+    ]
     with Path(work.directory, f"{work.name}.ledger").open("w", buffering=1) as acknowledged:
         for number, add in enumerate(itertools.cycle(ways)):
             if stopping():
