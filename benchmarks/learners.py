@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import itertools
 import json
-import os
 import subprocess
 import sys
 import tempfile
@@ -180,7 +179,7 @@ def measure_costs(directory: Path, counts: list[int], rounds: int, seconds: floa
 def main() -> None:
     parser = parser_for(__doc__)
     add = parser.add_argument
-    add("--megabytes", type=float, default=10, help="the size of the database (default: %(default)s)")
+    add("--megabytes", type=float, default=10, help="of the rows in the database (default: %(default)s)")
     add("--learners", type=comma_separated(int), default="0,2,6", help="default: %(default)s")
     add("--rounds", type=int, default=5, help="of which the medians are reported (default: %(default)s)")
     add("--seconds", type=float, default=1.5, help="of each measurement of CPU time (default: %(default)s)")
@@ -192,7 +191,6 @@ def main() -> None:
             cluster["a"].manage("shell", "-c", FILL.format(rows=round(options.megabytes * ROWS_PER_MEGABYTE)))
             cluster.wait_all_applied(TIMEOUT)
             starts = measure_starts(cluster, options.rounds)
-            tell(f"the database has {os.path.getsize(cluster['a'].database) / 1e6:.1f} MB")
         costs = summarize(measure_costs(Path(directory), options.learners, options.rounds, options.seconds))
     if options.json:
         print(json.dumps({"starts": starts, "leader": costs}))
