@@ -22,6 +22,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
@@ -51,6 +52,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     add("--repeats", type=int, default=1, help="the number of rounds, of which the medians are reported")
     add("--seconds", type=float, default=4.0, help="duration of one measurement (default: 4)")
     add("--warm", type=float, default=3.0, help="seconds of load before each measurement (default: 3)")
+    add("--together", action="store_true", help="load all systems at once, to compare two builds on a noisy machine")
     add("--wait", type=float, default=50.0, help="ms of other work in the workload wait (default: 50)")
     add("--warehouses", type=int, default=3, help="of the workload tpcc (default: 3)")
     add("--why", action="store_true", help="print the most frequent reasons for retries")
@@ -86,12 +88,16 @@ def measure(options: argparse.Namespace, failures: list[str]) -> list[Row]:
             tell(f"{name}: filling the tables")
             with dropping_on_failure(name):
                 sites[name].start()
+        pool = ThreadPoolExecutor(len(options.systems) if options.together else 1)
+        stack.callback(pool.shutdown, cancel_futures=True)
         rounds = itertools.product(options.rtt, options.workloads, options.clients, range(options.repeats))
         for rtt, workload, clients, _ in rounds:
-            for name in shuffled(sites):
+            for name in sites:
                 systems[name].network.set_round_trip(rtt)
+            turns = {name: pool.submit(sites[name].measure, workload, clients) for name in shuffled(sites)}
+            for name, turn in turns.items():
                 with dropping_on_failure(name):
-                    row = sites[name].measure(workload, clients)
+                    row = turn.result()
                     tell(f"{name}: {workload}, {rtt:g} ms, 3 x {clients}: {row['rate']:.0f}/s")
                     rows.append({"system": name, "workload": workload, "rtt": rtt, "clients": clients, **row})
         for name in list(sites):
