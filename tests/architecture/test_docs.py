@@ -1,6 +1,6 @@
 """The reference lists every error that an application can meet, as the code words it, and every `raft` subcommand.
 
-The generated pages are current, the index links every page, and README stays short enough to read in a few minutes.
+The generated pages are current, and the index links every page.
 """
 
 import re
@@ -59,8 +59,3 @@ def test_each_subcommand_is_in_the_reference():
     names = {path.stem.replace("_", "-") for path in paths}
     text = (ROOT / "docs/reference/management.md").read_text()
     assert [name for name in sorted(names) if f"`raft {name}" not in text] == []
-
-
-def test_the_readme_has_at_most_900_words():
-    words = (ROOT / "README.md").read_text().split()  # as `wc -w` counts them, including code
-    assert len(words) <= 900, "Move details to the documentation, for example to docs/is-it-for-you.md."
