@@ -1,4 +1,4 @@
-"""Each directory belongs to a layer, which decides what it may import (docs/internals/architecture.md)."""
+"""The rules about imports that import-linter does not check. Its contracts, with the layers, are in pyproject.toml."""
 
 import ast
 import subprocess
@@ -12,110 +12,15 @@ import pytest
 import raftlog
 from tests.architecture.source import PACKAGE, ROOT, imported_names, imports
 
-# The layers, from top to bottom. A module imports only from its own layer and from those below.
-LAYERS: list[set[str]] = [
-    {"testing on top"},  # simulated applications, and tools that test applications: they use all layers
-    {"management", "admin", "apps", "middleware", "channels", "routers", "files", "settings"},
-    {"templatetags"},
-    {"testing"},  # measures the contrib apps, too
-    {"contrib"},
-    {"models"},
-    {"node"},
-    {"checks"},
-    {"backends"},
-    {"operations"},
-    {"snapshots"},
-    {"commands"},
-    {"uploads"},
-    {"feed"},
-    {"client"},
-    {"sql"},
-    {"apply"},
-    {"raft.transport"},
-    {"raft.server"},
-    {"raft.log"},
-    {"raft.coordinator"},
-    {"raft.consensus"},
-    {"raft"},  # only its docstring
-    {"conf", "signals"},
-    {"utils"},
-    {"exceptions"},
-]
-ABOVE = {name: depth for depth, names in enumerate(LAYERS) for name in names}
-
-IMPURE = {
-    *("django", "channels", "websockets", "asyncio", "concurrent", "logging", "os", "pathlib", "queue"),
-    *("socket", "threading", "time"),
-}
-FORBIDDEN = {
-    "raft.consensus": IMPURE,
-    "raft.coordinator": IMPURE,
-    "raft.log": {"django", "channels", "websockets", "threading", "queue", "asyncio", "concurrent", "logging"},
-    "raft.server": {"django", "channels", "websockets"},
-}
-
 
 def modules(package: Path = PACKAGE) -> list[Path]:
     return sorted(path for path in package.rglob("*.py") if "migrations" not in path.parts)
-
-
-TESTING_ON_TOP = {"inline", "cluster", "django"}
-
-
-def part_of(path: Path) -> str:
-    relative = path.relative_to(PACKAGE)
-    if relative.parts[0] == "testing" and relative.parts[1].removesuffix(".py") in TESTING_ON_TOP:
-        return "testing on top"
-    return layer_of(".".join(relative.with_suffix("").parts))
-
-
-def layer_of(name: str) -> str:
-    """`name` is that of a module or of something in it, without "raftlog."."""
-    first, second, *_ = [*name.split("."), ""]
-    return f"{first}.{second}" if f"{first}.{second}" in ABOVE else first
-
-
-def violations(part: str, names: set[str]) -> list[str]:
-    found = []
-    for name in sorted(names):
-        top, _, rest = name.partition(".")
-        if top in FORBIDDEN.get(part, ()) or top in ("demo_site", "tests", "benchmarks"):
-            found.append(f"{part} must not import {name}")
-        target = layer_of(rest)
-        if top != "raftlog" or target not in ABOVE or target == part:
-            continue
-        if ABOVE[target] < ABOVE[part]:
-            found.append(f"{part} imports {name}, which is not in a lower layer")
-    return found
-
-
-def test_each_module_imports_only_from_lower_layers():
-    parts = {path: part_of(path) for path in modules() if path != PACKAGE / "__init__.py"}
-    assert set(parts.values()) - set(ABOVE) == set(), "these have no place in the layers of this test"
-    assert {path: found for path, part in parts.items() if (found := violations(part, imported_names(path)))} == {}
 
 
 def test_the_package_itself_loads_none_of_its_modules():
     code = "import sys, raftlog; sys.exit(' '.join(name for name in sys.modules if name.startswith('raftlog.')) or 0)"
     ended = subprocess.run([sys.executable, "-c", code], cwd=PACKAGE.parent, stderr=subprocess.PIPE, check=False)
     assert ended.returncode == 0, ended.stderr.decode()
-
-
-@pytest.mark.parametrize(
-    ("part", "name"),
-    [
-        ("raft.consensus", "threading"),
-        ("raft.consensus", "raftlog.raft.log.interface"),
-        ("raft.log", "threading"),
-        ("raft.server", "django.conf"),
-        ("raft.transport", "raftlog.commands.codec"),
-        ("apply", "raftlog.client.propose"),
-        ("apply", "raftlog.snapshots.make"),
-        ("testing", "demo_site.bank.models"),
-    ],
-)
-def test_a_planted_violation_is_found(part, name):
-    assert violations(part, {name})
 
 
 def test_imports_for_type_checkers_count_too(tmp_path):
