@@ -5,11 +5,17 @@ export CI=true                 # a test that lacks a server or a program fails i
 unset PYTHONDONTWRITEBYTECODE  # or each of hundreds of processes would compile all modules again
 venv=.ci/.venv                 # the stages' environment, on the oldest Python. README's command makes its own
 SKIPPED=177                    # the exit code of skip_stage
+records=""                     # the directory in which a stage that has passed leaves a file, if any
+is_resuming=false              # whether to skip the stages that have such a file
 
 # Run every stage, also after one has failed, and print their times. Fails if any of them did.
 run_stages() {
     local name began code result failed=0 summary=""
     for name in "$@"; do
+        if $is_resuming && [ -e "$records/$name" ]; then
+            summary+=$(printf '\n%-14s %7s  %s' "$name" "" "passed earlier")
+            continue
+        fi
         printf '\n=== %s\n' "$name"
         began=$SECONDS
         (set -e; scratch=$(mktemp -d) servers=(); trap clean_up EXIT; chmod a+rx "$scratch"; "stage_${name//-/_}")
@@ -19,10 +25,24 @@ run_stages() {
             "$SKIPPED") result=skipped ;;
             *) result=FAILED failed=1 ;;
         esac
+        record_result "$name" "$result"
         summary+=$(printf '\n%-14s %5d s  %s' "$name" $((SECONDS - began)) "$result")
     done
     printf '\n=== Stages%s\n%-14s %5d s\n' "$summary" total $SECONDS
     return $failed
+}
+
+# Print the commit that is checked out, or nothing if the working tree differs from it.
+clean_commit() {
+    [ -n "$(git status --porcelain)" ] || git rev-parse HEAD
+}
+
+record_result() {  # stage, result
+    [ -n "$records" ] || return 0
+    rm -f "$records/$1"
+    if [ "$2" = passed ] && [ "$(clean_commit)" = "$(basename "$records")" ]; then
+        mkdir -p "$records" && touch "$records/$1"
+    fi
 }
 
 # End a stage that this machine cannot run. The argument is the reason.
