@@ -125,7 +125,7 @@ install() {
         "${pythons[0]}" -m venv $venv && $venv/bin/pip install -q uv
     fi
     $venv/bin/python --version
-    $venv/bin/uv pip install -q -p $venv -e . --group dev
+    $venv/bin/uv pip install -q -p $venv -e . --group dev --constraints .ci/constraints.txt
     local missing
     missing=$($venv/bin/python -m tests.services "$@")
     [ -z "$missing" ] || apt_install $missing
