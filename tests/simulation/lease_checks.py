@@ -2,8 +2,7 @@
 
 1. No query could be stale. If a page of a host has a valid lease, it marks the tables of every entry that any host has
    applied and this one has not. That includes every acknowledged write. It holds only if the clocks are right.
-2. Commits resume. A leader that keeps running does not wait for holders for long, whatever they and their clocks do.
-   It measures a lease with its own clock, so the time for which that stands still does not count.
+2. Commits resume. A leader that keeps running does not wait for holders for long, whatever they and the clocks do.
 """
 
 from __future__ import annotations
@@ -25,12 +24,11 @@ LONGEST_STALL: Final = 4.0
 
 
 class _Stall(NamedTuple):
-    """A majority has had the first uncommitted entry since the virtual time `since`, or the leader's `local_since`."""
+    """A majority has had the first uncommitted entry since the virtual time `since`."""
 
     term: int
     first_index: int
     since: float
-    local_since: float
 
 
 class LeaseChecks:
@@ -75,7 +73,6 @@ class LeaseChecks:
         stall = self._stalls.get(node.node_id)
         if stall is not None and stall.term == raft.current_term and stall.first_index > raft.commit_index:
             seconds = now - max(stall.since, node.paused_until, node.busy_until)
-            seconds = min(seconds, node.local_now() - stall.local_since)
             if seconds > LONGEST_STALL * raft.settings.vote_hold:
                 text = f"a majority has had entry {stall.first_index} for {seconds:.2f} s; {node.node_id} still waits"
                 raise Violation("commits resume", text)
@@ -84,5 +81,5 @@ class LeaseChecks:
         if index <= raft.commit_index or not raft.leadership.granted_leases:
             self._stalls.pop(node.node_id, None)
         elif stall is None or stall.term != raft.current_term or stall.first_index <= raft.commit_index:
-            self._stalls[node.node_id] = _Stall(raft.current_term, raft.commit_index + 1, now, node.local_now())
+            self._stalls[node.node_id] = _Stall(raft.current_term, raft.commit_index + 1, now)
             self._simulation.count("commits that wait for a holder")
