@@ -12,9 +12,7 @@ from tests.recipes import ROOT, recipe
 GUIDE = "docs/howto/containers.md"
 FIRST, NEXT, BROKEN = (f"registry.example/shop:{tag}" for tag in (1, 2, 3))
 PAUSE = "registry.example/pause:1"
-# Pods that start share this machine's cores with the leader, and can delay a writer by more than the default 5 seconds.
 TEST_SETTINGS = """
-DATABASES["default"]["OPTIONS"] = {"timeout": 20}
 SECURE_SSL_REDIRECT = False
 """
 DOCKERFILES = {
@@ -33,7 +31,7 @@ DOCKERFILES = {
         FROM {NEXT}
         RUN echo 'raise RuntimeError("a broken migration")' >shop/migrations/0003_broken.py
     """,
-    # These two stand in for public images.
+    # These two replace public images.
     PAUSE: """
         FROM base
         ENTRYPOINT ["sleep", "infinity"]
