@@ -347,9 +347,9 @@ class _Reader:
     def _stored_identity(self, data_dir: Path) -> TemporaryIdentity | None:
         try:
             return read_identity(data_dir)
-        except msgspec.DecodeError as error:
-            hint = "Delete this temporary learner's data directory and database."
-            self.problem("E004", "DATA_DIR", f"{data_dir / FILE_NAME} is damaged: {error}.", hint)
+        except (OSError, msgspec.DecodeError) as error:
+            hint = "Correct its permissions, or delete this temporary learner's data directory and database."
+            self.problem("E004", "DATA_DIR", f"{data_dir / FILE_NAME} cannot be read: {error}.", hint)
             return None
 
     def _unknown_keys(self) -> None:

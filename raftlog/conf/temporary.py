@@ -6,6 +6,7 @@ started, such as a shell in the same container, finds them too.
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 from typing import Final
 
@@ -20,9 +21,8 @@ class TemporaryIdentity(msgspec.Struct, frozen=True):
 
 
 def read_identity(data_dir: Path) -> TemporaryIdentity | None:
-    """Return the identity, or None if this process can read none. Raises msgspec.DecodeError if the file is damaged."""
-    try:
-        content = (data_dir / FILE_NAME).read_bytes()
-    except OSError:
+    """Return the identity, or None if the directory has none. Raises OSError, msgspec.DecodeError."""
+    path = data_dir / FILE_NAME
+    if not os.path.exists(path):  # unlike Path.exists(), this does not raise for another user's directory
         return None
-    return msgspec.json.decode(content, type=TemporaryIdentity)
+    return msgspec.json.decode(path.read_bytes(), type=TemporaryIdentity)

@@ -48,6 +48,7 @@ def become_temporary(bind: tuple[str, int] | None) -> conf.Settings:
     try:
         identity = TemporaryIdentity(_choose_name(settings), address)
         replace_file(filesystem, str(directory / FILE_NAME), msgspec.json.encode(identity))
+        (directory / FILE_NAME).chmod(0o644)  # for every user who may enter the directory to reach the socket
         filesystem.sync_directory(str(directory))
     finally:
         lock.release()

@@ -5,6 +5,7 @@ from django.core.exceptions import ImproperlyConfigured
 
 from raftlog.checks import check_caches
 from raftlog.conf import SettingsError, load_settings
+from raftlog.conf.temporary import FILE_NAME
 from raftlog.exceptions import IdentityMismatch
 from raftlog.node import temporary_identity
 from raftlog.node.temporary_identity import become_temporary
@@ -35,6 +36,13 @@ def test_a_voters_name_and_address_in_the_settings_are_not_used(options):
     chosen = become_temporary(None)
     assert chosen.node_id not in chosen.members
     assert chosen.address not in chosen.members.values()
+
+
+def test_an_identity_that_cannot_be_read_does_not_fall_back_to_a_voters_name(options):
+    options["NODE_ID"] = "a"
+    (options["DATA_DIR"] / FILE_NAME).mkdir(parents=True)  # even root cannot read that as a file
+    with pytest.raises(SettingsError, match="cannot be read"):
+        load_settings()
 
 
 def test_the_address_follows_bind_unless_it_is_given(options):
