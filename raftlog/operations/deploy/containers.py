@@ -21,7 +21,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from raftlog.conf import Settings
 from raftlog.operations.deploy.files import WRITTEN_BY, render_templates
-from raftlog.operations.deploy.plan import Choices, Host, common_plan, gunicorn_arguments
+from raftlog.operations.deploy.plan import NODE_STOP_TIMEOUT, Choices, Host, common_plan, gunicorn_arguments
 from raftlog.operations.status import probe_paths
 from raftlog.uploads import media
 from raftlog.utils import program
@@ -31,7 +31,6 @@ WEB_PORT: Final = 8080
 # A pod's label controller-revision-hash is the StatefulSet's name and 11 more characters, and can hold 63.
 MAX_NAME_LENGTH: Final = 52
 ROUTING_DELAY: Final = 5  # seconds for which a terminating pod may still get new requests
-NODE_STOP_TIMEOUT: Final = 45  # seconds, after gunicorn has ended
 LOCKS_APP: Final = "raftlog.contrib.locks"
 # These describe the machine on which `raft deploy` runs. The containers have their own.
 _LOCAL_VARIABLES: Final = ("PYTHONPATH", "RAFTLOG_NODE_ID", "RAFTLOG_ADDRESS", "RAFTLOG_BIND", "RAFTLOG_MEMBERS")

@@ -29,6 +29,7 @@ from raftlog.utils import program
 # Added to a node's port for the default ports of nginx and gunicorn, so that nodes may also share a machine.
 HTTP_OFFSET: Final = 80
 WEB_OFFSET: Final = 90
+NODE_STOP_TIMEOUT: Final = 45  # seconds, after the host's open work has ended
 REQUEST_TIMEOUT: Final = 60  # seconds, at least
 ASGI_STOP_TIMEOUT: Final = 10  # seconds. gunicorn would wait for WebSockets, which never finish
 DAY: Final = 86_400
@@ -94,6 +95,7 @@ def plan(settings: Settings, members: Mapping[str, str], choices: Choices) -> di
         "directory": str(Path.cwd()),
         "environment_file": str(choices.output / f"{choices.name}.env"),
         "node_command": [*program.argv(), "raft", "run"],
+        "stop_timeout": round(settings.shutdown_timeout) + NODE_STOP_TIMEOUT,
         "web_command": [sys.executable, *gunicorn],
         "uses_postgresql": connections[settings.database].vendor == "postgresql",
         "uses_tls": settings.uses_tls,
