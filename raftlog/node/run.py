@@ -45,9 +45,7 @@ from raftlog.utils.log_fields import log_fields
 logger = logging.getLogger("raftlog.node")
 
 TAKE_OVER_TIMEOUT = 15.0  # seconds that `raft run` waits for a process that is temporarily acting as the node
-EXIT_TIMEOUT = (
-    STOP_TIMEOUT + HOOK_TIMEOUT + 5
-)  # seconds from the call of Node.stop() until the process exits in any case
+EXIT_TIMEOUT = STOP_TIMEOUT + HOOK_TIMEOUT + 5  # seconds from Node.stop() until the process exits in any case
 FAILED = 2  # exit code after a disk, the database or a thread has failed
 REMOVED = 3  # exit code of a node that was removed from its cluster
 
@@ -118,8 +116,14 @@ def _run(
     if has_receivers():
         follow_changes()
     stopping, at_once = threading.Event(), threading.Event()
+
+    def on_interrupt(*_: object) -> None:
+        if stopping.is_set():
+            at_once.set()
+        stopping.set()
+
     signal.signal(signal.SIGTERM, lambda *_: stopping.set())
-    signal.signal(signal.SIGINT, lambda *_: at_once.set() if stopping.is_set() else stopping.set())
+    signal.signal(signal.SIGINT, on_interrupt)
     stopper = threading.Thread(
         target=_stop_when_asked, args=(node, daphne.stop, stopping, at_once), name="raftlog-stop", daemon=True
     )

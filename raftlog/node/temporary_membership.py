@@ -141,8 +141,9 @@ class TemporaryMembership(Component):
         while not self.stopping.is_set():
             with self._state.monitor:
                 must_ask = self._state.raft.must_ask_to_join(self._state.monitor.monotonic())
-            self._may_be_member |= not must_ask
-            self._was_unreachable &= must_ask
+            if not must_ask:
+                self._may_be_member = True
+                self._was_unreachable = False
             try:
                 set_status("asking to join")
                 self._note_problem(self._ask_to_join() if must_ask else "")
