@@ -32,8 +32,9 @@ def render(settings, tmp_path):
     settings.MEDIA_URL, settings.MEDIA_ROOT = "media/", tmp_path / "media"
     settings.STORAGES = {**settings.STORAGES, "default": {"BACKEND": "raftlog.files.ReplicatedStorage"}}
 
-    def render(members=MEMBERS, environment=None, **choices):
-        node = conf.load_settings({"NODE_ID": "a", "MEMBERS": members, "DATA_DIR": tmp_path / "raft"})
+    def render(members=MEMBERS, environment=None, shutdown_timeout=20, **choices):
+        options = {"NODE_ID": "a", "MEMBERS": members, "DATA_DIR": tmp_path / "raft"}
+        node = conf.load_settings(options | {"SHUTDOWN_TIMEOUT": shutdown_timeout})
         chosen = Choices(name="my-shop", user="daemon", output=tmp_path / "100% shop", workers=2, **choices)
         return render_files(plan(node, members, chosen), environment or {})
 
@@ -232,3 +233,7 @@ def test_the_command_notices_a_variable_that_the_services_would_lack_and_keeps_e
     environment_file.write_text("edited")
     assert "Overwrite shop.env in" in deploy("--env=SHOP_KEY").stderr
     assert environment_file.read_text() == "edited"
+
+
+def test_systemd_waits_for_the_nodes_shutdown_timeout(render):
+    assert "\nTimeoutStopSec=165\n" in render(shutdown_timeout=120)["my-shop-node.service"]
