@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from raftlog.client.retry import retry_on_conflict
     from raftlog.commands.context import CommandContext
     from raftlog.commands.decorator import command
-    from raftlog.commands.idempotent import idempotent
+    from raftlog.commands.idempotent_transaction import idempotent
     from raftlog.commands.middleware.base import CommandMiddleware
     from raftlog.commands.outcome import aoutcome, outcome
     from raftlog.contrib.leader import only_on_leader
@@ -89,7 +89,7 @@ _EXPORTS = {
     "client.retry": ("retry_on_conflict",),
     "commands.context": ("CommandContext",),
     "commands.decorator": ("command",),
-    "commands.idempotent": ("idempotent",),
+    "commands.idempotent_transaction": ("idempotent",),
     "commands.middleware.base": ("CommandMiddleware",),
     "commands.outcome": ("aoutcome", "outcome"),
     "contrib.leader": ("only_on_leader",),

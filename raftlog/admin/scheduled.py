@@ -18,7 +18,7 @@ from django.utils.translation import ngettext
 
 from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import ScheduledCall
-from raftlog.commands import codec, named, scheduled
+from raftlog.commands import codec, named, schedule_table
 from raftlog.commands.context import EPOCH
 from raftlog.commands.registry import registry
 from raftlog.commands.schedule import cluster_time
@@ -138,7 +138,7 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             return _("%(state)s: attempt %(number)d of %(limit)d ended with %(error)s") % {
                 "state": state,
                 "number": call.failed_attempts,
-                "limit": len(scheduled.RETRY_PAUSES) + 1,
+                "limit": len(schedule_table.RETRY_PAUSES) + 1,
                 "error": name,
             }
         text = _("Failed with %(error)s at %(time)s") % {"error": name, "time": _formatted(call.failed_at)}
@@ -181,7 +181,7 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         if not request.POST.get("post"):
             return self._confirmation(request, queryset, "run_now", _("Run these calls now?"))
         self._log_action(request, queryset, "Asked to run it now.")
-        count = scheduled.run_now(queryset, cluster_time())
+        count = schedule_table.run_now(queryset, cluster_time())
         self._report(request, count, ngettext("%d call is now due.", "%d calls are now due.", count))
         return None
 

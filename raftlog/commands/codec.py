@@ -108,7 +108,7 @@ def digest(value: Any) -> bytes:
 
 
 class Keyed(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
-    """An idempotency key, and a digest of the command and arguments that were proposed under it (idempotency.py)."""
+    """An idempotency key, and a digest of the command and arguments proposed under it (idempotency_table.py)."""
 
     scope: str
     key: str

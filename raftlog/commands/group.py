@@ -20,7 +20,7 @@ from raftlog.apply.metadata.sessions import read_sessions
 from raftlog.apply.port import Blocked, GroupPort, port_of
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord
 from raftlog.client.handling import Retry, handling_of
-from raftlog.commands import codec, scheduled
+from raftlog.commands import codec, schedule_table
 from raftlog.commands.context import CommandContext
 from raftlog.commands.failures import encode_failure
 from raftlog.commands.hooks import Hook, hook_threads
@@ -160,7 +160,7 @@ class Group:
 
     def _handle(self, call: Call, port: GroupPort) -> None:
         """Run a call, unless it has ended already. Raises _RollBack, and Blocked after rolling back a savepoint."""
-        if call.is_scheduled and not scheduled.lock_if_due(self._connection.alias, call, self._batch.log_time):
+        if call.is_scheduled and not schedule_table.lock_if_due(self._connection.alias, call, self._batch.log_time):
             self._obsolete.append(call.key)
         elif call.failure:
             self._record(call, FAILED, call.failure, port)
@@ -230,7 +230,7 @@ class Group:
     ) -> None:
         if call.is_scheduled and status == FAILED:
             with transaction.atomic(using=self._connection.alias):
-                result = scheduled.record_failure(self._connection.alias, call, result, self._batch.log_time)
+                result = schedule_table.record_failure(self._connection.alias, call, result, self._batch.log_time)
                 port.end_call(len(self._records))
         header, body = call.payload[:HEADER_BYTES], call.payload[HEADER_BYTES:]
         name = name or codec.name_of_command(body)

@@ -1,4 +1,4 @@
-"""Idempotency keys as callers supply them. idempotency.py records them in the database."""
+"""Idempotency keys as callers supply them. idempotency_table.py records them in the database."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from django.db import DatabaseError, connections, transaction
 from raftlog.apply.failures import lacks_schema
 from raftlog.apply.port import BackendPort, Blocked
 from raftlog.client.in_command import in_command
-from raftlog.commands import codec, failures, idempotency, scheduled
+from raftlog.commands import codec, failures, idempotency_table, schedule_table
 from raftlog.commands.codec import CommandBody
 from raftlog.commands.context import CommandContext, time_of_call
 from raftlog.commands.hooks import Hook
@@ -123,7 +123,7 @@ def _atomic_call(alias: str, call: Call) -> Iterator[None]:
     """A scheduled call's row is deleted first, because the function may schedule a successor with the same key."""
     with transaction.atomic(using=alias):
         if call.is_scheduled:
-            scheduled.remove(alias, call)
+            schedule_table.remove(alias, call)
         yield
 
 
@@ -199,7 +199,7 @@ def _call(alias: str, command: CommandFunction, body: CommandBody, context: Comm
     in_command.set(True)
     time_of_call.set(context.log_time)
     keyed = body.keyed
-    recorded = idempotency.find(alias, keyed, context.log_time) if keyed is not None else None
+    recorded = idempotency_table.find(alias, keyed, context.log_time) if keyed is not None else None
     if recorded is not None and not recorded.has_expired:
         return recorded.result, True
     chain = command.middleware
@@ -213,9 +213,9 @@ def _call(alias: str, command: CommandFunction, body: CommandBody, context: Comm
         result = command.encode_result(_call_function(command, with_actor, arguments))
     if keyed is not None and not _must_roll_back(alias):
         with table_access.restored(alias, own_access):
-            idempotency.record(alias, keyed, recorded, log_time=context.log_time, result=result)
-            if idempotency.is_expiry_due(keyed):
-                idempotency.forget_expired(alias, context.log_time)
+            idempotency_table.record(alias, keyed, recorded, log_time=context.log_time, result=result)
+            if idempotency_table.is_expiry_due(keyed):
+                idempotency_table.forget_expired(alias, context.log_time)
     return result, False
 
 

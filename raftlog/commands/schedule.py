@@ -1,4 +1,4 @@
-"""`schedule()` and `cancel()` check their arguments, and change the table of scheduled calls (scheduled.py)."""
+"""`schedule()` and `cancel()` check their arguments, and change the table of scheduled calls (schedule_table.py)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def schedule(
     command: CommandFunction, arguments: dict[str, Any], run_after: RunAfter | None = None, key: str | None = None
 ) -> None:
     """See Command.schedule() and Command.with_options()."""
-    from raftlog.commands import scheduled  # `@command` is imported before the models can be
+    from raftlog.commands import schedule_table  # `@command` is imported before the models can be
 
     alias, _, max_bytes, *_ = limits()
     body = command.encode(arguments, max_bytes)
@@ -38,17 +38,17 @@ def schedule(
         _check_key(key)
     _refuse_other_transaction(alias, command.name)
     due_at = _log_time_of(run_after or datetime.timedelta())
-    scheduled.store(alias, command.name, body, due_at, key, key_namespace())
+    schedule_table.store(alias, command.name, body, due_at, key, key_namespace())
 
 
 def cancel(command: CommandFunction, key: str) -> bool:
     """See Command.cancel()."""
-    from raftlog.commands import scheduled
+    from raftlog.commands import schedule_table
 
     alias = limits().alias
     _check_key(key)
     _refuse_other_transaction(alias, command.name)
-    return scheduled.cancel(alias, command.name, key, key_namespace())
+    return schedule_table.cancel(alias, command.name, key, key_namespace())
 
 
 def _log_time_of(run_after: RunAfter) -> int:

@@ -27,7 +27,7 @@ from django.utils.translation import gettext as _
 from raftlog.client import propose
 from raftlog.client.request_name import name_of
 from raftlog.commands.idempotency_key import IdempotencyName, numbered_keys
-from raftlog.commands.idempotent import idempotent
+from raftlog.commands.idempotent_transaction import idempotent
 from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, NotProposed, OutcomeUnknown, ProposalError
 from raftlog.middleware.base import Middleware

@@ -23,7 +23,7 @@ from raftlog.apply.metadata.position import check_position
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.changed_tables import marks_of_transaction
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, HAS_NOTIFICATIONS, NEEDS_ONLY_PRIMARY, has_flags
-from raftlog.commands import scheduled
+from raftlog.commands import schedule_table
 from raftlog.commands.scheduled_states import StateCounts
 from raftlog.conf import Settings
 from raftlog.exceptions import DirectoryInUse, DiskFull
@@ -478,7 +478,7 @@ class Node:
         """
         if payload[0] == OPEN_SESSION or has_flags(HAS_NOTIFICATIONS | CHANGES_PRIMARY, payload):
             return True
-        return self.is_leader() and scheduled.may_change(payload)
+        return self.is_leader() and schedule_table.may_change(payload)
 
     def _has_diverged(self, divergence: Divergence) -> None:
         signals.send_logged(signals.divergence_found, logger, sender=self, divergence=divergence)

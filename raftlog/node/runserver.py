@@ -20,7 +20,7 @@ from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.client.node_log import log_for
 from raftlog.client.propose import limits
-from raftlog.commands import scheduled
+from raftlog.commands import schedule_table
 from raftlog.exceptions import RaftlogError
 from raftlog.node.local_proposer import local_proposer
 from raftlog.node.one_voter import IDLE_TIME, HostProposer
@@ -75,4 +75,6 @@ def _next_time(host: HostProposer) -> float:
     with local_reads(), closing(connections[host.settings.database]) as connection:
         # With DEBUG, polling would flood the log of queries.
         connection.make_debug_cursor = connection.make_cursor  # type: ignore[method-assign,assignment]
-        return scheduled.next_time(connection.alias) if has_table(connection, ScheduledCall._meta.db_table) else inf
+        return (
+            schedule_table.next_time(connection.alias) if has_table(connection, ScheduledCall._meta.db_table) else inf
+        )

@@ -28,7 +28,7 @@ from raftlog.client import effects
 from raftlog.client.node_log import log_for, log_replaced
 from raftlog.client.propose import format_proposal_id, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
-from raftlog.commands import scheduled
+from raftlog.commands import schedule_table
 from raftlog.commands.context import CommandContext
 from raftlog.commands.failures import decode_failure, encode_failure
 from raftlog.commands.hooks import Hook, run_hooks
@@ -134,9 +134,9 @@ class Inline:
         if seconds < 0:
             raise ValueError(f"cannot advance log time by {seconds} s, because it never goes back. Pass 0 or more")
         end = self.log_time + round(seconds * 1_000_000)
-        while self._has_scheduled_calls() and (due_at := scheduled.next_time(self.alias)) <= end:
+        while self._has_scheduled_calls() and (due_at := schedule_table.next_time(self.alias)) <= end:
             self._clock.advance_to(int(due_at))
-            self._run_scheduled(*scheduled.due_calls(self.alias, self.log_time, limit=1))
+            self._run_scheduled(*schedule_table.due_calls(self.alias, self.log_time, limit=1))
         self._clock.advance_to(end)
         return self.now
 
@@ -258,7 +258,7 @@ class Inline:
             try:
                 self.worker.run(lambda: self._run(call.payload, hooks))
             except CommandNotSupported as error:
-                scheduled.record_failure(self.alias, call, encode_failure(error), self.log_time)
+                schedule_table.record_failure(self.alias, call, encode_failure(error), self.log_time)
         self._run_hooks(hooks)
 
     def _run_hooks(self, hooks: list[Hook]) -> None:
@@ -277,7 +277,9 @@ class Inline:
             raise ended.error
         if call.is_scheduled and ended.status == FAILED:
             with self._commits.paused():
-                ended = ended._replace(result=scheduled.record_failure(self.alias, call, ended.result, self.log_time))
+                ended = ended._replace(
+                    result=schedule_table.record_failure(self.alias, call, ended.result, self.log_time)
+                )
         hooks += ended.hooks
         header, encoded = payload[:HEADER_BYTES], payload[HEADER_BYTES:]
         record = CallRecord(header, command.name, encoded, ended.status, ended.result, ended.is_repeat)

@@ -11,7 +11,7 @@ from django.urls import path
 from django.utils import timezone
 
 import raftlog
-from raftlog.commands import failures, scheduled
+from raftlog.commands import failures, schedule_table
 from raftlog.models import ScheduledCall
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import OutOfStock, add_item, take
@@ -56,9 +56,9 @@ def failed():
     add_item.with_options(run_after=datetime.timedelta(days=1)).schedule(name="tea")
     with raftlog.actor("an-actor"), timezone.override("Asia/Tokyo"):
         take.with_options(key="a key").schedule(name="an-argument", quantity=1)
-    [call] = scheduled.due_calls(connection.alias, clock.wall_microseconds(), 10)
+    [call] = schedule_table.due_calls(connection.alias, clock.wall_microseconds(), 10)
     failure, _ = failures.describe(take, OutOfStock("a-message"), is_scheduled=True)
-    scheduled.record_failure(connection.alias, call, failure, clock.wall_microseconds())
+    schedule_table.record_failure(connection.alias, call, failure, clock.wall_microseconds())
     return ScheduledCall.objects.get(key="a key").pk
 
 
@@ -110,7 +110,7 @@ def test_an_action_needs_its_permission_and_a_confirmation(as_staff, failed, act
     assert is_unchanged()
     client.post(LIST, form | {"post": "yes"})
     assert not is_unchanged()
-    assert len(scheduled.due_calls(connection.alias, clock.wall_microseconds(), 10)) == (action == "run_now")
+    assert len(schedule_table.due_calls(connection.alias, clock.wall_microseconds(), 10)) == (action == "run_now")
 
 
 def test_a_cancellation_that_comes_too_late_says_so(as_staff, failed):

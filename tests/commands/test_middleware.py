@@ -8,7 +8,7 @@ from asgiref.sync import async_to_sync
 from django.db import connection, transaction
 
 import raftlog
-from raftlog.commands import codec, scheduled
+from raftlog.commands import codec, schedule_table
 from raftlog.commands.context import EPOCH
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.contrib.locks.commands import force_release
@@ -214,7 +214,7 @@ def test_a_scheduled_call_keeps_its_context_and_its_key_is_in_a_namespace(leader
     with active("west"):
         assert [add.cancel("k"), add.cancel("k")] == [True, False]
     for _ in range(2):
-        leader.worker.add([call.payload for call in scheduled.due_calls("default", leader.log_time, 10)])
+        leader.worker.add([call.payload for call in schedule_table.due_calls("default", leader.log_time, 10)])
         leader.settle()
     assert names() == ["north 13", "north 3", "south 1", "south 11"]
 

@@ -14,7 +14,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftlog.checks.commands import check_annotations, check_waiting_calls
-from raftlog.commands import codec, scheduled
+from raftlog.commands import codec, schedule_table
 from raftlog.commands.decorator import Command
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.named import Mismatch
@@ -162,7 +162,7 @@ def test_the_check_names_the_waiting_calls_that_the_worker_then_does_not_run(lea
     assert reduced.msg.endswith("the command has an annotation for 'value' that lacks the field 'discount'.")
     assert "2 waiting calls of 'removed', because it has no such command" in removed.msg
 
-    leader.worker.add([call.payload for call in scheduled.due_calls("default", leader.log_time, 100)])
+    leader.worker.add([call.payload for call in schedule_table.due_calls("default", leader.log_time, 100)])
     leader.settle()
     assert ran == [extended(net=100, discount=30)]
 

@@ -9,7 +9,7 @@ from django.db import transaction
 
 import raftlog
 from raftlog.client.node_log import log_for
-from raftlog.commands import codec, scheduled, scheduled_states
+from raftlog.commands import codec, schedule_table, scheduled_states
 from raftlog.commands.registry import registry
 from raftlog.exceptions.database import TransactionNotProposed
 from raftlog.models import ScheduledCall
@@ -42,7 +42,7 @@ def test_an_earlier_call_from_a_follower_wakes_the_scheduler_and_a_waiting_one_c
     wait_until(lambda: not leader._scheduler._has_changed and leader._scheduler._next_time > 0)
     threading.Event().wait(0.1)
     queried = threading.Event()
-    monkeypatch.setattr(scheduled, "_waiting", lambda alias: queried.set())
+    monkeypatch.setattr(schedule_table, "_waiting", lambda alias: queried.set())
     assert not queried.wait(0.3)
     assert cluster.wait_applied() == index
 
@@ -108,9 +108,9 @@ def test_the_leader_reports_failed_calls_until_they_are_cancelled(raft_cluster):
 
 
 def test_retries_are_reported_and_continue_under_a_new_leader(raft_cluster, monkeypatch):
-    monkeypatch.setattr(scheduled, "RETRY_PAUSES", (1, 3600))
+    monkeypatch.setattr(schedule_table, "RETRY_PAUSES", (1, 3600))
     cluster = raft_cluster(nodes=3)
-    scheduled.store("default", "shop.new", codec.encode_command("shop.new", {}), 0, None, "")
+    schedule_table.store("default", "shop.new", codec.encode_command("shop.new", {}), 0, None, "")
     wait_until(lambda: ScheduledCall.objects.get().failed_attempts)
     cluster.kill_leader()
     wait_until(lambda: ScheduledCall.objects.get().failed_attempts == 2)

@@ -68,7 +68,7 @@ class AppliedIndex(models.Model):
 
 
 class IdempotencyKey(models.Model):
-    """An operation performed under an idempotency key. A retry gets the same result (idempotency.py).
+    """An operation performed under an idempotency key. A retry gets the same result (idempotency_table.py).
 
     This is an ordinary replicated table, created by a migration, because transactions insert rows too.
     """
@@ -93,7 +93,7 @@ class IdempotencyKey(models.Model):
 
 
 class ScheduledCall(models.Model):
-    """A call of a command that waits for its time, or has failed (commands/scheduled.py). An ordinary table too."""
+    """A call of a command that waits for its time, or has failed (commands/schedule_table.py). An ordinary table."""
 
     id: models.BigAutoField[int, int] = models.BigAutoField(primary_key=True)
     # The name of the command, and the key by which its call is replaced or cancelled, if any.

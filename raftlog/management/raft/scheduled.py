@@ -23,7 +23,7 @@ from django.db.models import QuerySet
 
 from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import ScheduledCall
-from raftlog.commands import codec, named, scheduled
+from raftlog.commands import codec, named, schedule_table
 from raftlog.commands.schedule import cluster_time
 from raftlog.commands.scheduled_states import ORDERING, STATES, in_state, state_of
 from raftlog.conf import load_settings
@@ -126,7 +126,7 @@ def _run_or_cancel(
     listed = selected.filter(pk__in=[call["id"] for call in calls])
     if options["run"]:
         confirm(output, f"Run {len(calls):,} call(s) now? That cannot be undone.", options)
-        count = scheduled.run_now(listed, cluster_time())
+        count = schedule_table.run_now(listed, cluster_time())
         output.line(f"{count:,} call(s) are now due", style="green")
     else:
         confirm(output, f"Cancel {len(calls):,} call(s)? They will never run.", options)

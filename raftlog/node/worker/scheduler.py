@@ -15,7 +15,7 @@ from django.db import Error, connections
 
 from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.tables import ScheduledCall
-from raftlog.commands import scheduled
+from raftlog.commands import schedule_table
 from raftlog.commands.scheduled_states import MAX_COUNTED, OVERDUE_AFTER, StateCounts, count_states, overdue_before
 from raftlog.operations.backup.cluster_ids import is_drill
 from raftlog.raft.consensus.state import Role
@@ -60,7 +60,7 @@ class Scheduler(Component):
         self._counted_at = -inf
         self._has_table = False
         self._has_changed = False  # whether an entry has changed the table since. The monitor guards this
-        server.state.entry_watch = EntryWatch(scheduled.may_change, self._note_change)
+        server.state.entry_watch = EntryWatch(schedule_table.may_change, self._note_change)
         self.add_thread("scheduler", self._main)
 
     def status(self) -> dict[str, Any]:
@@ -128,7 +128,7 @@ class Scheduler(Component):
 
     def _read(self, term: int) -> None:
         self._has_table = self._has_table or has_table(connections[self._alias], ScheduledCall._meta.db_table)
-        self._next_time = scheduled.next_time(self._alias) if self._has_table else inf
+        self._next_time = schedule_table.next_time(self._alias) if self._has_table else inf
         self._term, self._read_at = term, clock.monotonic()
 
     def _queue_due_calls(self, term: int, log_time: int) -> float:
@@ -136,8 +136,8 @@ class Scheduler(Component):
             blocked = [call for call in self._state.proposals.calls.blocked() if call.is_scheduled]
         if len(blocked) >= MAX_BLOCKED:
             return QUEUE_INTERVAL
-        if not (calls := scheduled.due_calls(self._alias, log_time, MAX_QUEUED, excluded=blocked)):
-            self._next_time = scheduled.next_time(self._alias)
+        if not (calls := schedule_table.due_calls(self._alias, log_time, MAX_QUEUED, excluded=blocked)):
+            self._next_time = schedule_table.next_time(self._alias)
             return QUEUE_INTERVAL if blocked else 0.0
         with self._state.monitor:
             self._state.queue_scheduled_calls(term, calls)
@@ -179,4 +179,4 @@ def warn_that_nothing_is_scheduled(server: RaftServer) -> None:
         fields = log_fields("commands_held_up", node=server.state.raft.node_id, reason="no node is running")
         server.state.monitor.outside(lambda: logger.warning(text, extra=fields))
 
-    server.state.entry_watch = EntryWatch(scheduled.may_change, warn, after=server.state.raft.log.last_index)
+    server.state.entry_watch = EntryWatch(schedule_table.may_change, warn, after=server.state.raft.log.last_index)

@@ -6,7 +6,7 @@ import json
 import pytest
 from django.core.management import CommandError
 
-from raftlog.commands import failures, scheduled
+from raftlog.commands import failures, schedule_table
 from raftlog.models import ScheduledCall
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import add_item, take
@@ -17,8 +17,10 @@ pytestmark = pytest.mark.django_db
 
 def store_failed(key):
     take.with_options(key=key, run_after=-datetime.timedelta(days=1)).schedule(name="tea", quantity=1)
-    [call] = scheduled.due_calls("default", clock.wall_microseconds(), 1)
-    scheduled.record_failure("default", call, failures.encode_failure(KeyError("as told")), clock.wall_microseconds())
+    [call] = schedule_table.due_calls("default", clock.wall_microseconds(), 1)
+    schedule_table.record_failure(
+        "default", call, failures.encode_failure(KeyError("as told")), clock.wall_microseconds()
+    )
     return str(ScheduledCall.objects.get(key=key).pk)
 
 

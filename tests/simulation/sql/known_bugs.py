@@ -110,15 +110,15 @@ def _applied_index_apart() -> list[Patch]:
 def _key_not_looked_up() -> list[Patch]:
     configure_django()
     from raftlog.apply.metadata.tables import IdempotencyKey
-    from raftlog.commands import idempotency, idempotent
+    from raftlog.commands import idempotency_table, idempotent_transaction
 
     def close(self: Any) -> None:
-        IdempotencyKey.objects.using(self._alias).filter(pk=idempotency.row_id(self.scope, self.key)).delete()
+        IdempotencyKey.objects.using(self._alias).filter(pk=idempotency_table.row_id(self.scope, self.key)).delete()
         original(self)
 
     def find(self: Any) -> bool:
-        self._before, self._log_time = None, idempotent.log_time(self._alias)
+        self._before, self._log_time = None, idempotent_transaction.log_time(self._alias)
         return False
 
-    original = idempotent.Request._close
-    return [(idempotent.Request, "_find", find), (idempotent.Request, "_close", close)]
+    original = idempotent_transaction.Request._close
+    return [(idempotent_transaction.Request, "_find", find), (idempotent_transaction.Request, "_close", close)]

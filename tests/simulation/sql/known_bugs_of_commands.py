@@ -118,13 +118,13 @@ def _hook_before_commit() -> list[Patch]:
 @mutation("key-recorded-apart", "a call's idempotency key is recorded only with the next call", workload="sql")
 def _key_recorded_apart() -> list[Patch]:
     configure_django()
-    from raftlog.commands import idempotency, runner
+    from raftlog.commands import idempotency_table, runner
 
     pending: dict[str, Any] = {}  # by alias
 
     def record(alias: str, *arguments: Any, **options: Any) -> None:
         earlier, pending[alias] = pending.get(alias), (arguments, options)
-        if earlier is not None and idempotency.find(alias, earlier[0][0], 0) is None:
-            idempotency.record(alias, *earlier[0], **earlier[1])
+        if earlier is not None and idempotency_table.find(alias, earlier[0][0], 0) is None:
+            idempotency_table.record(alias, *earlier[0], **earlier[1])
 
-    return [(runner, "idempotency", SimpleNamespace(**vars(idempotency) | {"record": record}))]
+    return [(runner, "idempotency_table", SimpleNamespace(**vars(idempotency_table) | {"record": record}))]

@@ -12,8 +12,8 @@ from django.db import IntegrityError, OperationalError, connections, models, tra
 
 from raftlog.backends.transaction import State
 from raftlog.commands import codec
-from raftlog.commands.idempotency import lifetime, row_id
-from raftlog.commands.idempotent import once
+from raftlog.commands.idempotency_table import lifetime, row_id
+from raftlog.commands.idempotent_transaction import once
 from raftlog.exceptions.database import (
     DatabaseLocked,
     ReadNotConfirmed,

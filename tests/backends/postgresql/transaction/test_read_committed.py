@@ -7,7 +7,7 @@ from django.db import connection, transaction
 from django.db.models.signals import pre_delete
 from psycopg import IsolationLevel
 
-from raftlog.commands import idempotency, scheduled
+from raftlog.commands import idempotency_table, schedule_table
 from raftlog.commands.codec import Keyed
 from raftlog.commands.context import EPOCH
 from raftlog.contrib import locks
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.parametrize("leader", ["postgresql"], indirect=True)
 
 
 KEYED = Keyed(scope="", key="k", digest=bytes(16))
-LATER = 2 * idempotency.lifetime()
+LATER = 2 * idempotency_table.lifetime()
 
 
 def create_table(model):
@@ -77,7 +77,7 @@ def test_a_group_waits_for_that_of_the_previous_worker(leader, declare):
 def test_a_scheduled_call_that_is_being_cancelled_or_replaced_does_not_run(leader, is_replaced):
     create_table(ScheduledCall)
     commands.add_item.with_options(run_after=EPOCH, key="k").schedule(name="old")
-    (call,) = scheduled.due_calls("default", leader.log_time, 1)
+    (call,) = schedule_table.due_calls("default", leader.log_time, 1)
 
     def rival():
         if is_replaced:
@@ -96,10 +96,10 @@ def renew_key(leader):
     def receiver(**arguments):
         """With any receiver, QuerySet.delete() deletes by primary key."""
 
-    idempotency.record("default", KEYED, None, log_time=1, result=b"old")
-    expired = idempotency.find("default", KEYED, LATER)
+    idempotency_table.record("default", KEYED, None, log_time=1, result=b"old")
+    expired = idempotency_table.find("default", KEYED, LATER)
     pre_delete.connect(receiver)
-    yield transaction.atomic(lambda: idempotency.record("default", KEYED, expired, log_time=LATER, result=b"new"))
+    yield transaction.atomic(lambda: idempotency_table.record("default", KEYED, expired, log_time=LATER, result=b"new"))
     pre_delete.disconnect(receiver)
 
 
@@ -116,7 +116,7 @@ def test_expiry_keeps_a_key_that_is_being_recorded_again(renew_key):
         return execute(sql, *arguments)
 
     with connection.execute_wrapper(renew_first):
-        idempotency.forget_expired("default", LATER)
+        idempotency_table.forget_expired("default", LATER)
     assert IdempotencyKey.objects.get().expires_at > LATER
 
 

@@ -12,8 +12,7 @@ from django.db import OperationalError, connections, transaction
 import raftlog
 from raftlog.client import propose
 from raftlog.client.effects import Effects
-from raftlog.commands import idempotency
-from raftlog.commands import idempotent as idempotent_module
+from raftlog.commands import idempotency_table, idempotent_transaction
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, WriteLockLost
 from raftlog.exceptions.database import TransactionConflict, TransactionOutcomeUnknown
 from raftlog.models import IdempotencyKey
@@ -116,8 +115,8 @@ def test_a_transaction_stays_committed_if_expired_keys_cannot_be_removed(hosts, 
     def locked(alias, log_time):
         raise OperationalError("database is locked")
 
-    monkeypatch.setattr(idempotency, "FORGET_EVERY", 1)
-    monkeypatch.setattr(idempotency, "forget_expired", locked)
+    monkeypatch.setattr(idempotency_table, "FORGET_EVERY", 1)
+    monkeypatch.setattr(idempotency_table, "forget_expired", locked)
     assert add(hosts).result == ("made", "one")
     assert hosts.names() == ["one"]
 
@@ -280,28 +279,30 @@ def test_a_command_may_have_an_idempotent_block(leader, declare):
 
 
 def test_the_first_key_after_a_quiet_day_does_not_expire_at_once(hosts, monkeypatch):
-    yesterday = clock.wall_microseconds() - idempotency.lifetime() - 1_000_000
-    monkeypatch.setattr(idempotent_module, "log_time", lambda alias: yesterday)
+    yesterday = clock.wall_microseconds() - idempotency_table.lifetime() - 1_000_000
+    monkeypatch.setattr(idempotent_transaction, "log_time", lambda alias: yesterday)
     add(hosts)
-    monkeypatch.setattr(idempotent_module, "log_time", lambda alias: clock.wall_microseconds())  # of the key's entry
+    monkeypatch.setattr(
+        idempotent_transaction, "log_time", lambda alias: clock.wall_microseconds()
+    )  # of the key's entry
     assert add(hosts).is_repeat
 
 
 def test_a_host_whose_clock_is_behind_does_not_shorten_a_key(hosts, monkeypatch):
-    present = clock.wall_microseconds() + 2 * idempotency.lifetime()
-    monkeypatch.setattr(idempotent_module, "cluster_time", lambda: present)
+    present = clock.wall_microseconds() + 2 * idempotency_table.lifetime()
+    monkeypatch.setattr(idempotent_transaction, "cluster_time", lambda: present)
     add(hosts)
-    monkeypatch.setattr(idempotent_module, "log_time", lambda alias: present + idempotency.lifetime())
+    monkeypatch.setattr(idempotent_transaction, "log_time", lambda alias: present + idempotency_table.lifetime())
     assert add(hosts).is_repeat
 
 
 def test_keys_expire_and_are_removed_by_a_transaction(hosts, monkeypatch):
     now = [clock.wall_microseconds() + 3600 * 1_000_000]  # ahead of the clock, so that the keys get this time
-    monkeypatch.setattr(idempotent_module, "log_time", lambda alias: now[0])
-    monkeypatch.setattr(idempotency, "FORGET_EVERY", 1)
+    monkeypatch.setattr(idempotent_transaction, "log_time", lambda alias: now[0])
+    monkeypatch.setattr(idempotency_table, "FORGET_EVERY", 1)
     add(hosts)
     add(hosts, key="l", name="two")
-    now[0] += idempotency.lifetime() + 1
+    now[0] += idempotency_table.lifetime() + 1
     assert not add(hosts, name="three").is_repeat
     assert hosts.keys() == ["k"]
     assert hosts.names() == ["one", "three", "two"]
@@ -317,7 +318,7 @@ def test_migrate_makes_the_table_of_idempotency_keys(make_database):
 def test_a_conflict_before_the_block_is_raised_even_if_the_key_was_used(hosts, monkeypatch):
     """A retry holds the write lock from its beginning, so its first read can report that the lock was lost."""
     add(hosts)
-    monkeypatch.setattr(idempotent_module, "log_time", Mock(side_effect=[WriteLockLost("cut off"), 1, 1]))
+    monkeypatch.setattr(idempotent_transaction, "log_time", Mock(side_effect=[WriteLockLost("cut off"), 1, 1]))
     with pytest.raises(WriteLockLost, match="cut off"):
         add(hosts)
     assert add(hosts).is_repeat

@@ -11,7 +11,7 @@ from django.db.models.signals import pre_delete
 from django.utils import timezone, translation
 
 from raftlog.apply.failures import read_failure
-from raftlog.commands import codec, scheduled
+from raftlog.commands import codec, schedule_table
 from raftlog.commands.context import EPOCH
 from raftlog.commands.scheduled_states import ORDERING, count_states, in_state
 from raftlog.exceptions import CommandCrashed, CommandNotSupported, InsideTransaction, InvalidArguments
@@ -31,7 +31,7 @@ def now(leader):
 
 
 def due(leader):
-    return scheduled.due_calls("default", leader.log_time, 100)
+    return schedule_table.due_calls("default", leader.log_time, 100)
 
 
 def run(leader, calls):
@@ -193,7 +193,7 @@ def test_a_call_that_fails_is_kept_and_the_others_run(leader, now, declare, capl
 
 
 def schedule_unknown(now):
-    scheduled.store(
+    schedule_table.store(
         "default", "test.new", codec.encode_command("test.new", {}), (now - EPOCH) // now.resolution, "k", ""
     )
 
@@ -228,7 +228,10 @@ def test_neither_an_outage_nor_a_second_copy_uses_up_the_retries(leader, now, de
 
 def test_a_call_that_is_replaced_or_made_due_has_all_retries_again(leader, now):
     schedule_unknown(now)
-    for renew in (lambda: schedule_unknown(now), lambda: scheduled.run_now(ScheduledCall.objects, leader.log_time)):
+    for renew in (
+        lambda: schedule_unknown(now),
+        lambda: schedule_table.run_now(ScheduledCall.objects, leader.log_time),
+    ):
         travel(leader, 0)
         renew()
         assert ScheduledCall.objects.get().failed_attempts == 0
@@ -258,7 +261,7 @@ def test_the_lists_of_calls_follow_an_index(now):
     with transaction.atomic(), connection.cursor() as cursor:
         if connection.vendor == "postgresql":  # the table is small
             cursor.execute("SET LOCAL enable_sort = off")
-        for query in (calls, scheduled._waiting("default"), in_state(calls, "failed", 0)):
+        for query in (calls, schedule_table._waiting("default"), in_state(calls, "failed", 0)):
             plan = query[:100].explain()
             assert "raftlog_scheduledcall_due" in plan
             assert "Sort" not in plan
@@ -271,7 +274,7 @@ def test_a_failed_call_runs_again_when_it_is_made_due_or_replaced(leader, now):
         take.with_options(run_after=now, key=key).schedule(name="tea", quantity=1)
     travel(leader, 0)
     Item.objects.create(name="tea", stock=5)
-    assert scheduled.run_now(ScheduledCall.objects.filter(key="a"), leader.log_time) == 1
+    assert schedule_table.run_now(ScheduledCall.objects.filter(key="a"), leader.log_time) == 1
     take.with_options(run_after=now, key="b").schedule(name="tea", quantity=2)
     travel(leader, 0)
     assert (Item.objects.get().stock, ScheduledCall.objects.count()) == (2, 0)

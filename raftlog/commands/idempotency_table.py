@@ -1,7 +1,7 @@
 """Stores idempotency keys, so that an operation runs once per key in any process (rule: idempotency keys).
 
 A call carries its key. The worker looks up the key before the function runs, and records the result in the same
-savepoint as the changes. A transaction (commands/idempotent.py) does the same with ordinary rows, and
+savepoint as the changes. A transaction (commands/idempotent_transaction.py) does the same with ordinary rows, and
 certification rejects the second of two transactions with the same key. The database therefore has both the changes and
 the key, or neither.
 

@@ -71,10 +71,10 @@ class Request:
 
     def _find(self) -> bool:
         """Look up the key and return whether this is a repeat. Raises IdempotencyKeyReused."""
-        from raftlog.commands import idempotency
+        from raftlog.commands import idempotency_table
 
         self._log_time = log_time(self._alias)
-        self._before = idempotency.find(self._alias, self._keyed, self._log_time)
+        self._before = idempotency_table.find(self._alias, self._keyed, self._log_time)
         if self._before is not None and not self._before.has_expired:
             self.is_repeat = True
             self._recorded = self._before.result
@@ -85,7 +85,7 @@ class Request:
 
         Raises InvalidArguments if the result cannot be recorded, and UniqueConflict.
         """
-        from raftlog.commands import idempotency
+        from raftlog.commands import idempotency_table
 
         if self.is_repeat or self._is_discarded:
             transaction.set_rollback(True, using=self._alias)
@@ -98,7 +98,7 @@ class Request:
             )
         # Log time stands still between entries. After a quiet day, a key with that time would expire at its own commit.
         now = max(self._log_time, cluster_time())
-        idempotency.record(self._alias, self._keyed, self._before, log_time=now, result=self._recorded)
+        idempotency_table.record(self._alias, self._keyed, self._before, log_time=now, result=self._recorded)
 
     def _decode_result(self) -> None:
         """Decode the recorded result. The first run also decodes, in order to see the same value as a repeat."""
@@ -215,7 +215,7 @@ class idempotent:
 @contextmanager
 def once(name: IdempotencyName, fingerprint: Any, alias: str) -> Iterator[Request]:
     """Run the transaction of idempotent() on the database `alias`."""
-    from raftlog.commands import idempotency
+    from raftlog.commands import idempotency_table
 
     request = Request(name, fingerprint, alias)
     is_outermost = not is_inside_transaction(connections[alias])
@@ -230,7 +230,7 @@ def once(name: IdempotencyName, fingerprint: Any, alias: str) -> Iterator[Reques
         if not (has_begun and is_outermost and request._find()):
             raise
     request._decode_result()
-    if is_outermost and not request.is_repeat and idempotency.is_expiry_due(request._keyed):
+    if is_outermost and not request.is_repeat and idempotency_table.is_expiry_due(request._keyed):
         _forget_expired(alias)
 
 
@@ -252,9 +252,9 @@ def log_time(alias: str) -> int:
 
 def _forget_expired(alias: str) -> None:
     """Delete expired keys. This runs after the caller's transaction, which must not depend on these rows."""
-    from raftlog.commands import idempotency
+    from raftlog.commands import idempotency_table
 
     try:
-        idempotency.forget_expired(alias, log_time(alias))
+        idempotency_table.forget_expired(alias, log_time(alias))
     except (DatabaseError, ProposalError) as error:  # a conflict, for example; the caller's transaction has committed
         logger.info("expired idempotency keys will be deleted by a later transaction: %s", error)

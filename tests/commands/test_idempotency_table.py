@@ -14,7 +14,7 @@ from django.test.utils import CaptureQueriesContext
 import raftlog
 from raftlog.client import propose
 from raftlog.client.session import ClientSession
-from raftlog.commands import codec, idempotency
+from raftlog.commands import codec, idempotency_table
 from raftlog.commands.decorator import Command
 from raftlog.commands.idempotency_key import IdempotencyName, numbered_keys
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, NotMigrated, OutcomeUnknown
@@ -133,7 +133,7 @@ def test_a_new_default_does_not_make_a_repeat_another_call():
 def test_a_key_counts_until_it_expires_by_log_time(leader):
     commands.add_item.propose(name="nail", stock=100)
     assert [take(1), take(1)] == [99, 99]
-    leader.log_time += idempotency.lifetime() + 1
+    leader.log_time += idempotency_table.lifetime() + 1
     assert [take(1), take(1)] == [98, 98]
     assert IdempotencyKey.objects.get().expires_at == leader.log_time + 24 * 3600 * 1_000_000
 
@@ -144,7 +144,7 @@ def test_a_key_is_removed_only_after_the_lifetime_with_which_it_was_recorded(lea
         take(key=key)
         return "".join(sorted(IdempotencyKey.objects.values_list("key", flat=True)))
 
-    monkeypatch.setattr(idempotency, "FORGET_EVERY", 1)
+    monkeypatch.setattr(idempotency_table, "FORGET_EVERY", 1)
     commands.add_item.propose(name="nail", stock=100)
     take(key="a")
     shorter = propose.limits()._replace(idempotency_key_lifetime=60)
@@ -157,14 +157,14 @@ def test_a_key_is_removed_only_after_the_lifetime_with_which_it_was_recorded(lea
 
 def test_the_lifetime_is_a_setting(settings):
     settings.RAFTLOG = {"IDEMPOTENCY_KEY_LIFETIME": 90}
-    assert idempotency.lifetime() == 90_000_000
+    assert idempotency_table.lifetime() == 90_000_000
 
 
 @pytest.mark.parametrize("leader", ["sqlite"], indirect=True)
 def test_expiry_reads_only_a_range_of_the_index(leader):
-    idempotency.record("default", KEY.asking(), None, log_time=1, result=b"")
+    idempotency_table.record("default", KEY.asking(), None, log_time=1, result=b"")
     with CaptureQueriesContext(connection) as queries:
-        idempotency.forget_expired("default", leader.log_time)
+        idempotency_table.forget_expired("default", leader.log_time)
     statements = [query["sql"] for query in queries if "idempotencykey" in query["sql"]]
     assert len(statements) == 2
     with closing(sqlite3.connect(connection.settings_dict["NAME"])) as database:
@@ -220,7 +220,9 @@ def test_the_bytes_of_a_key_are_as_documented(leader):
 
     before, keys = size(), [str(uuid.UUID(int=number)) for number in range(3000)]
     IdempotencyKey.objects.bulk_create(
-        IdempotencyKey(idempotency.row_id("", key), "", key, bytes(16), leader.log_time + number, codec.encode(number))
+        IdempotencyKey(
+            idempotency_table.row_id("", key), "", key, bytes(16), leader.log_time + number, codec.encode(number)
+        )
         for number, key in enumerate(keys)
     )
     documented = {"sqlite": 250, "postgresql": 350}[connection.vendor]
