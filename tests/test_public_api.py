@@ -42,7 +42,7 @@ def report(day: int) -> float:
 
 
 async def view() -> None:
-    assert_type(await cancel.with_options(timeout=2).apropose(order="a"), bool)
+    assert_type(await cancel.using(timeout=2).apropose(order="a"), bool)
     async with raftlog.lock("x") as lease, raftlog.linearizable(timeout=1):
         assert_type(lease.token, int)
 
@@ -53,7 +53,12 @@ buy(3, 3)  # arg-type
 assert_type(report(1), float | None)
 assert_type(leader.run(lambda lease: lease.name), str)
 buy.propose(item_id="3")  # arg-type
-cancel.with_options(timeout=2).propose(order=3)  # arg-type
+cancel.using(timeout=2).propose(order=3)  # arg-type
+assert_type(buy.using(timeout=2).using(idempotency_key="k").propose(3), str)
+buy.using(schedule_key="k").using(run_after=None).schedule("3")  # arg-type
+buy.using(schedule_key="k").propose(3)  # attr-defined
+buy.using(timeout=2, schedule_key="k")  # call-overload
+buy.using(timeout=2).using(schedule_key="k")  # call-arg
 raftlog.exceptions.NoLeader, raftlog.exceptions.UniqueConflict
 raftlog.no_such_name  # attr-defined
 raftlog.exceptions.NoSuchError  # attr-defined

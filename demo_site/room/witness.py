@@ -92,7 +92,7 @@ class Witness(threading.Thread):
             if name == "note":
                 await asyncio.wait_for(asyncio.to_thread(add_note, **arguments), timeout)
             else:
-                await getattr(commands, name).with_options(timeout=timeout).apropose(**arguments)
+                await getattr(commands, name).using(timeout=timeout).apropose(**arguments)
             answer = "done"
         except NotProposed:
             answer = "refused"  # nothing was done, and nothing will be

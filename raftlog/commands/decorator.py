@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from datetime import datetime, timedelta
 from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, cast, overload
 
 from asgiref.sync import sync_to_async
@@ -12,7 +13,7 @@ from raftlog.client.propose import limits
 from raftlog.commands import propose as proposing
 from raftlog.commands import schedule as scheduling
 from raftlog.commands.context import CommandContext
-from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.options import SCHEDULE_OPTIONS, CommandToPropose, CommandToSchedule
 from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, Function, registry
 
 P = ParamSpec("P")
@@ -64,12 +65,12 @@ class Command(CommandFunction, Generic[P, R]):
     def schedule(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Store a call in the replicated database, for the leader to run once.
 
-        Use `with_options()` to set the call's time.
+        Use `using()` to set the call's time.
 
         This is an ordinary write. Inside a command or `atomic()`, the call is stored only if that work commits.
 
         Raises:
-            InvalidArguments: The arguments do not match the signature, or `run_after` or `key` is invalid.
+            InvalidArguments: The arguments do not match the signature, or `run_after` or `schedule_key` is invalid.
             InsideTransaction: Only another database has an open transaction, with which the call could not commit.
         """
         scheduling.schedule(self, self.arguments.by_name(args, kwargs))
@@ -78,7 +79,7 @@ class Command(CommandFunction, Generic[P, R]):
         """Asynchronous version of `schedule()`."""
         await sync_to_async(self.schedule)(*args, **kwargs)
 
-    def cancel(self, key: str) -> bool:
+    def cancel(self, schedule_key: str) -> bool:
         """Delete this command's waiting or failed call with this key. Like `schedule()`, this is an ordinary write.
 
         Returns:
@@ -88,49 +89,70 @@ class Command(CommandFunction, Generic[P, R]):
             InvalidArguments: The key is invalid.
             InsideTransaction: As for `schedule()`.
         """
-        return scheduling.cancel(self, key)
+        return scheduling.cancel(self, schedule_key)
 
-    async def acancel(self, key: str) -> bool:
+    async def acancel(self, schedule_key: str) -> bool:
         """Asynchronous version of `cancel()`."""
-        return await sync_to_async(self.cancel)(key)
+        return await sync_to_async(self.cancel)(schedule_key)
 
-    def with_options(
+    @overload
+    def using(
         self,
         *,
         timeout: float | None = None,
         proposal_id: str = "",
         idempotency_key: str | None = None,
         idempotency_scope: str = "",
-        run_after: scheduling.RunAfter | None = None,
-        key: str | None = None,
-    ) -> BoundCommand[P, R]:
-        """Set options for a call, as in `buy.with_options(timeout=2).propose(item_id=3)`.
+    ) -> CommandToPropose[P, R]: ...
 
-        The first four options are for `propose()`, and the last two for `schedule()`.
+    @overload
+    def using(
+        self, *, run_after: datetime | timedelta | None, schedule_key: str | None = None
+    ) -> CommandToSchedule[P]: ...
 
-        Args:
-            timeout: Seconds to wait for the result, including the time that this host takes to apply the command.
-            proposal_id: The ID of an earlier attempt whose outcome is unknown. The command is applied at most once.
-            idempotency_key: 1 to 200 printable characters. A later proposal with the same key, from any process,
-                returns the recorded result instead of being applied.
-            idempotency_scope: A namespace for the key, of up to 200 characters.
-            run_after: The cluster's time from which the call may run, as an aware datetime or as a timedelta. A
-                timedelta counts from `context.now` inside a command, and otherwise from the cluster's present time.
-            key: 1 to 200 printable characters. The call replaces this command's waiting or failed call with the same
-                key, and `cancel()` finds the call by that key.
+    @overload
+    def using(self, *, schedule_key: str | None) -> CommandToSchedule[P]: ...
+
+    def using(self, **options: Any) -> Any:
+        """Return this command with options for either `propose()` or `schedule()`.
+
+        ```python
+        buy.using(timeout=2, idempotency_key="order-4711").propose(item_id=3)
+        expire.using(run_after=timedelta(minutes=10), schedule_key="hold 7").schedule(hold_id=7)
+        ```
+
+        The result is immutable, so you can keep it and share it among threads. Call its own `using()` to get a copy in
+        which options are added or overridden.
+
+        The values are checked when you make the call. It raises `ValueError` for an invalid timeout or ID,
+        `InvalidArguments` for an invalid key or time, and `IdempotencyKeyReused` for the key of a different call.
+
+        Other Parameters:
+            timeout (float | None): Seconds for which `propose()` waits for the result, including the time that this
+                host takes to apply the command.
+            proposal_id (str): The ID of an earlier proposal whose outcome is unknown. The command is applied at most
+                once.
+            idempotency_key (str | None): 1 to 200 printable characters. A later proposal with the same key, from any
+                process, returns the recorded result instead of being applied.
+            idempotency_scope (str): A namespace for the idempotency key, of up to 200 characters.
+            run_after (datetime | timedelta | None): The cluster's time from which a scheduled call may run. A datetime
+                must be aware. A timedelta counts from `context.now` inside a command, and otherwise from the cluster's
+                present time.
+            schedule_key (str | None): 1 to 200 printable characters. The scheduled call replaces this command's waiting
+                or failed call with the same key, and `cancel()` finds it by that key.
 
         Returns:
-            An object with `propose()`, `apropose()`, `schedule()` and `aschedule()` methods. They raise `TypeError` for
-                an option of the other kind, `ValueError` for an invalid timeout or ID, `InvalidArguments` for an
-                invalid key, and `IdempotencyKeyReused` if the idempotency key belongs to another call.
+            With `run_after` or `schedule_key`, an object that has `schedule()`, `aschedule()` and `using()`. With the
+            other options, one that has `propose()`, `apropose()` and `using()`.
+
+        Raises:
+            TypeError: An option is unknown, or options of `propose()` and of `schedule()` are mixed.
         """
-        name = IdempotencyName(idempotency_scope, idempotency_key) if idempotency_key is not None else None
-        of_proposal = {"timeout": timeout, "proposal_id": proposal_id or None, "key": name}
-        return BoundCommand(self, _given(of_proposal), _given({"run_after": run_after, "key": key}))
-
-
-def _given(options: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in options.items() if value is not None}
+        if not options:
+            return self
+        if options.keys().isdisjoint(SCHEDULE_OPTIONS):
+            return CommandToPropose(self, options)
+        return CommandToSchedule(self, options)
 
 
 class ContextCommand(Command[P, R]):
@@ -139,39 +161,6 @@ class ContextCommand(Command[P, R]):
     def __call__(self, context: CommandContext, /, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
         with transaction.atomic(using=limits().alias):
             return cast("R", self.function(context, *args, **kwargs))
-
-
-class BoundCommand(Generic[P, R]):
-    """A command with options for a proposal or for a scheduled call. Immutable, and therefore thread-safe."""
-
-    def __init__(self, command: Command[P, R], of_proposal: dict[str, Any], of_schedule: dict[str, Any]) -> None:
-        self._command = command
-        self._of_proposal = of_proposal
-        self._of_schedule = of_schedule
-
-    def propose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        arguments = self._arguments_of_proposal(args, kwargs)
-        return cast("R", proposing.propose(self._command, arguments, **self._of_proposal))
-
-    async def apropose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        arguments = self._arguments_of_proposal(args, kwargs)
-        return cast("R", await proposing.apropose(self._command, arguments, **self._of_proposal))
-
-    def schedule(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
-        if self._of_proposal:
-            raise TypeError(f"{self._command.name}: schedule() takes only the options run_after and key")
-        scheduling.schedule(self._command, self._command.arguments.by_name(args, kwargs), **self._of_schedule)
-
-    async def aschedule(self, /, *args: P.args, **kwargs: P.kwargs) -> None:
-        await sync_to_async(self.schedule)(*args, **kwargs)
-
-    def _arguments_of_proposal(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> dict[str, Any]:
-        if self._of_schedule:
-            raise TypeError(
-                f"{self._command.name}: propose() runs the call now, so it takes neither run_after nor key. Call "
-                "schedule(), or pass idempotency_key"
-            )
-        return self._command.arguments.by_name(args, kwargs)
 
 
 @overload

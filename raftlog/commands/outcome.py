@@ -31,20 +31,22 @@ POLL_INTERVAL: Final = 0.05  # seconds between database queries
 CATCH_UP_TIMEOUT: Final = 1.0  # seconds for a leader to confirm that this host is not missing a session
 
 
-def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope: str = "") -> Any:
+def outcome(
+    proposal_id: str = "", *, timeout: float = 0.0, idempotency_key: str = "", idempotency_scope: str = ""
+) -> Any:
     """Return the result of a proposal that raised `OutcomeUnknown`, as far as this host's database knows it.
 
     To learn the outcome of a command, propose the command again with the same ID:
-    `buy.with_options(proposal_id=…).propose(…)`.
+    `buy.using(proposal_id=…).propose(…)`.
 
     Args:
         proposal_id: The `proposal_id` attribute of the exception.
         timeout: Seconds to wait for this host to apply the proposal. An unknown client session can add one second.
-        key: The idempotency key of a command or transaction, to look up instead of a proposal ID.
-        scope: The scope of `key`.
+        idempotency_key: The key of a command or transaction, to look up instead of a proposal ID.
+        idempotency_scope: The scope of that key.
 
     Returns:
-        The result of the command or the one recorded under `key`, or None for a committed transaction.
+        The result of the command or the one recorded under the key, or None for a committed transaction.
 
     Raises:
         OutcomeUnknown: This host has not applied the proposal, at least not yet.
@@ -54,13 +56,13 @@ def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope
         SessionExpired: The result is no longer stored.
         ValueError: The ID is malformed, or both an ID and a key were given.
     """
-    if proposal_id and key:
+    if proposal_id and idempotency_key:
         raise ValueError("outcome(): pass a proposal ID or an idempotency key, not both")
     deadline = clock.monotonic() + timeout
     while True:
         try:
             with staleness.local_reads():  # outcome() is needed most when there is no leader
-                return _recorded(key, scope) if key else _outcome(proposal_id)
+                return _recorded(idempotency_key, idempotency_scope) if idempotency_key else _outcome(proposal_id)
         except OutcomeUnknown:
             if clock.monotonic() >= deadline:
                 raise
@@ -74,12 +76,16 @@ def outcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope
         clock.sleep(POLL_INTERVAL)
 
 
-async def aoutcome(proposal_id: str = "", timeout: float = 0.0, *, key: str = "", scope: str = "") -> Any:
+async def aoutcome(
+    proposal_id: str = "", *, timeout: float = 0.0, idempotency_key: str = "", idempotency_scope: str = ""
+) -> Any:
     """Asynchronous version of `outcome()`."""
     deadline = clock.monotonic() + timeout
     while True:
         try:
-            return await sync_to_async(outcome)(proposal_id, key=key, scope=scope)
+            return await sync_to_async(outcome)(
+                proposal_id, idempotency_key=idempotency_key, idempotency_scope=idempotency_scope
+            )
         except OutcomeUnknown:
             if clock.monotonic() >= deadline:
                 raise

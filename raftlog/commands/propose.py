@@ -35,7 +35,7 @@ _CALL_DIRECTLY: Final = (
 
 
 def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
-    """Propose a command and wait for its result. See Command.propose() and Command.with_options().
+    """Propose a command and wait for its result. See Command.propose() and Command.using().
 
     A retry with a `proposal_id` that cannot be proposed raises OutcomeUnknown again, never NotProposed.
     """

@@ -29,7 +29,7 @@ RunAfter = datetime.datetime | datetime.timedelta
 def schedule(
     command: CommandFunction, arguments: dict[str, Any], run_after: RunAfter | None = None, key: str | None = None
 ) -> None:
-    """See Command.schedule() and Command.with_options()."""
+    """See Command.schedule() and Command.using()."""
     from raftlog.commands import schedule_table  # `@command` is imported before the models can be
 
     alias, _, max_bytes, *_ = limits()
@@ -75,9 +75,7 @@ def cluster_time() -> int:
 
 def _check_key(key: str) -> None:
     if not isinstance(key, str) or not 0 < len(key) <= MAX_KEY_LENGTH or not key.isprintable():
-        raise InvalidArguments(
-            f"the key of a scheduled call must be a str of 1 to {MAX_KEY_LENGTH} printable characters"
-        )
+        raise InvalidArguments(f"schedule_key must be a str of 1 to {MAX_KEY_LENGTH} printable characters")
 
 
 def _refuse_other_transaction(alias: str, name: str) -> None:

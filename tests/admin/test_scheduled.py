@@ -53,9 +53,9 @@ def as_staff(with_admin, settings, client, monkeypatch):
 @pytest.fixture
 def failed():
     """Store a call that waits and one that has failed, and return the primary key of the second."""
-    add_item.with_options(run_after=datetime.timedelta(days=1)).schedule(name="tea")
+    add_item.using(run_after=datetime.timedelta(days=1)).schedule(name="tea")
     with raftlog.actor("an-actor"), timezone.override("Asia/Tokyo"):
-        take.with_options(key="a key").schedule(name="an-argument", quantity=1)
+        take.using(schedule_key="a key").schedule(name="an-argument", quantity=1)
     [call] = schedule_table.due_calls(connection.alias, clock.wall_microseconds(), 10)
     failure, _ = failures.describe(take, OutOfStock("a-message"), is_scheduled=True)
     schedule_table.record_failure(connection.alias, call, failure, clock.wall_microseconds())
@@ -85,7 +85,7 @@ def test_neither_a_search_nor_a_filter_confirms_a_hidden_value(as_staff, failed)
 
 
 def test_failed_calls_are_listed_first_and_the_others_as_they_are_due(as_staff, failed):
-    add_item.with_options(run_after=datetime.timedelta(hours=1), key="sooner").schedule(name="tea")
+    add_item.using(run_after=datetime.timedelta(hours=1), schedule_key="sooner").schedule(name="tea")
     calls = as_staff("view_scheduledcall").get(LIST).context["cl"].result_list
     assert [call.key for call in calls] == ["a key", "sooner", None]
 

@@ -20,8 +20,8 @@ from demo_site.bank.commands import open_account, pay_in, transfer
 open_account.propose(name="Ada", balance=700)
 open_account.propose(name="Bob")
 for days, name in enumerate(["Ada", "Bob"], start=1):
-    pay_in.with_options(run_after=timedelta(days=days), key=f"salary-{name}").schedule(name=name, amount=2500)
-transfer.with_options(key="rent").schedule(source="Ada", target="Bob", amount=900)
+    pay_in.using(run_after=timedelta(days=days), schedule_key=f"salary-{name}").schedule(name=name, amount=2500)
+transfer.using(schedule_key="rent").schedule(source="Ada", target="Bob", amount=900)
 """
 BREADCRUMBS = """() => {
     const bar = document.querySelector(".breadcrumbs"), link = bar.querySelector("a");

@@ -91,5 +91,5 @@ def test_a_retry_with_another_actor_gets_the_result_of_its_idempotency_key(leade
     keys = set()
     for request_id in ("r1", "r2"):
         with raftlog.actor(7, request_id):
-            keys.add(add_item.with_options(idempotency_key="k").propose(name="nail"))
+            keys.add(add_item.using(idempotency_key="k").propose(name="nail"))
     assert keys == {Item.objects.get().pk}

@@ -26,14 +26,14 @@ REFUSAL = msgspec.msgpack.encode(("AlreadyAnswered", "below 7, was answered befo
 def give_up():
     """Propose without an answer in time. Returns the proposal id."""
     with pytest.raises(OutcomeUnknown) as caught:
-        COMMAND.with_options(timeout=0.01).propose(amount=3)
+        COMMAND.using(timeout=0.01).propose(amount=3)
     return caught.value.proposal_id
 
 
 def test_a_retry_returns_the_late_answer(node):
     proposal_id = give_up()
     node.answer(0, APPLIED, codec.encode(3))
-    assert COMMAND.with_options(timeout=5, proposal_id=proposal_id).propose(amount=3) == 3
+    assert COMMAND.using(timeout=5, proposal_id=proposal_id).propose(amount=3) == 3
     assert len(node.asked) == 1
 
 
@@ -48,7 +48,7 @@ def test_a_refused_retry_returns_the_first_answer_if_that_has_come_meanwhile(nod
         node.answer(1, REFUSED, REFUSAL)
 
     monkeypatch.setattr(node, "propose", late_answer_first)
-    assert COMMAND.with_options(timeout=5, proposal_id=proposal_id).propose(amount=3) == 3
+    assert COMMAND.using(timeout=5, proposal_id=proposal_id).propose(amount=3) == 3
     headers = [client_header(payload) for payload, _ in node.asked]
     assert headers[0].sequence == headers[1].sequence
 
@@ -63,7 +63,7 @@ def test_a_refused_retry_without_a_first_answer_raises_session_expired(node, mon
 
     monkeypatch.setattr(node, "propose", refuse)
     with pytest.raises(SessionExpired, match="no longer known"):
-        COMMAND.with_options(timeout=5, proposal_id=proposal_id).propose(amount=3)
+        COMMAND.using(timeout=5, proposal_id=proposal_id).propose(amount=3)
 
 
 def test_an_answer_that_comes_while_the_caller_gives_up_is_returned(node, monkeypatch):
@@ -74,7 +74,7 @@ def test_an_answer_that_comes_while_the_caller_gives_up_is_returned(node, monkey
         return give_up(session, proposals)
 
     monkeypatch.setattr(propose.ClientSession, "give_up", answered_first)
-    assert COMMAND.with_options(timeout=0.01).propose(amount=3) == 3
+    assert COMMAND.using(timeout=0.01).propose(amount=3) == 3
 
 
 @pytest.mark.parametrize("raised", [True, False])
@@ -91,7 +91,7 @@ def test_a_retry_that_is_not_proposed_leaves_the_outcome_unknown_and_unacknowled
 
     monkeypatch.setattr(node, "propose", refuse)
     with pytest.raises(OutcomeUnknown, match=r"retry could not be proposed \((down|no leader)\)") as caught:
-        COMMAND.with_options(timeout=5, proposal_id=proposal_id).propose(amount=3)
+        COMMAND.using(timeout=5, proposal_id=proposal_id).propose(amount=3)
     assert caught.value.proposal_id == proposal_id
     monkeypatch.setattr(node, "propose", ask)
     give_up()

@@ -35,7 +35,7 @@ def test_a_call_that_sets_the_rollback_flag_returns_its_result_and_leaves_nothin
         transaction.set_rollback(True)
         return count
 
-    assert dry_run.with_options(idempotency_key="k").propose() == 1
+    assert dry_run.using(idempotency_key="k").propose() == 1
     leader.settle()
     assert (Item.objects.count(), IdempotencyKey.objects.count(), hooks) == (0, 0, [])
 

@@ -118,12 +118,12 @@ def test_the_caller_gets_its_result_if_the_workers_message_is_lost(node, declare
 
 
 def test_the_callers_timeout_ends_the_wait_with_the_result(hanging, long_wait, call):
-    assert call(hanging.with_options(timeout=0.5)) == 7
+    assert call(hanging.using(timeout=0.5)) == 7
 
 
 def test_the_caller_does_not_wait_if_no_thread_is_free(hanging, long_wait, monkeypatch):
     monkeypatch.setattr(hooks, "MAX_THREADS", 1)
-    hanging.with_options(timeout=0.5).propose()
+    hanging.using(timeout=0.5).propose()
     assert hanging.propose() == 7
 
 
@@ -134,7 +134,7 @@ def test_a_hook_does_not_wait_for_the_hooks_of_what_it_proposes(hanging, declare
 
 
 def test_a_failure_a_repeat_and_a_call_without_hooks_cause_no_message(leader, declare):
-    keyed = declare(lambda: transaction.on_commit(int)).with_options(idempotency_key="k")
+    keyed = declare(lambda: transaction.on_commit(int)).using(idempotency_key="k")
     keyed.propose()
     leader.watched = messages = []
     leader.note_hooks_ended = messages.append

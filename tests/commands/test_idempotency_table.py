@@ -37,7 +37,7 @@ def table(nails):
 
 
 def take(quantity=3, key="k", **options):
-    return commands.take.with_options(idempotency_key=key, **options).propose(name="nail", quantity=quantity)
+    return commands.take.using(idempotency_key=key, **options).propose(name="nail", quantity=quantity)
 
 
 def another_process():
@@ -49,7 +49,7 @@ def test_a_repeat_of_another_process_gets_the_recorded_result_and_is_not_run(nai
     assert take() == 97
     another_process()
     assert take() == 97
-    assert asyncio.run(commands.take.with_options(idempotency_key="k").apropose(name="nail", quantity=3)) == 97
+    assert asyncio.run(commands.take.using(idempotency_key="k").apropose(name="nail", quantity=3)) == 97
     assert stock() == 97
     assert take(key="other") == 94
     assert take(idempotency_scope="ann") == 91
@@ -60,7 +60,7 @@ def test_a_key_is_valid_only_for_the_request_that_first_used_it(nails, table):
     with pytest.raises(IdempotencyKeyReused, match="'k' was used before"):
         take(quantity=4)
     with pytest.raises(raftlog.IdempotencyKeyReused):
-        commands.take_blindly.with_options(idempotency_key="k").propose(name="nail", quantity=3)
+        commands.take_blindly.using(idempotency_key="k").propose(name="nail", quantity=3)
     assert stock() == 97
 
 
@@ -77,12 +77,12 @@ def test_an_answer_that_was_lost_is_found_by_the_key(nails, table):
     with pytest.raises(OutcomeUnknown):
         take(timeout=0.05)
     nails.settle()
-    assert raftlog.outcome(key="k") == 97
-    assert asyncio.run(raftlog.aoutcome(key="k", timeout=1)) == 97
+    assert raftlog.outcome(idempotency_key="k") == 97
+    assert asyncio.run(raftlog.aoutcome(idempotency_key="k", timeout=1)) == 97
     with pytest.raises(OutcomeUnknown, match="with key 'other'"):
-        raftlog.outcome(key="other")
+        raftlog.outcome(idempotency_key="other")
     with pytest.raises(ValueError, match="key, not both"):
-        raftlog.outcome("x:1", key="k")
+        raftlog.outcome("x:1", idempotency_key="k")
     nails.lose_answer = lambda payloads: False
     another_process()
     assert take() == 97

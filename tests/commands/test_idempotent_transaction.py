@@ -85,7 +85,7 @@ def test_a_repeat_finds_the_recorded_result_and_changes_nothing(hosts):
     assert add(hosts).is_repeat
     assert len(hosts.cluster.entries) == entries
     assert hosts.names() == ["one"]
-    assert raftlog.outcome(key="k") == ("made", "one")
+    assert raftlog.outcome(idempotency_key="k") == ("made", "one")
     assert not add(hosts, scope="ann", name="two").is_repeat
 
 
@@ -336,7 +336,7 @@ def test_the_decorator_restores_a_result_by_its_annotation_in_a_later_release_to
         return pay, receipt
 
     pay, receipt = release(("total", Decimal))
-    assert pay(Decimal(20)) == raftlog.outcome(key="k") == receipt(20)
+    assert pay(Decimal(20)) == raftlog.outcome(idempotency_key="k") == receipt(20)
     pay, receipt = release(("tax", int, 0), ("total", Decimal, 0))
     assert pay(Decimal("20.00")) == receipt(0, 20)
     pay, _ = release(("cents", int, 0))

@@ -157,7 +157,7 @@ def test_a_middleware_that_one_side_lacks_refuses_the_call_only_if_it_is_require
 
 def test_an_asynchronous_caller_has_the_context_of_the_thread_of_its_queries(leader, declare, use):
     use(Tenant)
-    look = declare(lambda: current()).with_options(idempotency_key="k")
+    look = declare(lambda: current()).using(idempotency_key="k")
     for tenant in ("north", "south"):
         with active(tenant):
             assert async_to_sync(look.apropose)() == tenant
@@ -179,7 +179,7 @@ def test_the_commands_of_raftlog_carry_only_the_actor(use):
 
 def test_a_repeat_may_have_another_context_and_enters_no_middleware(leader, declare, use):
     use(Optional, Auditing)
-    look = declare(lambda: current()).with_options(idempotency_key="k")
+    look = declare(lambda: current()).using(idempotency_key="k")
     for trace in ("first", "second"):
         with active(trace):
             assert look.propose() == "first"
@@ -188,14 +188,14 @@ def test_a_repeat_may_have_another_context_and_enters_no_middleware(leader, decl
 
 def test_each_namespace_has_its_own_idempotency_keys(leader, declare, use):
     use(Tenant)
-    add = declare(lambda: Item.objects.create(name=current()).name).with_options(idempotency_key="call")
+    add = declare(lambda: Item.objects.create(name=current()).name).using(idempotency_key="call")
     in_transaction = raftlog.idempotent("transaction")(current)
     for tenant in ("north", "south", "north"):
         with active(tenant):
-            assert add.propose() == in_transaction() == raftlog.outcome(key="call") == tenant
+            assert add.propose() == in_transaction() == raftlog.outcome(idempotency_key="call") == tenant
     assert names() == ["north", "south"]
     with active("west"), pytest.raises(OutcomeUnknown):
-        raftlog.outcome(key="call")
+        raftlog.outcome(idempotency_key="call")
 
 
 def test_a_scheduled_call_keeps_its_context_and_its_key_is_in_a_namespace(leader, declare, use):
@@ -206,11 +206,11 @@ def test_a_scheduled_call_keeps_its_context_and_its_key_is_in_a_namespace(leader
     @declare
     def add(number: int):
         Item.objects.create(name=f"{current()} {number}")
-        add.with_options(key="k", run_after=EPOCH).schedule(number + 10)
+        add.using(schedule_key="k", run_after=EPOCH).schedule(number + 10)
 
     for number, tenant in enumerate(("north", "south", "west", "north")):
         with active(tenant):
-            add.with_options(key="k", run_after=EPOCH).schedule(number)
+            add.using(schedule_key="k", run_after=EPOCH).schedule(number)
     with active("west"):
         assert [add.cancel("k"), add.cancel("k")] == [True, False]
     for _ in range(2):

@@ -44,7 +44,7 @@ def test_a_proposal_takes_positional_arguments_if_its_function_does(node):
 
     try:
         assert subtract.propose(10, 3, third=2) == 5
-        assert subtract.with_options(timeout=5).propose(10) == 9
+        assert subtract.using(timeout=5).propose(10) == 9
         with pytest.raises(InvalidArguments, match="too many positional arguments"):
             subtract.propose(10, 3, 2)
         with pytest.raises(InvalidArguments, match="multiple values for argument 'first'"):
@@ -148,7 +148,7 @@ def test_a_refused_proposal_raises_the_error_that_the_node_named(nails, name, ki
 def test_a_command_is_not_proposed_if_its_session_cannot_be_opened(node):
     node.answer_unknown = lambda payloads: True
     with pytest.raises(NoLeader, match="no client session could be opened within"):
-        commands.add_item.with_options(timeout=0.5).propose(name="nail")
+        commands.add_item.using(timeout=0.5).propose(name="nail")
     node.answer_unknown = lambda payloads: False
     assert commands.add_item.propose(name="nail")
 
@@ -159,14 +159,14 @@ def test_a_command_is_not_proposed_if_its_session_cannot_be_opened(node):
 def test_the_outcome_of_a_proposal_with_a_lost_answer_can_be_asked_for(nails):
     nails.lose_answer = is_command
     with pytest.raises(OutcomeUnknown) as caught:
-        commands.take.with_options(timeout=0.05).propose(name="nail", quantity=1)
+        commands.take.using(timeout=0.05).propose(name="nail", quantity=1)
     nails.lose_answer = lambda payloads: False
     nails.settle()
     proposal_id = caught.value.proposal_id
     assert proposal_id in str(caught.value)
     assert raftlog.outcome(proposal_id) == 99
     assert raftlog.outcome(proposal_id, timeout=5) == 99
-    assert commands.take.with_options(proposal_id=proposal_id).propose(name="nail", quantity=1) == 99
+    assert commands.take.using(proposal_id=proposal_id).propose(name="nail", quantity=1) == 99
     assert stock() == 99  # trying again under the same id applied nothing
     assert commands.take.propose(name="nail", quantity=1) == 98
 
@@ -178,7 +178,7 @@ def test_a_lost_proposal_is_applied_when_it_is_repeated_under_its_id(nails):
     nails.answer_unknown = lambda payloads: False
     with pytest.raises(OutcomeUnknown, match="not yet applied on this host"):
         raftlog.outcome(caught.value.proposal_id)
-    again = commands.take.with_options(proposal_id=caught.value.proposal_id)
+    again = commands.take.using(proposal_id=caught.value.proposal_id)
     assert again.propose(name="nail", quantity=1) == 99
     assert again.propose(name="nail", quantity=1) == 99
 
@@ -186,7 +186,7 @@ def test_a_lost_proposal_is_applied_when_it_is_repeated_under_its_id(nails):
 def test_outcome_raises_the_error_of_a_failed_command(nails):
     nails.lose_answer = is_command
     with pytest.raises(OutcomeUnknown) as caught:
-        commands.take.with_options(timeout=0.05).propose(name="nail", quantity=1000)
+        commands.take.using(timeout=0.05).propose(name="nail", quantity=1000)
     nails.settle()
     with pytest.raises(commands.OutOfStock, match="100 left"):
         raftlog.outcome(caught.value.proposal_id)
@@ -195,7 +195,7 @@ def test_outcome_raises_the_error_of_a_failed_command(nails):
 def test_a_late_answer_is_kept_for_outcome(nails):
     nails.hold = True
     with pytest.raises(OutcomeUnknown) as caught:
-        commands.take.with_options(timeout=0.05).propose(name="nail", quantity=1)
+        commands.take.using(timeout=0.05).propose(name="nail", quantity=1)
     nails.release()
     nails.settle()
     assert propose._process.session.late
@@ -211,7 +211,7 @@ def test_a_proposal_in_doubt_is_not_acknowledged(nails):
         commands.take.propose(name="nail", quantity=1)
     doubtful = int(caught.value.proposal_id.partition(":")[2])
     assert client_header(nails.proposed[-1]).acknowledged_below == doubtful
-    commands.take.with_options(proposal_id=caught.value.proposal_id).propose(name="nail", quantity=1)
+    commands.take.using(proposal_id=caught.value.proposal_id).propose(name="nail", quantity=1)
     commands.take.propose(name="nail", quantity=1)
     last = client_header(nails.proposed[-1])
     assert last.acknowledged_below == last.sequence
@@ -238,7 +238,7 @@ def test_the_oldest_proposal_in_doubt_is_given_up_at_a_limit(nails, monkeypatch,
     with pytest.raises(SessionExpired, match=r"is no longer stored: it was acknowledged"):
         raftlog.outcome(ids[0])
     with pytest.raises(SessionExpired, match="no longer known"):
-        commands.take.with_options(proposal_id=ids[0]).propose(name="nail", quantity=1)
+        commands.take.using(proposal_id=ids[0]).propose(name="nail", quantity=1)
     assert stock() == 97
 
 
@@ -299,7 +299,7 @@ def test_an_expired_session_is_replaced_and_the_command_applied_once(nails):
 @pytest.mark.parametrize("timeout", [0, -1, float("inf"), float("nan")])
 def test_an_invalid_timeout_is_refused(nails, timeout):
     with pytest.raises(ValueError, match="must be above 0 and at most 86400 seconds"):
-        commands.take.with_options(timeout=timeout).propose(name="nail", quantity=1)
+        commands.take.using(timeout=timeout).propose(name="nail", quantity=1)
 
 
 def test_a_repeated_proposal_of_an_expired_session_is_not_applied(nails):
@@ -310,7 +310,7 @@ def test_a_repeated_proposal_of_an_expired_session_is_not_applied(nails):
     nails.answer_unknown = lambda payloads: False
     nails.log_time += SESSION_TTL + 1
     with pytest.raises(SessionExpired, match="is no longer known"):
-        commands.take.with_options(proposal_id=caught.value.proposal_id).propose(name="nail", quantity=1)
+        commands.take.using(proposal_id=caught.value.proposal_id).propose(name="nail", quantity=1)
     assert stock() == 100
 
 

@@ -65,9 +65,9 @@ def test_an_asynchronous_proposal_can_time_out_and_be_made_again(nails):
     async def main():
         nails.lose_answer = is_command
         with pytest.raises(OutcomeUnknown) as caught:
-            await commands.take.with_options(timeout=0.05).apropose(name="nail", quantity=1)
+            await commands.take.using(timeout=0.05).apropose(name="nail", quantity=1)
         nails.lose_answer = lambda payloads: False
-        again = commands.take.with_options(proposal_id=caught.value.proposal_id)
+        again = commands.take.using(proposal_id=caught.value.proposal_id)
         return await again.apropose(name="nail", quantity=1)
 
     assert asyncio.run(main()) == 99

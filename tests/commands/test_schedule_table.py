@@ -50,7 +50,7 @@ def names():
 
 def test_calls_run_at_their_times_and_in_their_order(leader, now):
     for name, seconds in [("third", 3), ("first", 1), ("second", 2), ("fourth", 3), ("never", 9)]:
-        add_item.with_options(run_after=now + seconds * SECOND).schedule(name=name)
+        add_item.using(run_after=now + seconds * SECOND).schedule(name=name)
     travel(leader, 0.999999)
     assert names() == []
     travel(leader, 3)
@@ -61,7 +61,7 @@ def test_calls_run_at_their_times_and_in_their_order(leader, now):
 def test_a_call_that_is_queued_again_takes_effect_once(leader, now):
     """A new leader may read the row before it has applied the entry that deletes it."""
     Item.objects.create(name="tea", stock=5)
-    take.with_options(run_after=now).schedule(name="tea", quantity=1)
+    take.using(run_after=now).schedule(name="tea", quantity=1)
     calls = due(leader)
     run(leader, calls)
     entries = len(leader.worker.entries)
@@ -72,14 +72,14 @@ def test_a_call_that_is_queued_again_takes_effect_once(leader, now):
 
 @pytest.mark.parametrize("change", ["cancel", "postpone", "replace"])
 def test_a_call_that_has_changed_since_it_was_queued_is_skipped(leader, now, change):
-    add_item.with_options(run_after=now, key="k").schedule(name="old")
+    add_item.using(run_after=now, schedule_key="k").schedule(name="old")
     calls = due(leader)
     if change == "cancel":
         assert add_item.cancel("k")
     elif change == "postpone":
-        add_item.with_options(run_after=now + SECOND, key="k").schedule(name="old")
+        add_item.using(run_after=now + SECOND, schedule_key="k").schedule(name="old")
     else:
-        add_item.with_options(run_after=now, key="k").schedule(name="new")
+        add_item.using(run_after=now, schedule_key="k").schedule(name="new")
     run(leader, calls)
     assert names() == []
     travel(leader, 1)
@@ -96,9 +96,9 @@ def test_a_cancellation_beside_a_running_call_loses_or_finds_its_successor(leade
         assert may_end.wait(20)
         Item.objects.create(name="done")
         if has_successor:
-            slow.with_options(run_after=SECOND, key="k").schedule()
+            slow.using(run_after=SECOND, schedule_key="k").schedule()
 
-    slow.with_options(run_after=now, key="k").schedule()
+    slow.using(run_after=now, schedule_key="k").schedule()
     leader.worker.add([call.payload for call in due(leader)])
     assert has_begun.wait(20)
     threading.Timer(0.1, may_end.set).start()
@@ -112,7 +112,7 @@ def test_a_cancellation_beside_a_running_call_loses_or_finds_its_successor(leade
 
 
 def test_a_cancellation_that_is_open_when_the_call_begins_wins(leader, now):
-    add_item.with_options(run_after=now, key="k").schedule(name="tea")
+    add_item.using(run_after=now, schedule_key="k").schedule(name="tea")
     calls = due(leader)
     with transaction.atomic():
         assert add_item.cancel("k")
@@ -123,8 +123,8 @@ def test_a_cancellation_that_is_open_when_the_call_begins_wins(leader, now):
 
 
 def test_a_key_belongs_to_one_command(now):
-    add_item.with_options(key="k").schedule(name="tea")
-    take.with_options(key="k").schedule(name="tea", quantity=1)
+    add_item.using(schedule_key="k").schedule(name="tea")
+    take.using(schedule_key="k").schedule(name="tea", quantity=1)
     assert [take.cancel("k"), take.cancel("k"), add_item.cancel("k")] == [True, False, True]
 
 
@@ -148,9 +148,9 @@ def test_a_call_can_schedule_its_successor_by_the_clusters_time_and_under_its_ow
     @declare
     def repeats(number: int):
         Item.objects.create(name=str(number))
-        repeats.with_options(run_after=SECOND, key="k").schedule(number + 1)
+        repeats.using(run_after=SECOND, schedule_key="k").schedule(number + 1)
 
-    repeats.with_options(run_after=now, key="k").schedule(1)
+    repeats.using(run_after=now, schedule_key="k").schedule(1)
     for seconds in (0, 0.5, 0.5):
         travel(leader, seconds)
     assert names() == ["1", "2"]
@@ -173,9 +173,9 @@ def test_a_call_that_fails_is_kept_and_the_others_run(leader, now, declare, capl
 
     failing = declare(fails, raises=[KeyError] if how == "declared" else [])
     options = {"run_after": now}
-    add_item.with_options(**options).schedule(name="before")
-    failing.with_options(**options, key="k").schedule()
-    add_item.with_options(**options).schedule(name="after")
+    add_item.using(**options).schedule(name="before")
+    failing.using(**options, schedule_key="k").schedule()
+    add_item.using(**options).schedule(name="after")
     if how == "unknown":
         ScheduledCall.objects.filter(key="k").update(body=codec.encode_command("shop.removed", {}))
     travel(leader, 0)
@@ -238,7 +238,7 @@ def test_a_call_that_is_replaced_or_made_due_has_all_retries_again(leader, now):
 
 
 def test_an_argument_that_the_leader_lacks_is_a_transient_failure(leader, now):
-    add_item.with_options(run_after=now).schedule(name="tea")
+    add_item.using(run_after=now).schedule(name="tea")
     ScheduledCall.objects.update(body=codec.encode_command(add_item.name, {"name": "tea", "colour": "green"}))
     travel(leader, 0)
     assert count_states("default", leader.log_time) == (0, 1, 0)
@@ -250,7 +250,7 @@ def test_the_functions_own_exception_is_final_whatever_its_class(leader, now, de
         raise CommandCrashed("name", "text") if crashed else CommandNotSupported("text")
 
     for crashed in (False, True):
-        fails.with_options(run_after=now).schedule(crashed)
+        fails.using(run_after=now).schedule(crashed)
     travel(leader, 0)
     assert count_states("default", leader.log_time) == (2, 0, 0)
 
@@ -271,11 +271,11 @@ def test_the_lists_of_calls_follow_an_index(now):
 
 def test_a_failed_call_runs_again_when_it_is_made_due_or_replaced(leader, now):
     for key in "ab":
-        take.with_options(run_after=now, key=key).schedule(name="tea", quantity=1)
+        take.using(run_after=now, schedule_key=key).schedule(name="tea", quantity=1)
     travel(leader, 0)
     Item.objects.create(name="tea", stock=5)
     assert schedule_table.run_now(ScheduledCall.objects.filter(key="a"), leader.log_time) == 1
-    take.with_options(run_after=now, key="b").schedule(name="tea", quantity=2)
+    take.using(run_after=now, schedule_key="b").schedule(name="tea", quantity=2)
     travel(leader, 0)
     assert (Item.objects.get().stock, ScheduledCall.objects.count()) == (2, 0)
 
@@ -287,7 +287,7 @@ def test_the_projects_receivers_do_not_hear_of_a_calls_row(leader, now):
     pre_delete.connect(fails)
     try:
         for key in "ab":
-            add_item.with_options(run_after=now, key=key).schedule(name=key)
+            add_item.using(run_after=now, schedule_key=key).schedule(name=key)
         assert add_item.cancel("a")
         travel(leader, 0)
     finally:
@@ -301,7 +301,7 @@ def test_a_call_has_the_language_and_time_zone_of_its_scheduler(leader, now, dec
         Item.objects.create(name=f"{translation.get_language()} {timezone.get_current_timezone_name()}")
 
     with translation.override("de"), timezone.override("Asia/Tokyo"):
-        notes.with_options(run_after=now).schedule()
+        notes.using(run_after=now).schedule()
     travel(leader, 0)
     assert names() == ["de Asia/Tokyo"]
 
@@ -309,7 +309,7 @@ def test_a_call_has_the_language_and_time_zone_of_its_scheduler(leader, now, dec
 def test_the_asynchronous_methods(now):
     async def main():
         await add_item.aschedule(name="tea")
-        await add_item.with_options(key="k").aschedule(name="milk")
+        await add_item.using(schedule_key="k").aschedule(name="milk")
         return await add_item.acancel("k")
 
     assert asyncio.run(main())
@@ -317,26 +317,19 @@ def test_the_asynchronous_methods(now):
 
 
 @pytest.mark.parametrize(
-    ("options", "error", "words"),
+    ("options", "words"),
     [
-        ({"run_after": datetime.datetime(2030, 1, 1)}, InvalidArguments, "no time zone"),
-        ({"run_after": datetime.datetime.max.replace(tzinfo=datetime.UTC)}, InvalidArguments, "from 2 to 9998"),
-        ({"run_after": 60}, InvalidArguments, "a datetime or a timedelta"),
-        ({"key": ""}, InvalidArguments, "1 to 200"),
-        ({"key": 7}, InvalidArguments, "must be a str"),
-        ({"idempotency_key": "k"}, TypeError, "only the options run_after and key"),
+        ({"run_after": datetime.datetime(2030, 1, 1)}, "no time zone"),
+        ({"run_after": datetime.datetime.max.replace(tzinfo=datetime.UTC)}, "from 2 to 9998"),
+        ({"run_after": 60}, "a datetime or a timedelta"),
+        ({"schedule_key": ""}, "1 to 200"),
+        ({"schedule_key": 7}, "must be a str"),
     ],
 )
-def test_an_invalid_option_is_refused(settings, options, error, words):
+def test_an_invalid_option_is_refused(settings, options, words):
     settings.USE_TZ = True
-    with pytest.raises(error, match=words):
-        add_item.with_options(**options).schedule(name="tea")
-
-
-@pytest.mark.parametrize("options", [{"run_after": SECOND}, {"key": "k"}])
-def test_propose_refuses_the_options_of_a_scheduled_call(options):
-    with pytest.raises(TypeError, match=r"Call schedule\(\)"):
-        add_item.with_options(**options).propose(name="tea")
+    with pytest.raises(InvalidArguments, match=words):
+        add_item.using(**options).schedule(name="tea")
 
 
 def test_a_transaction_on_another_database_is_refused(now, monkeypatch):

@@ -312,7 +312,7 @@ def test_outcome_restores_a_result_without_being_told_the_command(node, register
     echo, _ = echo_of(Line)
     node.lose_answer = lambda payloads: len(node.proposed) > 1  # the first entry opens the session
     with pytest.raises(raftlog.OutcomeUnknown) as unknown:
-        register(echo).with_options(timeout=0.2).propose(LINE)
+        register(echo).using(timeout=0.2).propose(LINE)
     assert raftlog.outcome(unknown.value.proposal_id, timeout=10) == LINE
 
 

@@ -34,8 +34,8 @@ def node_of(cluster, name):
 def test_an_earlier_call_from_a_follower_wakes_the_scheduler_and_a_waiting_one_costs_nothing(raft_cluster, monkeypatch):
     cluster = raft_cluster(nodes=3)
     with cluster.on(cluster.followers()[0]):
-        add_item.with_options(run_after=LATER).schedule(name="later")
-        add_item.with_options(run_after=SOON).schedule(name="soon")
+        add_item.using(run_after=LATER).schedule(name="later")
+        add_item.using(run_after=SOON).schedule(name="soon")
         wait_until(Item.objects.filter(name="soon").exists)
     index = cluster.wait_applied()
     leader = node_of(cluster, cluster.leader())
@@ -49,7 +49,7 @@ def test_an_earlier_call_from_a_follower_wakes_the_scheduler_and_a_waiting_one_c
 
 def test_a_single_voter_runs_the_calls_that_are_due_by_its_corrected_clock(raft_cluster):
     raft_cluster(nodes=1)
-    add_item.with_options(run_after=LATER).schedule(name="later")
+    add_item.using(run_after=LATER).schedule(name="later")
     with time_machine.travel(LATER):
         wait_until(Item.objects.exists)
 
@@ -62,7 +62,7 @@ def test_a_host_that_has_heard_from_no_leader_does_not_use_its_own_clock(raft_cl
     with cluster.on("a"):
         monkeypatch.setattr(log_for("default").of_this_thread, "timeout", 0.1)
         with pytest.raises(TransactionNotProposed, match="the cluster's time"):
-            add_item.with_options(run_after=SOON).schedule(name="soon")
+            add_item.using(run_after=SOON).schedule(name="soon")
 
 
 def test_a_new_leader_runs_each_call_once(raft_cluster):
@@ -70,7 +70,7 @@ def test_a_new_leader_runs_each_call_once(raft_cluster):
     Item.objects.create(name="tea", stock=100)
     with transaction.atomic():
         for number in range(60):
-            take.with_options(run_after=SOON * number / 30).schedule(name="tea", quantity=1)
+            take.using(run_after=SOON * number / 30).schedule(name="tea", quantity=1)
     wait_until(lambda: Item.objects.get().stock < 100)
     killed = cluster.kill_leader()
     wait_until(lambda: not ScheduledCall.objects.exists())
@@ -84,7 +84,7 @@ def test_overdue_calls_run_in_order_and_take_turns_with_a_caller(raft_cluster):
     count = 10 * scheduler.MAX_QUEUED
     with transaction.atomic():
         for number in range(count):
-            add_item.with_options(run_after=-SOON * number - LATER * number).schedule(name=str(number))
+            add_item.using(run_after=-SOON * number - LATER * number).schedule(name=str(number))
     add_item.propose(name="caller")
     wait_until(lambda: not ScheduledCall.objects.exists())
     names = list(Item.objects.order_by("pk").values_list("name", flat=True))
@@ -97,7 +97,7 @@ def test_the_leader_reports_failed_calls_until_they_are_cancelled(raft_cluster):
     cluster = raft_cluster(nodes=1)
     leader = node_of(cluster, "a")
     with raftlog.actor(7):
-        take.with_options(key="k").schedule(name="missing", quantity=1)
+        take.using(schedule_key="k").schedule(name="missing", quantity=1)
     wait_until(lambda: "1 scheduled call has failed" in str(leader.status().warnings))
     assert leader.counts()["failed_scheduled_calls"] == 1
     assert take.cancel("k")

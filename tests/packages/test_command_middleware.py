@@ -130,7 +130,7 @@ def notes():
 def schedule_for_both():
     with transaction.atomic():
         for name in ("north", "south"):
-            within(name, add.with_options(key="k").schedule, f"later {name}")
+            within(name, add.using(schedule_key="k").schedule, f"later {name}")
 
 def locked():
     with raftlog.lock("report"):
@@ -149,8 +149,8 @@ def test_each_tenant_has_its_own_rows_and_keys(tmp_path, limits_set_calls):
     settings = f"{TENANT_SETTINGS}TENANT_LIMIT_SET_CALLS = {limits_set_calls}\n"
     with site(tmp_path, "django-tenants==4.0.1", ["Tenants"], settings, files) as run:
         for name in ("north", "south", "north"):
-            assert run(f"within({name!r}, add.with_options(idempotency_key='k').propose, 'keyed')") == name
-        assert run("switch.with_options(idempotency_key='k').propose(False)") is None
+            assert run(f"within({name!r}, add.using(idempotency_key='k').propose, 'keyed')") == name
+        assert run("switch.using(idempotency_key='k').propose(False)") is None
         assert run("schema.propose()") == "public"
         assert run("switch.propose(True)") == "LookupError: refused"
         assert run("within('south', locked)") == "south"

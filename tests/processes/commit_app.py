@@ -26,7 +26,7 @@ def respond(statements):
 
     try:
         if statements[0] == "OUTCOME":
-            outcome(statements[1], 60)
+            outcome(statements[1], timeout=60)
             return {"rows": None}
         return {"rows": [execute(sql) for sql in statements][-1]}
     except Exception as error:  # noqa: BLE001

@@ -23,7 +23,7 @@ def outcome(argument):
     import raftlog
 
     proposal_id, timeout = argument
-    return raftlog.outcome(proposal_id, timeout)
+    return raftlog.outcome(proposal_id, timeout=timeout)
 
 
 def exists(name):

@@ -96,7 +96,7 @@ def test_a_delay_counts_from_the_time_of_the_cluster_on_a_host_that_restarts_wit
     began = time.time()
     host.shell(
         "import datetime; from tests.processes.frail.commands import what_time; "
-        "what_time.with_options(run_after=datetime.timedelta(days=1), key='k').schedule()"
+        "what_time.using(run_after=datetime.timedelta(days=1), schedule_key='k').schedule()"
     )
     [(run_after,)] = host.query("SELECT run_after FROM raftlog_scheduledcall")
     assert began - 1 < run_after / 1e6 - 24 * HOUR < time.time() + 1

@@ -252,7 +252,7 @@ def test_a_call_that_stays_blocked_fails_before_its_deadline_and_names_the_block
         pytest.skip("a group has the only write lock")
     [[pid]] = holder.run("atomic.__enter__() or run('LOCK errand') or run('SELECT pg_backend_pid()')")
     try:
-        answer = caller.run("lock_errands.with_options(timeout=4).propose()")
+        answer = caller.run("lock_errands.using(timeout=4).propose()")
         assert answer["error"] == "CommandBlocked"  # although each wait is longer than the time limit
         assert f"database process {pid}" in answer["text"]
         assert f"blocked by database process {pid}" in cluster.leader.manage("raft", "status", "--json")

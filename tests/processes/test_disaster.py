@@ -19,7 +19,7 @@ pytestmark = pytest.mark.processes
 TIMEOUT = 120
 DELETE = "from benchmarks.site.models import Row; Row.objects.all().delete()"
 WRITE_ROW = "from datetime import timedelta; from benchmarks.site.commands import write_row; write_row"
-SCHEDULE = f"{WRITE_ROW}.with_options(run_after=timedelta(days=1), key='k').schedule(value='scheduled')"
+SCHEDULE = f"{WRITE_ROW}.using(run_after=timedelta(days=1), schedule_key='k').schedule(value='scheduled')"
 CANCEL = f"{WRITE_ROW}.cancel('k')"
 MAKE_DUE = "from raftlog.models import ScheduledCall; assert ScheduledCall.objects.update(run_after=1) == 1"
 CREATE = "Row.objects.create(id=1, value='stock')"

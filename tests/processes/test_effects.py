@@ -149,7 +149,7 @@ def test_a_call_that_fails_leaves_no_task(cluster):
 def test_the_mail_is_sent_once_if_the_leader_dies_around_the_commit(cluster, moment):
     leader, (caller, other) = cluster.leader, cluster.followers
     order_fault(cluster, f"kill-{moment}-commit", leader.pid)
-    caller.shell(BUY + f"buy.with_options(timeout=60).propose({moment!r})")
+    caller.shell(BUY + f"buy.using(timeout=60).propose({moment!r})")
     wait_until(lambda: not leader.is_running, "the fault has killed the leader")
     leader.kill()
     assert tasks_of(cluster, moment) == ["READY"]

@@ -84,7 +84,7 @@ def test_a_failure_reaches_the_caller_and_changes_nothing(hosts, call, error):
 
 
 def test_an_idempotency_key_runs_a_command_once(hosts):
-    call = "add.with_options(idempotency_key='once').propose(name='keyed')"
+    call = "add.using(idempotency_key='once').propose(name='keyed')"
     for host in hosts:
         host.application.send(call)
     keys = [host.application.answer() for host in hosts] + [hosts[1].application.run(call)]
@@ -143,7 +143,7 @@ def test_a_running_command_survives_the_loss_of_the_primary(shared, hosts):
     blocked = "SELECT FROM pg_locks WHERE pg_backend_pid() = ANY(pg_blocking_pids(pid))"
     with primary.raw.transaction():
         primary.raw.execute("SELECT FROM counter FOR UPDATE")
-        caller.application.send(COUNT.replace(".propose", f".with_options(timeout={TIMEOUT}).propose"))
+        caller.application.send(COUNT.replace(".propose", f".using(timeout={TIMEOUT}).propose"))
         wait_until(
             lambda: primary.raw.execute(blocked).rowcount,
             "the command waits for the row",

@@ -91,7 +91,7 @@ def test_a_drill_runs_no_scheduled_call_and_writes_no_backup(cluster, tmp_path):
     production.start()
     cluster.wait_for_leader(TIMEOUT)
     production.manage("migrate", "--run-syncdb")
-    rows(production, "write_row.with_options(run_after=timedelta(days=1)).schedule(value='reminder')")
+    rows(production, "write_row.using(run_after=timedelta(days=1)).schedule(value='reminder')")
     made = json.loads(production.manage("raft", "backup", "--storage", "backups", "--json"))
 
     *_, status = follow("drill", cluster, on="b")

@@ -29,7 +29,7 @@ def note() -> None:
 SCHEDULE = """
 from datetime import timedelta
 from notes.commands import note
-note.with_options(run_after=timedelta(seconds=1)).schedule()
+note.using(run_after=timedelta(seconds=1)).schedule()
 """
 
 

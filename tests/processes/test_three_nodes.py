@@ -115,7 +115,7 @@ def test_without_a_majority_a_proposal_ends_in_time_and_says_so_and_continues_af
     cluster.kill([node.node_id for node in lost])
     code = """
 try:
-    open_account.with_options(timeout=2).propose(name='eve')
+    open_account.using(timeout=2).propose(name='eve')
 except ProposalError as error:
     print(type(error).__name__, error)
 """

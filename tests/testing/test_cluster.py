@@ -68,7 +68,7 @@ def test_a_minority_commits_nothing_and_catches_up_after_the_partition(raft_clus
         add_item.propose(name="milk")
     with cluster.on(leader):
         with pytest.raises((raftlog.OutcomeUnknown, raftlog.NotProposed)):
-            add_item.with_options(timeout=0.5).propose(name="salt")
+            add_item.using(timeout=0.5).propose(name="salt")
         with raftlog.max_staleness(math.inf):
             assert names() == ["tea"]
         with pytest.raises(raftlog.ReadNotConfirmed), raftlog.linearizable(timeout=0.3):

@@ -263,8 +263,8 @@ def test_an_unknown_outcome_may_be_asked_for_and_repeated(inline):
     assert not Item.objects.exists()
     with pytest.raises(raftlog.OutcomeUnknown):
         raftlog.outcome(lost.value.proposal_id)
-    key = add_item.with_options(proposal_id=lost.value.proposal_id).propose(name="tea")
-    assert add_item.with_options(proposal_id=lost.value.proposal_id).propose(name="tea") == key
+    key = add_item.using(proposal_id=lost.value.proposal_id).propose(name="tea")
+    assert add_item.using(proposal_id=lost.value.proposal_id).propose(name="tea") == key
     assert Item.objects.count() == len(inline.entries) == 1
 
     inline.fail_next(raftlog.OutcomeUnknown, applied=True)
@@ -411,7 +411,7 @@ def test_travel_runs_each_scheduled_call_at_its_own_time(vendor, replicated_sqli
     def tick(context, left: int) -> datetime.datetime:
         if not left:
             raise OutOfStock
-        ticks.with_options(run_after=datetime.timedelta(seconds=10)).schedule(left - 1)
+        ticks.using(run_after=datetime.timedelta(seconds=10)).schedule(left - 1)
         assert timezone.now() == context.now
         return context.now
 
@@ -421,7 +421,7 @@ def test_travel_runs_each_scheduled_call_at_its_own_time(vendor, replicated_sqli
             editor.create_model(ScheduledCall)
         with inline_in_a_test() as inline:
             start = inline.now
-            ticks.with_options(run_after=datetime.timedelta(seconds=5)).schedule(2)
+            ticks.using(run_after=datetime.timedelta(seconds=5)).schedule(2)
             inline.travel(4.9)
             assert inline.entries == []
             assert inline.travel(datetime.timedelta(seconds=95.1)) == start + datetime.timedelta(seconds=100)

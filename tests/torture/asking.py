@@ -300,7 +300,7 @@ class PublicAsker:
             node = self._nodes.pin()
             attempts += 1
             timeout = attempt_timeout(self._rng, self._work.attempt_timeout, left)
-            bound = command.with_options(timeout=timeout, proposal_id=proposal_id)
+            bound = command.using(timeout=timeout, proposal_id=proposal_id)
             try:
                 output = bound.propose(**arguments)
             except NotProposed:

@@ -57,7 +57,7 @@ def answered(path: Path) -> dict[str, str]:
 def run_command(job: str, key: str) -> int:
     from tests.torture.torture_site.commands import count_job
 
-    number: int = count_job.with_options(idempotency_key=key or None).propose(job=job)
+    number: int = count_job.using(idempotency_key=key or None).propose(job=job)
     return number
 
 

@@ -41,7 +41,7 @@ def _attempt(way: str, reference: str) -> int:
             clock.sleep(random.uniform(0, 3))
             editor.execute("ALTER TABLE torture_done DROP COLUMN extra")
     else:
-        take_number.with_options(run_after=datetime.timedelta(seconds=random.random())).schedule(reference)
+        take_number.using(run_after=datetime.timedelta(seconds=random.random())).schedule(reference)
     return 0
 
 

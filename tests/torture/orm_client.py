@@ -201,7 +201,7 @@ class Worker:
         import raftlog
 
         try:
-            raftlog.outcome(proposal_id, ASK_TIMEOUT)
+            raftlog.outcome(proposal_id, timeout=ASK_TIMEOUT)
         except (raftlog.OutcomeUnknown, raftlog.exceptions.SessionExpired):
             return records.UNANSWERED, None
         except raftlog.TransactionConflict:

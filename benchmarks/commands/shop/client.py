@@ -100,7 +100,7 @@ def schedule_for_next_year(count):
 
     from benchmarks.commands.shop.commands import buy
 
-    buy.with_options(run_after=datetime.timedelta(days=365)).schedule(item_id=1, quantity=1)
+    buy.using(run_after=datetime.timedelta(days=365)).schedule(item_id=1, quantity=1)
     with connection.cursor() as cursor:
         for first in range(1, count, COPIED_AT_ONCE):
             cursor.execute(COPY_CALL, [first, min(first + COPIED_AT_ONCE, count) - 1])
@@ -115,7 +115,7 @@ def delays_of_scheduled_calls(count):
     times = []
     for _ in range(count):
         times.append(datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=random.uniform(0.03, 1)))
-        buy.with_options(run_after=times[-1]).schedule(item_id=1, quantity=1)
+        buy.using(run_after=times[-1]).schedule(item_id=1, quantity=1)
         time.sleep(0.05)
     time.sleep(2)
     began = Order.objects.filter(pk__gt=last).order_by("pk").values_list("placed_at", flat=True)

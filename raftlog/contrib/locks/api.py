@@ -107,7 +107,7 @@ async def _acquire(steps: Steps, wanted: Wanted) -> Lease:
         attempt.note_claims(await steps.call(claims_of, wanted.name))
         while lease is None:
             sent_at = clock.monotonic()
-            acquire = commands.acquire.with_options(timeout=attempt.timeout())
+            acquire = commands.acquire.using(timeout=attempt.timeout())
             try:
                 lease = attempt.answered(await steps.propose(acquire, **attempt.arguments()), sent_at)
             except RETRYABLE as error:
@@ -128,7 +128,7 @@ async def _acquire(steps: Steps, wanted: Wanted) -> Lease:
 async def _release(steps: Steps, lease: Lease) -> None:
     renewer.forget(lease)
     try:
-        await steps.propose(commands.release.with_options(timeout=RELEASE_TIMEOUT), owners=[lease.owner])
+        await steps.propose(commands.release.using(timeout=RELEASE_TIMEOUT), owners=[lease.owner])
     except RaftlogError:
         renewer.release_later(lease.owner, lease.ttl)
     except asyncio.CancelledError:

@@ -163,7 +163,7 @@ class Renewer:
         """
         sent_at = clock.monotonic()
         try:
-            return command.with_options(timeout=max(timeout, SHORTEST_WAIT)).propose(**arguments)
+            return command.using(timeout=max(timeout, SHORTEST_WAIT)).propose(**arguments)
         except RaftlogError as error:
             logger.info("%s failed and will be retried: %s", command.name, error)
             with self._changed:

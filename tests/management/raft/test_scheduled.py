@@ -16,7 +16,7 @@ pytestmark = pytest.mark.django_db
 
 
 def store_failed(key):
-    take.with_options(key=key, run_after=-datetime.timedelta(days=1)).schedule(name="tea", quantity=1)
+    take.using(schedule_key=key, run_after=-datetime.timedelta(days=1)).schedule(name="tea", quantity=1)
     [call] = schedule_table.due_calls("default", clock.wall_microseconds(), 1)
     schedule_table.record_failure(
         "default", call, failures.encode_failure(KeyError("as told")), clock.wall_microseconds()
@@ -28,7 +28,7 @@ def store_failed(key):
 def failed():
     """Store a call in each state, with that state as its key. Returns the ID of the failed one."""
     for key, hours in [("waiting", 2), ("retrying", 1), ("overdue", -1)]:
-        add_item.with_options(run_after=datetime.timedelta(hours=hours), key=key).schedule(name="tea")
+        add_item.using(run_after=datetime.timedelta(hours=hours), schedule_key=key).schedule(name="tea")
     ScheduledCall.objects.filter(key="retrying").update(failed_attempts=1)
     return store_failed("failed")
 

@@ -182,7 +182,7 @@ def test_a_skipped_call_and_a_repeated_idempotency_key_are_reported_once(leader,
     assert decode_outline(leader.worker.entries[-1]).group.calls[0].status == SKIPPED
     for user in (1, 2):
         with raftlog.actor(user):
-            add_item.with_options(idempotency_key="k").propose(name="bolt")
+            add_item.using(idempotency_key="k").propose(name="bolt")
     assert names() == ["nail", "screw", "bolt"]
 
 

@@ -36,7 +36,7 @@ def waiting_for_hooks(command, count, **arguments):
     """Make `count` calls at once, which wait for their hooks for as long as those take. Return the results."""
 
     async def propose_all():
-        bound = command.with_options(timeout=300)  # a slow machine would otherwise refuse some as overload
+        bound = command.using(timeout=300)  # a slow machine would otherwise refuse some as overload
         return await asyncio.gather(*(bound.apropose(**arguments) for _ in range(count)))
 
     with mock.patch("raftlog.client.propose.HOOKS_TIMEOUT", 3600):

@@ -131,7 +131,7 @@ def ring(context: CommandContext, reference: str, due: datetime.datetime) -> Non
 @command
 def set_alarms(times: dict[str, datetime.datetime]) -> None:
     for reference, due in times.items():
-        ring.with_options(run_after=due, key=reference).schedule(reference, due)
+        ring.using(run_after=due, schedule_key=reference).schedule(reference, due)
 
 
 @command

@@ -44,10 +44,10 @@ def answer(kind: str, reference: str, **write: Any) -> str:
                 if kind == "payment":
                     pay(reference=reference, **write)
                 else:
-                    transfer.with_options(idempotency_key=reference).propose(reference=reference, **write)
+                    transfer.using(idempotency_key=reference).propose(reference=reference, **write)
             except OutcomeUnknown as unknown:
                 note = " after a lookup"
-                outcome(unknown.proposal_id, LOOKUP_TIMEOUT)
+                outcome(unknown.proposal_id, timeout=LOOKUP_TIMEOUT)
         except NotEnoughMoney:
             return f"refused{note}"
         except (OperationalError, ProposalError):

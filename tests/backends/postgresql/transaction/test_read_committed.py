@@ -76,12 +76,12 @@ def test_a_group_waits_for_that_of_the_previous_worker(leader, declare):
 @pytest.mark.parametrize("is_replaced", [False, True])
 def test_a_scheduled_call_that_is_being_cancelled_or_replaced_does_not_run(leader, is_replaced):
     create_table(ScheduledCall)
-    commands.add_item.with_options(run_after=EPOCH, key="k").schedule(name="old")
+    commands.add_item.using(run_after=EPOCH, schedule_key="k").schedule(name="old")
     (call,) = schedule_table.due_calls("default", leader.log_time, 1)
 
     def rival():
         if is_replaced:
-            commands.add_item.with_options(run_after=datetime.timedelta(days=1), key="k").schedule(name="new")
+            commands.add_item.using(run_after=datetime.timedelta(days=1), schedule_key="k").schedule(name="new")
         else:
             assert commands.add_item.cancel("k")
 
