@@ -72,7 +72,7 @@ class Election:
                 return self._lease
             self.resign()
             try:
-                self._lease = api.take(acquire.Wanted(lock_name(self.name), self.ttl, wait=0))
+                self._lease = api.take(acquire.Wanted(lock_name(self.name), self.ttl, timeout=0))
             except LockNotAcquired:
                 return None
             except (NotProposed, OutcomeUnknown) as error:

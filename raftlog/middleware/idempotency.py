@@ -71,7 +71,7 @@ class IdempotencyMiddleware(Middleware):
         methods: The HTTP methods to handle.
         recorded_headers: The response headers to record. Cookies are never recorded.
         max_body_bytes: For a larger or streaming response, only the status and headers are recorded.
-        wait: Seconds that a request waits while this process handles another with the same key, before getting 409.
+        timeout: Seconds that a request waits while this process handles another with the same key, before getting 409.
     """
 
     header: str = "Idempotency-Key"
@@ -88,7 +88,7 @@ class IdempotencyMiddleware(Middleware):
         "Vary",
     )
     max_body_bytes: int = 64 * 1024
-    wait: float = 5.0
+    timeout: float = 5.0
 
     def handle(self, request: HttpRequest) -> HttpResponse:
         if not self._has_key(request):
@@ -128,7 +128,7 @@ class IdempotencyMiddleware(Middleware):
         except InvalidArguments as error:
             return problem(400, f"The header {self.header} is not a valid idempotency key", str(error))
         fingerprint = request_fingerprint(request)
-        with _running.alone(name.within(key_namespace()), self.wait) as is_alone:
+        with _running.alone(name.within(key_namespace()), self.timeout) as is_alone:
             if not is_alone:
                 return problem(409, "A request with this idempotency key is being processed", "Try again.", retry=True)
             return (yield from self._answer(request, name, fingerprint))

@@ -23,7 +23,7 @@ def standing(lock_node):
 
 def another_leads(name="leader"):
     """Take the leader's lock, as another process would."""
-    return api.take(attempt.Wanted(f"leader:{name}", ttl=2, wait=0))
+    return api.take(attempt.Wanted(f"leader:{name}", ttl=2, timeout=0))
 
 
 def test_the_first_process_that_calls_leads_and_continues_leading(standing):

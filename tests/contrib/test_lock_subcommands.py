@@ -65,10 +65,10 @@ def test_options_after_the_dashes_belong_to_the_command(lock_node):
 
 def test_a_lock_that_is_not_free_gives_exit_code_75_and_runs_no_command(lock_node, tmp_path):
     held = api.take(attempt.Wanted("x", label="somebody"))
-    code, _, errors = raft("lock", "x", "--wait", "0.1", "--", "touch", str(tmp_path / "ran"))
+    code, _, errors = raft("lock", "x", "--timeout", "0.1", "--", "touch", str(tmp_path / "ran"))
     assert code == 75
     assert "held by somebody" in errors
-    assert raft("lock", "x", "--wait", "0", "--", "touch", str(tmp_path / "ran"))[0] == 75
+    assert raft("lock", "x", "--timeout", "0", "--", "touch", str(tmp_path / "ran"))[0] == 75
     assert not (tmp_path / "ran").exists()
     api.release(held)
 

@@ -45,7 +45,7 @@ class Contender(threading.Thread):
 
     def __init__(self, name="x", **options):
         super().__init__()
-        self.options = {"name": name, "ttl": 30, "wait": 60} | options
+        self.options = {"name": name, "ttl": 30, "timeout": 60} | options
         self.entered, self.may_leave = threading.Event(), threading.Event()
         self.lease = self.error = None
         self.start()
@@ -160,9 +160,9 @@ def test_a_waiter_proposes_nothing_while_it_waits(lock_node, monkeypatch):
 def test_the_error_after_a_wait_names_the_holder(lock_node):
     first = Contender(label="shop-1: nightly").enters()
     with pytest.raises(locks.LockNotAcquired, match=r"'x' could not be acquired within 0.2 s, held by shop-1: nightly"):
-        hold(wait=0.2)
+        hold(timeout=0.2)
     with pytest.raises(locks.LockNotAcquired, match="within 0 s"):
-        hold(wait=0)
+        hold(timeout=0)
     wait_until(lambda: not waiting())
     first.leaves()
 
@@ -243,7 +243,7 @@ def test_a_request_whose_answer_was_lost_gets_the_same_token_again(lock_node, mo
     lock_node.lose_answer = lambda payloads: (
         b"raftlog_locks.acquire" in payloads[0] and not struck and not struck.append(1)
     )
-    with raftlog.lock("x", ttl=2, wait=30) as lease:
+    with raftlog.lock("x", ttl=2, timeout=30) as lease:
         assert struck
         lease.check()
         assert HELD.get().token == lease.token
@@ -274,13 +274,13 @@ def test_a_request_with_an_idempotency_key_may_take_locks(lock_node):
 def test_a_lock_without_a_node_fails_when_its_wait_is_over(lock_node):
     lock_node.unavailable = True
     with pytest.raises(locks.LockNotAcquired, match=r"within 0\.3 s: the node is not there"):
-        hold(wait=0.3)
+        hold(timeout=0.3)
     with pytest.raises(NodeUnavailable):
-        hold(wait=0)
+        hold(timeout=0)
     lock_node.unavailable = False
     refusals = ["NoLeader", "Overloaded", ""]
     lock_node.refuse = lambda payloads: refusals.pop(0) if refusals else ""
-    with raftlog.lock("x", wait=5):
+    with raftlog.lock("x", timeout=5):
         assert refusals == []
 
 
@@ -294,19 +294,19 @@ def test_a_lock_is_requested_again_after_a_fault_of_the_worker(lock_node, monkey
         return original(*arguments, **options)
 
     monkeypatch.setattr(proposing, "propose", propose)
-    with raftlog.lock("x", wait=30):
+    with raftlog.lock("x", timeout=30):
         assert (errors, HELD.count()) == ([], 1)
 
 
 def test_an_error_that_waiting_cannot_fix_is_raised_at_once(lock_node):
     lock_node.refuse = lambda payloads: "NodeDiverged"
     with pytest.raises(NodeDiverged):
-        hold(wait=5)
+        hold(timeout=5)
 
 
 def test_a_thread_that_asks_twice_for_a_lock_gets_an_error(lock_node):
     with raftlog.lock("x"), raftlog.lock("y"), pytest.raises(locks.LockError, match=r"already holds .* 'x'"):
-        hold(wait=5)
+        hold(timeout=5)
 
 
 def test_a_lock_inside_a_transaction_is_refused(lock_node):
@@ -321,7 +321,7 @@ def test_a_lock_inside_a_transaction_is_refused(lock_node):
         ({"name": ""}, "use 1 to 200 characters"),
         ({"name": "x" * 201}, "use 1 to 200 characters"),
         ({"name": "x", "ttl": 0.5}, r"ttl of the lock 'x' is 0.5 s; use 1 to 2592000"),
-        ({"name": "x", "wait": -1}, r"use None \(forever\), 0 \(do not wait\)"),
+        ({"name": "x", "timeout": -1}, r"use None \(forever\), 0 \(do not wait\)"),
     ],
 )
 def test_errors_name_the_wrong_argument_its_value_and_the_limit(lock_node, options, says):
@@ -334,9 +334,9 @@ def test_errors_name_the_wrong_argument_its_value_and_the_limit(lock_node, optio
 def test_a_semaphore_lets_in_as_many_as_its_limit(lock_node):
     with raftlog.semaphore("s", 2) as one:
         assert len(tables.claims_of("s")) == 1
-        second = api.take(attempt.Wanted("s", limit=2, wait=1))
+        second = api.take(attempt.Wanted("s", limit=2, timeout=1))
         with pytest.raises(locks.LockNotAcquired):
-            api.take(attempt.Wanted("s", limit=2, wait=0))
+            api.take(attempt.Wanted("s", limit=2, timeout=0))
         api.release(second)
         assert second.token > one.token
 

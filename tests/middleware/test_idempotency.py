@@ -425,13 +425,13 @@ def test_a_refusal_after_the_commit_does_not_say_that_nothing_was_changed():
 
 
 def test_a_request_whose_key_is_in_use_waits_and_then_gets_409(monkeypatch):
-    monkeypatch.setattr(IdempotencyMiddleware, "wait", 0.05)
+    monkeypatch.setattr(IdempotencyMiddleware, "timeout", 0.05)
     name = IdempotencyName("user 1", "k")
     with module._running.alone(name, 0):
         response = post(user=1)
         assert (response.status_code, response["Retry-After"]) == (409, "1")
         assert post(key="other", user=1).status_code == 200
-    monkeypatch.setattr(IdempotencyMiddleware, "wait", 10)
+    monkeypatch.setattr(IdempotencyMiddleware, "timeout", 10)
     entered = threading.Event()
 
     def hold():

@@ -111,7 +111,7 @@ def test_a_command_waits_for_a_row_lock_and_sees_the_commit(hosts):
 
 def test_a_lock_excludes_other_hosts(hosts):
     _, holder, other = (host.application for host in hosts)
-    take = "(held := raftlog.lock('report', wait=0)).__enter__().token"
+    take = "(held := raftlog.lock('report', timeout=0)).__enter__().token"
     first = holder.run(take)
     assert other.run(take)["error"] == "LockNotAcquired"
     assert not holder.run("held.__exit__(None, None, None)")

@@ -81,7 +81,7 @@ class Contender:
 
         self.say("A")
         try:
-            with raftlog.lock("contended", ttl=TTL, wait=self.rng.choice(WAITS)) as lease:
+            with raftlog.lock("contended", ttl=TTL, timeout=self.rng.choice(WAITS)) as lease:
                 self.say("E", lease.token)
                 self.holder.write_text(self.work.name)
                 note_acknowledged(self.work.directory)

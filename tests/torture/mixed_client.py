@@ -32,7 +32,7 @@ def _attempt(way: str, reference: str) -> int:
     if way == "transaction":
         return raftlog.retry_on_conflict(take_number)(reference)
     if way == "lock":
-        with raftlog.lock("numbers", ttl=5, wait=1) as lease, transaction.atomic():
+        with raftlog.lock("numbers", ttl=5, timeout=1) as lease, transaction.atomic():
             lease.guard("numbers")
             return take_number(reference)
     if way == "migration":

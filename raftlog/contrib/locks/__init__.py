@@ -17,19 +17,19 @@ __all__ = ["Lease", "LockError", "LockLost", "LockNotAcquired", "StaleToken", "g
 
 def lock(
     name: str,
-    ttl: float = 30.0,
-    wait: float | None = None,
     *,
+    ttl: float = 30.0,
+    timeout: float | None = None,
     on_lost: Callable[[Lease], object] | None = None,
     label: str = "",
 ) -> Holding:
-    """Hold a cluster-wide lock for the duration of a block: `with raftlog.lock("report", wait=10) as lease:`.
+    """Hold a cluster-wide lock for the duration of a block: `with raftlog.lock("report", timeout=10) as lease:`.
 
     Args:
         name: 1 to 200 characters.
         ttl: Seconds until the lock is freed if its holder dies, at least 1. The lock is renewed every third of that
             time.
-        wait: Seconds to wait for the lock, first come, first served. None waits forever and 0 does not wait.
+        timeout: Seconds to wait for the lock, first come, first served. None waits forever and 0 does not wait.
         on_lost: Called with the lease, in the renewer thread, if the lock is lost during the block.
         label: Identifies the holder in `manage.py raft locks`. Defaults to the host, program and process ID.
 
@@ -40,20 +40,20 @@ def lock(
         LockNotAcquired: The lock did not become free in time.
         LockLost: The lock was lost. Raised at the end of the block, unless the block raised something else.
         LockError: This thread or task already holds the lock. Locks are not reentrant.
-        ProposalError: The request failed. Temporary failures are raised only with `wait=0`, and otherwise retried.
+        ProposalError: The request failed. Temporary failures are raised only with `timeout=0`, and otherwise retried.
         InsideTransaction: Used inside `atomic()` or inside a command.
         ImproperlyConfigured: `raftlog.contrib.locks` is not in `INSTALLED_APPS`.
         ValueError: An argument is out of range.
     """
-    return semaphore(name, 1, ttl, wait, on_lost=on_lost, label=label)
+    return semaphore(name, 1, ttl=ttl, timeout=timeout, on_lost=on_lost, label=label)
 
 
 def semaphore(
     name: str,
     limit: int,
-    ttl: float = 30.0,
-    wait: float | None = None,
     *,
+    ttl: float = 30.0,
+    timeout: float | None = None,
     on_lost: Callable[[Lease], object] | None = None,
     label: str = "",
 ) -> Holding:
@@ -63,4 +63,4 @@ def semaphore(
     from raftlog.contrib.locks.acquire import Wanted
     from raftlog.contrib.locks.api import Holding
 
-    return Holding(Wanted(name, ttl, wait, limit, on_lost, label))
+    return Holding(Wanted(name, ttl, timeout, limit, on_lost, label))

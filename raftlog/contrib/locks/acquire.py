@@ -45,7 +45,7 @@ SLOWEST: Final = 6
 QUICKEST_POLL: Final = 0.004
 SLOWING: Final = 0.2
 SHORTEST_ASK: Final = 0.2  # seconds between speculative proposals
-SHORTEST_WAIT: Final = 0.5  # minimum seconds to wait for an answer, even if `wait` is about to expire
+SHORTEST_WAIT: Final = 0.5  # minimum seconds to wait for an answer, even if `timeout` is about to expire
 MIN_TTL, MAX_TTL = 1.0, 30 * 86_400.0  # seconds
 MAX_LIMIT: Final = 10_000
 MAX_SIGHTINGS: Final = 10_000
@@ -62,7 +62,7 @@ class Wanted:
 
     name: str
     ttl: float = 30.0
-    wait: float | None = None
+    timeout: float | None = None
     limit: int = 1
     on_lost: Callable[[Lease], Any] | None = None
     label: str = ""
@@ -72,9 +72,9 @@ class Wanted:
             raise ValueError(f"the name of a lock is {self.name!r}; use 1 to {NAME_LENGTH} characters without NUL")
         if not MIN_TTL <= self.ttl <= MAX_TTL:
             raise ValueError(f"ttl of the lock {self.name!r} is {self.ttl!r} s; use {MIN_TTL:g} to {MAX_TTL:.0f}")
-        if self.wait is not None and not 0 <= self.wait <= MAX_TTL:
+        if self.timeout is not None and not 0 <= self.timeout <= MAX_TTL:
             raise ValueError(
-                f"wait of the lock {self.name!r} is {self.wait!r}; use None (forever), 0 (do not wait), or up to "
+                f"timeout of the lock {self.name!r} is {self.timeout!r}; use None (forever), 0 (do not wait), or up to "
                 f"{MAX_TTL:.0f} s"
             )
         if not isinstance(self.limit, int) or not 1 <= self.limit <= MAX_LIMIT:
@@ -108,9 +108,9 @@ class Attempt:
         self.wanted = wanted
         self.owner = uuid.uuid4().hex  # identifies this attempt in the log
         now = clock.monotonic()
-        self._deadline = None if wanted.wait is None else now + wanted.wait
-        # Whether the attempt joins the queue, which it does unless wait=0.
-        self._queues = wanted.wait is None or wanted.wait > 0
+        self._deadline = None if wanted.timeout is None else now + wanted.timeout
+        # Whether the attempt joins the queue, which it does unless timeout=0.
+        self._queues = wanted.timeout is None or wanted.timeout > 0
         self._ask_at = now  # when to ask again regardless of what the rows show
         self._asked_at = now  # when the last request ended, or the attempt started
         self._answer: dict[str, int] | None = None  # the last result of `acquire`, if any
@@ -155,7 +155,7 @@ class Attempt:
         return longest
 
     def answered(self, answer: dict[str, int], sent_at: float) -> Lease | None:
-        """Return the lease if the lock is now held. Raises LockNotAcquired if `wait` has expired."""
+        """Return the lease if the lock is now held. Raises LockNotAcquired if `timeout` has expired."""
         self._asked_at = clock.monotonic()
         self._answer, self._failure = answer, None
         if answer["token"]:
@@ -195,7 +195,7 @@ class Attempt:
         )
 
     def failed(self, error: Exception) -> None:
-        """Handle a failed request. Raises `error` if `wait` is 0, and LockNotAcquired if `wait` has expired."""
+        """Handle a failed request. Raises `error` if `timeout` is 0, and LockNotAcquired if `timeout` has expired."""
         self._asked_at = clock.monotonic()
         self._ask_at = self._asked_at + SHORTEST_ASK
         if not self._queues:
@@ -250,7 +250,7 @@ class Attempt:
         who = f", held by {held_by}" if held_by else ""
         why = f": {self._failure}" if self._failure else ""
         raise LockNotAcquired(
-            f"the lock {self.wanted.name!r} could not be acquired within {self.wanted.wait:g} s{who}{why}. "
+            f"the lock {self.wanted.name!r} could not be acquired within {self.wanted.timeout:g} s{who}{why}. "
             "Wait longer, or see `manage.py raft locks`"
         ) from self._failure
 

@@ -8,7 +8,7 @@ class LockError(RaftlogError):
 
 
 class LockNotAcquired(LockError):
-    """The lock could not be acquired within `wait` seconds. The message names its holder."""
+    """The lock could not be acquired within `timeout` seconds. The message names its holder."""
 
 
 class LockLost(LockError):

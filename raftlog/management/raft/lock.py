@@ -15,12 +15,12 @@ created first (`migrate raftlog_locks`). Migrations delay renewals, so --ttl mus
 longest single migration.
 
 examples:
-  manage.py raft lock nightly --wait 0 -- python manage.py report     skip the report if another host is running it
+  manage.py raft lock nightly --timeout 0 -- python manage.py report     skip the report if another host is running it
   manage.py raft lock import --ttl 30 -- ./import.sh
 
 exit codes:
   0 to 255  the command's own (128 + N: killed by signal N; 127: could not be started); 0 if skipped by --once
-  75        the lock was not acquired within --wait, and the command was not run
+  75        the lock was not acquired within --timeout, and the command was not run
   76        the lock was lost, and the command was terminated
   1         no node, no majority, or invalid arguments; the message says which
 """
@@ -54,7 +54,7 @@ LONGEST_PAUSE: Final = 1.0  # seconds between attempts
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("lock", metavar="NAME", help="name of the lock")
     parser.add_argument("--ttl", type=float, default=60.0, help="seconds until a dead holder's lock expires")
-    parser.add_argument("--wait", type=float, help="seconds to wait for the lock (default: forever)")
+    parser.add_argument("--timeout", type=float, help="seconds to wait for the lock (default: forever)")
     parser.add_argument("--once", metavar="KEY", help="run the command only once per KEY across the cluster")
     add_command(parser)
 
@@ -83,7 +83,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     if key is not None and (not 0 < len(key) <= NAME_LENGTH or "\0" in key):
         raise CommandError(f"The --once key has {len(key)} characters. It must have 1 to {NAME_LENGTH}, and no NUL.")
     try:
-        wanted = Wanted(name, options["ttl"], options["wait"])
+        wanted = Wanted(name, options["ttl"], options["timeout"])
     except ValueError as error:
         raise CommandError(str(error)) from error
     prepare(say)
