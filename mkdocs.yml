@@ -61,7 +61,7 @@ nav:
   - Contrib apps:
       - Overview and recipes: howto/contrib.md
       - Locks: howto/locks.md
-      - Leader election: howto/leader.md
+      - Singletons: howto/singleton.md
       - Gapless numbers: howto/sequences.md
   - Reference:
       - Python API: reference/api.md

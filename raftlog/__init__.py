@@ -39,10 +39,10 @@ __all__ = [
     "linearizable",
     "lock",
     "max_staleness",
-    "only_on_leader",
     "outcome",
     "retry_on_conflict",
     "semaphore",
+    "singleton",
 ]
 
 if TYPE_CHECKING:
@@ -56,8 +56,8 @@ if TYPE_CHECKING:
     from raftlog.commands.idempotent_transaction import idempotent
     from raftlog.commands.middleware.base import CommandMiddleware
     from raftlog.commands.outcome import aoutcome, outcome
-    from raftlog.contrib.leader import only_on_leader
     from raftlog.contrib.locks import lock, semaphore
+    from raftlog.contrib.singleton import singleton
     from raftlog.exceptions import (
         CommandFailed,
         HistoryUnavailable,
@@ -92,7 +92,7 @@ _EXPORTS = {
     "commands.idempotent_transaction": ("idempotent",),
     "commands.middleware.base": ("CommandMiddleware",),
     "commands.outcome": ("aoutcome", "outcome"),
-    "contrib.leader": ("only_on_leader",),
+    "contrib.singleton": ("singleton",),
     "contrib.locks": ("lock", "semaphore"),
     "feed.changes": ("Change", "ChangedRow", "FeedProgress", "FeedReset", "changes"),
     "feed.follow": ("follow_changes",),

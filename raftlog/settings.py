@@ -22,7 +22,7 @@ from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.conf import ENGINE_BASE_SETTINGS
 from raftlog.conf.aliases import same_database
 
-_APPS = ("raftlog", "raftlog.contrib.locks")  # `raft only-on-leader` and `raft lock` need the second
+_APPS = ("raftlog", "raftlog.contrib.locks")  # `raft singleton` and `raft lock` need the second
 _LOCAL_STORAGE = "django.core.files.storage.FileSystemStorage"
 _POSTGIS = "django.contrib.gis.db.backends.postgis"
 

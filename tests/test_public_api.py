@@ -19,7 +19,7 @@ from typing import assert_type
 import pytest
 
 import raftlog
-from raftlog.contrib import leader
+from raftlog.contrib import singleton
 
 
 @raftlog.command(takes_context=True)
@@ -32,7 +32,7 @@ def cancel(*, order: str) -> bool:
     return bool(buy(raftlog.CommandContext(), 3))
 
 
-@raftlog.only_on_leader(name="report")
+@raftlog.singleton(name="report")
 @raftlog.linearizable
 @raftlog.max_staleness(5)
 @raftlog.retry_on_conflict
@@ -51,7 +51,7 @@ assert_type(buy.propose(item_id=3), str)
 assert_type(cancel(order="a"), bool)
 buy(3, 3)  # arg-type
 assert_type(report(1), float | None)
-assert_type(leader.run(lambda lease: lease.name), str)
+assert_type(singleton.run(lambda lease: lease.name), str)
 buy.propose(item_id="3")  # arg-type
 cancel.using(timeout=2).propose(order=3)  # arg-type
 assert_type(buy.using(timeout=2).using(idempotency_key="k").propose(3), str)

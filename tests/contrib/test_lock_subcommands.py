@@ -1,4 +1,4 @@
-"""`raft lock`, `raft locks` and `raft only-on-leader`, with real commands of the shell."""
+"""`raft lock`, `raft locks` and `raft singleton`, with real commands of the shell."""
 
 import json
 import os
@@ -19,7 +19,7 @@ from raftlog.contrib.locks import api, commands, supervisor
 from raftlog.contrib.locks import run_command as running
 from raftlog.contrib.locks.models import Claim, Done
 from raftlog.exceptions import NoLeader
-from raftlog.management.raft import only_on_leader
+from raftlog.management.raft import singleton
 from raftlog.utils import clock
 from raftlog.utils.staleness import local_reads
 from tests.process_state import state_of
@@ -194,7 +194,7 @@ def test_errors_name_the_wrong_option_or_the_missing_app(lock_node, monkeypatch)
     with pytest.raises(CommandError, match=r"ttl of the lock 'x' is 0.1 s"):
         raft("lock", "x", "--ttl", "0.1", "--", "true")
     monkeypatch.setattr(contrib.apps, "is_installed", lambda name: False)
-    for subcommand in (["lock", "x", "--", "true"], ["locks"], ["only-on-leader", "--", "true"]):
+    for subcommand in (["lock", "x", "--", "true"], ["locks"], ["singleton", "--", "true"]):
         with pytest.raises(CommandError, match=r"add 'raftlog.contrib.locks' to INSTALLED_APPS"):
             raft(*subcommand)
 
@@ -270,7 +270,7 @@ def is_gone(pid):
 
 
 def test_a_command_that_ends_is_started_again_until_a_signal_comes(lock_node, tmp_path, monkeypatch):
-    monkeypatch.setattr(only_on_leader, "PAUSE", 0.05)
+    monkeypatch.setattr(singleton, "PAUSE", 0.05)
     log = tmp_path / "log"
 
     def terminate():
@@ -279,9 +279,7 @@ def test_a_command_that_ends_is_started_again_until_a_signal_comes(lock_node, tm
 
     thread = threading.Thread(target=terminate)
     thread.start()
-    code, _, errors = raft(
-        "only-on-leader", "--ttl", "5", "--", "sh", "-c", f"echo $RAFTLOG_FENCING_TOKEN >> {log}; exit 3"
-    )
+    code, _, errors = raft("singleton", "--ttl", "5", "--", "sh", "-c", f"echo $RAFTLOG_FENCING_TOKEN >> {log}; exit 3")
     thread.join()
     assert code == 0
     tokens = [int(token) for token in log.read_text().split()]

@@ -42,7 +42,7 @@ def test_each_subcommand_has_help_with_its_exit_codes(name):
     summary, details = help_of(find_subcommands()[name])
     assert summary.endswith(".")
     assert "exit codes:" in details
-    assert {"run", "status", "only-on-leader", "check"} <= find_subcommands().keys()
+    assert {"run", "status", "singleton", "check"} <= find_subcommands().keys()
 
 
 def test_raft_without_a_subcommand_lists_all_subcommands():
@@ -53,7 +53,7 @@ def test_raft_without_a_subcommand_lists_all_subcommands():
         assert [line.split(maxsplit=1)[1] for line in lines if line.startswith(f"{name} ")] == [help_of(subcommand)[0]]
 
 
-@pytest.mark.parametrize(("wanted", "found"), [("status", 1), ("only-on-leader", 1), ("stat", None), ("-h", None)])
+@pytest.mark.parametrize(("wanted", "found"), [("status", 1), ("singleton", 1), ("stat", None), ("-h", None)])
 def test_a_known_subcommand_is_loaded_without_the_others(wanted, found):
     assert len(find_subcommands(wanted)) == (found or len(find_subcommands()))
 

@@ -67,7 +67,7 @@ from django.db import transaction
 from django.test import LiveServerTestCase, TestCase, TransactionTestCase
 from raftlog.operations.ask import fetch_status
 from raftlog.conf import load_settings
-from raftlog.contrib import leader, locks
+from raftlog.contrib import locks, singleton
 from raftlog.exceptions import NodeUnavailable
 from shop.commands import rename
 from shop.models import Item
@@ -98,7 +98,7 @@ class Committed(TransactionTestCase):
 
     def test_lead_until_the_process_exits(self):
         self.assertEqual(names(), ["seed"])
-        self.assertTrue(leader.election().campaign())
+        self.assertTrue(singleton.election().campaign())
 
 class Live(LiveServerTestCase):
     serialized_rollback = True

@@ -1,4 +1,4 @@
-"""Runs a shell command while holding a lock, for `raft lock` and `raft only-on-leader`."""
+"""Runs a shell command while holding a lock, for `raft lock` and `raft singleton`."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ USES = {
     "outcome": lambda: raftlog.outcome(f"{'0' * 32}:1"),
     "linearizable": lambda: enter(raftlog.linearizable()),
     "lock": lambda: enter(raftlog.lock("report")),
-    "only_on_leader": raftlog.only_on_leader(print),
+    "singleton": raftlog.singleton(print),
     "changes": lambda: next(iter(raftlog.changes())),
     "history": lambda: list(raftlog.history()),
     "upload": lambda: ReplicatedStorage().save("note.txt", ContentFile(b"note")),

@@ -1,4 +1,4 @@
-"""Elections: one process leads until it ends or loses the lock, and then another one does."""
+"""Elections: one process is the winner until it ends or loses the lock, and then another one is."""
 
 import os
 
@@ -6,7 +6,7 @@ import pytest
 from asgiref.sync import markcoroutinefunction
 
 import raftlog
-from raftlog.contrib import leader, locks
+from raftlog.contrib import locks, singleton
 from raftlog.contrib.locks import acquire as attempt
 from raftlog.contrib.locks import api, tables
 from raftlog.contrib.locks.models import Claim
@@ -17,19 +17,19 @@ from tests.waiting import wait_until
 def standing(lock_node):
     """A node for elections. This process resigns at the end of the test."""
     yield lock_node
-    leader.resign_all()
-    leader._elections.clear()
+    singleton.resign_all()
+    singleton._elections.clear()
 
 
-def another_leads(name="leader"):
-    """Take the leader's lock, as another process would."""
-    return api.take(attempt.Wanted(f"leader:{name}", ttl=2, timeout=0))
+def another_wins(name="default"):
+    """Take the election's lock, as another process would."""
+    return api.take(attempt.Wanted(f"singleton:{name}", ttl=2, timeout=0))
 
 
-def test_the_first_process_that_calls_leads_and_continues_leading(standing):
+def test_the_first_process_that_calls_wins_and_remains_the_winner(standing):
     ran = []
 
-    @raftlog.only_on_leader
+    @raftlog.singleton
     def work(text, *, more=""):
         """Its words."""
         ran.append(text + more)
@@ -38,33 +38,33 @@ def test_the_first_process_that_calls_leads_and_continues_leading(standing):
     assert work("a") == 1
     before = len(standing.proposed)
     assert work("b", more="c") == 2
-    assert len(standing.proposed) == before  # it asks nobody for as long as it leads
+    assert len(standing.proposed) == before  # it asks nobody for as long as it is the winner
     assert ran == ["a", "bc"]
     assert (work.__name__, work.__doc__) == ("work", "Its words.")
-    assert Claim.objects.get().name == "leader:leader"
+    assert Claim.objects.get().name == "singleton:default"
     with pytest.raises(locks.LockNotAcquired):
-        another_leads()
+        another_wins()
 
 
-def test_a_function_is_not_run_while_another_process_leads(standing):
+def test_a_function_is_not_run_while_another_process_is_the_winner(standing):
     ran = []
-    work = raftlog.only_on_leader(name="mails", ttl=2)(lambda: ran.append(1))
-    other = another_leads("mails")
+    work = raftlog.singleton(name="mails", ttl=2)(lambda: ran.append(1))
+    other = another_wins("mails")
     assert work() is None
-    assert not leader.election("mails").is_won
+    assert not singleton.election("mails").is_won
     api.release(other)
     work()
     assert ran == [1]
-    assert leader.election("mails").is_won
+    assert singleton.election("mails").is_won
 
 
-def test_without_a_majority_nobody_leads(standing):
+def test_without_a_majority_nobody_wins(standing):
     standing.refuse = lambda payloads: "NoLeader"
-    assert leader.election("x").campaign() is None
+    assert singleton.election("x").campaign() is None
 
 
 def test_a_process_that_lost_an_election_can_win_it_again(standing):
-    election = leader.election("x", ttl=2)
+    election = singleton.election("x", ttl=2)
     first = election.campaign()
     first.lost("for the test")
     assert not election.is_won
@@ -74,31 +74,31 @@ def test_a_process_that_lost_an_election_can_win_it_again(standing):
     assert not Claim.objects.exists()
 
 
-def test_run_calls_main_again_after_the_lead_was_lost(standing):
+def test_run_calls_main_again_after_the_lock_was_lost(standing):
     leases = []
 
     def main(lease):
         leases.append(lease)
         if len(leases) == 1:
-            tables.force_release("leader:x")
+            tables.force_release("singleton:x")
             wait_until(lambda: not lease.is_valid)
         lease.check()
         return "done"
 
-    assert leader.run(main, name="x", ttl=1) == "done"
-    assert [lease.name for lease in leases] == ["leader:x"] * 2
+    assert singleton.run(main, name="x", ttl=1) == "done"
+    assert [lease.name for lease in leases] == ["singleton:x"] * 2
     assert not Claim.objects.exists()
     with pytest.raises(ZeroDivisionError):
-        leader.run(lambda lease: 1 / 0, name="x")
+        singleton.run(lambda lease: 1 / 0, name="x")
 
 
-def test_a_forked_child_does_not_lead(standing):
-    assert leader.election("x").campaign()
+def test_a_forked_child_is_not_the_winner(standing):
+    assert singleton.election("x").campaign()
     pid = os.fork()
     if not pid:
-        os._exit(int(leader.election("x").is_won))
+        os._exit(int(singleton.election("x").is_won))
     assert os.waitpid(pid, 0)[1] == 0
-    assert leader.election("x").is_won
+    assert singleton.election("x").is_won
 
 
 def test_decorators_refuse_coroutine_functions():
@@ -116,7 +116,7 @@ def test_decorators_refuse_coroutine_functions():
 
     for function in (work, View()):
         with pytest.raises(TypeError, match=r"is a coroutine function. Decorate a synchronous function"):
-            raftlog.only_on_leader(function)
+            raftlog.singleton(function)
         with pytest.raises(TypeError, match="is a coroutine function"):
             raftlog.retry_on_conflict(function)
         with pytest.raises(TypeError, match="is a coroutine function"):

@@ -1,4 +1,4 @@
-"""`raft only-on-leader` on three hosts: one runs the command. Another one does when the first is gone."""
+"""`raft singleton` on three hosts: one runs the command. Another one does when the first is gone."""
 
 import itertools
 import signal
@@ -33,7 +33,7 @@ def test_one_host_at_a_time_runs_the_command_despite_failures(cluster, tmp_path)
     supervisors = {}
     with log.open("ab") as output:
         for node in cluster:
-            command = [*node.command, "raft", "only-on-leader", "--ttl", "3", "--", sys.executable, "-c", WORK]
+            command = [*node.command, "raft", "singleton", "--ttl", "3", "--", sys.executable, "-c", WORK]
             supervisors[node.node_id] = subprocess.Popen(
                 [*command, node.node_id], env=node.environment, stdin=subprocess.DEVNULL, stdout=output
             )

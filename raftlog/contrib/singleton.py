@@ -1,6 +1,6 @@
-"""Leader election among application processes, so that only one of them runs a function.
+"""Runs a function in only one of the application's processes, which they elect among themselves.
 
-An election is a lock from raftlog.contrib.locks, and the process that holds the lock is the leader. This is unrelated
+An election is a lock from raftlog.contrib.locks, and the process that holds the lock is the winner. This is unrelated
 to the Raft leader, which may be on another host.
 """
 
@@ -22,10 +22,12 @@ from raftlog.contrib.locks.lease import Lease
 from raftlog.exceptions import NotProposed, OutcomeUnknown
 from raftlog.utils.log_fields import log_fields
 
-logger = logging.getLogger("raftlog.leader")
+__all__ = ["Election", "election", "run"]
 
-DEFAULT_NAME: Final = "leader"
-DEFAULT_TTL: Final = 15.0  # seconds until another process can take over if the leader dies
+logger = logging.getLogger("raftlog.singleton")
+
+DEFAULT_NAME: Final = "default"
+DEFAULT_TTL: Final = 15.0  # seconds until another process can take over if the winner dies
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -33,7 +35,7 @@ R = TypeVar("R")
 
 def lock_name(name: str) -> str:
     """Return the name of the lock behind an election."""
-    return f"leader:{name}"
+    return f"singleton:{name}"
 
 
 class Election:
@@ -52,15 +54,15 @@ class Election:
 
     @property
     def is_won(self) -> bool:
-        """Whether this process is certain to be the leader right now. This check does no I/O."""
+        """Whether this process is certain to be the winner right now. This check does no I/O."""
         lease = self._lease
         return lease is not None and lease.is_valid
 
     def campaign(self) -> Lease | None:
-        """Become the leader if there is none, without waiting for the current one to resign.
+        """Become the winner if there is none, without waiting for the current one to resign.
 
         Returns:
-            The lock's lease, or None if another process is the leader or the cluster has no quorum.
+            The lock's lease, or None if another process is the winner or the cluster has no quorum.
 
         Raises:
             InsideTransaction: Called inside `atomic()` or inside a command.
@@ -78,11 +80,11 @@ class Election:
             except (NotProposed, OutcomeUnknown) as error:
                 logger.info("this process cannot take part in the election %r right now: %s", self.name, error)
                 return None
-            _log_lead(self.name, self._lease)
+            _log_win(self.name, self._lease)
             return self._lease
 
     def resign(self) -> None:
-        """Step down, so that another process can become the leader."""
+        """Step down, so that another process can become the winner."""
         from raftlog.contrib.locks import api
 
         with self._guard:
@@ -103,41 +105,41 @@ def resign_all() -> None:
         each.resign()
 
 
-def election(name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL) -> Election:
+def election(name: str = DEFAULT_NAME, *, ttl: float = DEFAULT_TTL) -> Election:
     """Return this process's `Election` called `name`. Only the `ttl` (in seconds) of the first call is used."""
     return _elections.setdefault(name, Election(name, ttl))
 
 
 @overload
-def only_on_leader(function: Callable[P, R], /) -> Callable[P, R | None]: ...
+def singleton(function: Callable[P, R], /) -> Callable[P, R | None]: ...
 
 
 @overload
-def only_on_leader(
+def singleton(
     *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL
 ) -> Callable[[Callable[P, R]], Callable[P, R | None]]: ...
 
 
-def only_on_leader(
+def singleton(
     function: Callable[P, R] | None = None, /, *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL
 ) -> Callable[..., object]:
     """Decorate a function that every process calls periodically, so that it runs in only one of them.
 
-    The first process to call the function becomes the leader for as long as that process lives. A running call is not
-    interrupted if leadership is lost, so check `election(name).is_won` between steps that must not be done twice.
-    Requires `raftlog.contrib.locks` in `INSTALLED_APPS`.
+    The first process to call the function becomes the winner for as long as that process lives. A running call is not
+    interrupted if another process takes over, so check `election(name).is_won` between steps that must not be done
+    twice. Requires `raftlog.contrib.locks` in `INSTALLED_APPS`.
 
     Args:
         function: The function to decorate.
-        name: The name of the election. Functions with the same name have the same leader.
-        ttl: Seconds until another process can take over if the leader dies.
+        name: The name of the election. Functions with the same name have the same winner.
+        ttl: Seconds until another process can take over if the winner dies.
 
     Returns:
-        A function that returns the original's result in the leader, and None in every other process.
+        A function that returns the original's result in the winner, and None in every other process.
 
     Raises:
         TypeError: `function` is a coroutine function.
-        InsideTransaction: The function was called inside `atomic()` in a process that is not yet the leader.
+        InsideTransaction: The function was called inside `atomic()` in a process that is not yet the winner.
     """
 
     def decorate(function: Callable[P, R]) -> Callable[P, R | None]:
@@ -149,7 +151,7 @@ def only_on_leader(
 
         @functools.wraps(function)
         def wrapper(*args: P.args, **kwargs: P.kwargs) -> R | None:
-            return None if election(name, ttl).campaign() is None else function(*args, **kwargs)
+            return None if election(name, ttl=ttl).campaign() is None else function(*args, **kwargs)
 
         return wrapper
 
@@ -157,31 +159,36 @@ def only_on_leader(
 
 
 def run(main: Callable[[Lease], R], *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL) -> R:
-    """Wait until this process is the leader, then call `main(lease)` and return its result.
+    """Wait until this process is the winner, then call `main(lease)` and return its result.
 
     `main` should call `lease.check()` before each piece of work. If that check raises `LockLost`, this function waits
-    to become the leader again and restarts `main`. Any other exception gives up leadership and propagates.
+    to become the winner again and restarts `main`. Any other exception releases the lock and propagates.
 
     Args:
-        main: The work to do as the leader.
+        main: The work to do as the winner.
         name: The name of the election.
-        ttl: Seconds until another process can take over if the leader dies.
+        ttl: Seconds until another process can take over if the winner dies.
     """
     results: list[R] = []  # kept even if the lock turns out to be lost after main() has returned
     while not results:
         try:
             with raftlog.lock(lock_name(name), ttl=ttl) as lease:
-                _log_lead(name, lease)
+                _log_win(name, lease)
                 results.append(main(lease))
         except LockLost as error:
             logger.warning(
-                "this process no longer leads %r: %s. If this happens often, raise its ttl",
+                "this process no longer runs the singleton %r: %s. If this happens often, raise its ttl",
                 name,
                 error,
-                extra=log_fields("leadership_lost", about=name, reason=str(error)),
+                extra=log_fields("singleton_lost", about=name, reason=str(error)),
             )
     return results[0]
 
 
-def _log_lead(name: str, lease: Lease) -> None:
-    logger.info("this process leads %r (token %d)", name, lease.token, extra=log_fields("leadership_won", about=name))
+def _log_win(name: str, lease: Lease) -> None:
+    logger.info(
+        "this process runs the singleton %r (token %d)",
+        name,
+        lease.token,
+        extra=log_fields("singleton_won", about=name),
+    )

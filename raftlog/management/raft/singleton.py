@@ -2,15 +2,15 @@
 
 Start this on every host, under systemd, supervisor or in a container. One host runs the command while the others wait.
 When the command exits, either a waiting host takes over or this one restarts the command. If the host dies, another
-starts the command within about --ttl seconds. A host that is cut off loses its leadership: that host's command receives
+starts the command within about --ttl seconds. A host that is cut off loses the lock: that host's command receives
 SIGTERM and then SIGKILL before another host can win, even if this process is stopped or killed. RAFTLOG_FENCING_TOKEN
 holds a token that increases with every run.
 
 For cron jobs, see `raft lock --once KEY`, which runs a command once per key.
 
 examples:
-  manage.py raft only-on-leader -- celery -A shop beat
-  manage.py raft only-on-leader --name mails -- python manage.py send_mails
+  manage.py raft singleton -- celery -A shop beat
+  manage.py raft singleton --name mails -- python manage.py send_mails
 
 exit codes:
   0  stopped by a signal, and the command has exited
@@ -25,7 +25,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from raftlog.client.open_work import delay_shutdown
 from raftlog.contrib import require_tables
-from raftlog.contrib.leader import DEFAULT_TTL, lock_name
+from raftlog.contrib.singleton import DEFAULT_NAME, DEFAULT_TTL, lock_name
 from raftlog.management.output import Output
 from raftlog.management.raft.lock import add_command, command_of
 from raftlog.utils import clock
@@ -36,7 +36,9 @@ PAUSE: Final = 1.0  # seconds to wait after the command exits, so that another h
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("--name", default="leader", help="election name; use one per command (default: leader)")
+    parser.add_argument(
+        "--name", default=DEFAULT_NAME, help=f"election name; use one per command (default: {DEFAULT_NAME!r})"
+    )
     parser.add_argument("--ttl", type=float, default=DEFAULT_TTL, help=f"lease in seconds (default: {DEFAULT_TTL:g})")
     add_command(parser)
 
@@ -47,7 +49,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     from raftlog.contrib.locks.run_command import Signals, Stopped, run_under
 
     def say(text: str) -> None:
-        output.note(f"raft only-on-leader: {text}")
+        output.note(f"raft singleton: {text}")
 
     name, command = options["name"], command_of(options)
     require_tables("raftlog_locks")
@@ -60,7 +62,7 @@ def run(options: dict[str, Any], output: Output) -> None:
             while True:
                 with signals.end_waiting():
                     lease = api.take(wanted)
-                say(f"this host leads {name!r} (token {lease.token})")
+                say(f"this host runs {name!r} (token {lease.token})")
                 with delay_shutdown():
                     try:
                         code = run_under(lease, command, signals, say=say)
