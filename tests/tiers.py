@@ -1,9 +1,8 @@
 """A pytest plugin that chooses tests by what they need. CONTRIBUTING.md describes the three tiers.
 
-A test belongs to the second tier if it has a marker of SECOND_TIER, or "postgresql" in its path or its parameters. With
-`@pytest.mark.long("STAGE")` it belongs to that stage of `.ci/long`. All others are the first tier, and fail if they ask
-services.py for anything. A parametrized test has only its first two variants in the first tier, and the rest are
-"exhaustive".
+Only marks decide. A test with `@pytest.mark.long("STAGE")` belongs to that stage of `.ci/long`, and otherwise to the
+second tier if it has a mark of SECOND_TIER. All others are the first tier, and fail if they ask services.py for
+anything. marks.py has marked parameters.
 
 PYTEST_DONT_REWRITE, because conftest.py imports this module before pytest loads it.
 """
@@ -16,21 +15,23 @@ import pytest
 
 from tests import services
 
-SECOND_TIER = {"exhaustive", "postgresql", "processes", "seeds", "system"}
-FIRST_TIER_VARIANTS = 2
+SECOND_TIER = {"postgresql", "processes", "seeds", "slow", "system"}
 _MARKS_WHOLE_FILE = re.compile(rf"^pytestmark = .*pytest\.mark\.(long|{'|'.join(SECOND_TIER)})\b", re.MULTILINE)
 STAGES = (
     "benchmarks",
     "browser",
+    "clusters",
     "containers",
     "deployment",
     "endurance",
+    "integration",
     "planted-bugs",
     "release",
     "scenarios",
     "suites",
     "torture",
     "usual-project",
+    "variants",
     "versions",
     "windows",
 )
@@ -51,8 +52,7 @@ def tier_of(item):
         if stage not in STAGES:
             raise pytest.UsageError(f"{item.nodeid}: there is no stage {stage!r}; choose from {', '.join(STAGES)}")
         return stage
-    is_on_postgresql = "postgresql" in item.location[0] + item.name.partition("[")[2]
-    return "2" if is_on_postgresql or any(marker.name in SECOND_TIER for marker in item.iter_markers()) else "1"
+    return "2" if any(marker.name in SECOND_TIER for marker in item.iter_markers()) else "1"
 
 
 def chosen_tiers(config):
@@ -64,7 +64,7 @@ def is_left_out(path, config):
     """Whether only the first tier runs, and the test module at `path` has no part in it. This saves its import."""
     if chosen_tiers(config) != ["1"] or config.getoption("lf", False):
         return False
-    return "postgresql" in str(path.relative_to(config.rootpath)) or bool(_MARKS_WHOLE_FILE.search(path.read_text()))
+    return bool(_MARKS_WHOLE_FILE.search(path.read_text()))
 
 
 def pytest_ignore_collect(collection_path, config):
@@ -73,19 +73,7 @@ def pytest_ignore_collect(collection_path, config):
     return None  # other plugins decide
 
 
-def mark_later_variants(items):
-    seen = Counter()
-    for item in items:
-        if hasattr(item, "callspec") and tier_of(item) == "1":
-            test = item.nodeid.partition("[")[0]
-            seen[test] += 1
-            if seen[test] > FIRST_TIER_VARIANTS:
-                item.add_marker(pytest.mark.exhaustive)
-
-
-@pytest.hookimpl(tryfirst=True)  # before -k and -m, which would change the variants that are counted
 def pytest_collection_modifyitems(config, items):
-    mark_later_variants(items)
     tiers = chosen_tiers(config)
     failed = config.cache.get("cache/lastfailed", {}) if config.getoption("lf", False) else {}
     chosen, others = [], []

@@ -24,14 +24,20 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
+          fetch-depth: 0
           persist-credentials: false
       - id: list
-        name: List the gate and, unless this is a change, each long stage
+        name: List the gate and the long stages, of which a change runs only those that guard it
+        env:
+          CI_BASE: ${{ github.event.pull_request.base.sha }}
         run: |
           commands=(.ci/run)
           if [[ $GITHUB_EVENT_NAME == schedule || $GITHUB_EVENT_NAME == workflow_dispatch ]]; then
             source .ci/long
             commands+=("${LONG_STAGES[@]/#/.ci/long }")
+          else
+            guards=$(.ci/run --guards)
+            for stage in $guards; do commands+=(".ci/long $stage"); done
           fi
           echo "commands=$(jq --null-input --compact-output '$ARGS.positional' --args "${commands[@]}")" >>"$GITHUB_OUTPUT"
 
@@ -60,5 +66,3 @@ jobs:
       - if: matrix.command != '.ci/run'
         uses: mamba-org/setup-micromamba@v2
       - run: ${{ matrix.command }}
-        env:
-          CI_BASE: ${{ github.event.pull_request.base.sha }}

@@ -17,6 +17,7 @@ from tests.apply.node import OneNode
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import MODELS
 from tests.backends import postgresql
+from tests.marks import VENDORS
 
 
 @contextlib.contextmanager
@@ -126,7 +127,7 @@ def replicated_sqlite(tmp_path, django_db_blocker):
     return opened
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=VENDORS)
 def database(request, tmp_path, django_db_blocker):
     """A database of each vendor."""
     made = sqlite_database(tmp_path) if request.param == "sqlite" else postgresql_database()

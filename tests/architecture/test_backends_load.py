@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.marks import ENGINES
+
 ROOT = Path(__file__).parents[2]
 MAKES_A_MODEL = """
 from django.conf import settings
@@ -15,7 +17,7 @@ django.setup()
 """
 
 
-@pytest.mark.parametrize("vendor", ["sqlite3", "postgresql"])
+@pytest.mark.parametrize("vendor", ENGINES)
 def test_a_project_starts_with_the_backend(vendor):
     done = subprocess.run(
         [sys.executable, "-c", MAKES_A_MODEL % vendor], cwd=ROOT, capture_output=True, text=True, check=False

@@ -62,7 +62,7 @@ def violations(engine: str, imported: dict[str, set[str]]) -> list[str]:
     return sorted(found)
 
 
-@pytest.mark.parametrize("engine", LAYERS, ids=["PostgreSQL", "SQLite"])  # the id "postgresql" would mean tier 2
+@pytest.mark.parametrize("engine", LAYERS)
 class TestEngine:
     def test_each_part_imports_only_from_lower_layers(self, engine):
         assert violations(engine, imports_by_part(engine)) == []

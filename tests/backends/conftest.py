@@ -184,7 +184,7 @@ def make_database(tmp_path, django_db_blocker):
             database.close()
 
 
-@pytest.fixture(params=["file", pytest.param("memory", marks=pytest.mark.exhaustive)])
+@pytest.fixture(params=["file", pytest.param("memory", marks=pytest.mark.slow)])
 def database(request, make_database):
     return make_database("db.sqlite3" if request.param == "file" else ":memory:")
 

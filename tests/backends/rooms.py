@@ -5,6 +5,7 @@ from django.db import models
 
 from tests.backends import cluster as sqlite
 from tests.backends import postgresql
+from tests.marks import ENGINES
 
 
 class Room(models.Model):
@@ -19,7 +20,7 @@ class Room(models.Model):
         return self.name
 
 
-@pytest.fixture(params=["sqlite3", "postgresql"])
+@pytest.fixture(params=ENGINES)
 def make_hosts(request, tmp_path, django_db_blocker):
     """Makes two hosts of one cluster, which both have a red and a blue room on floor 1."""
     clusters = []

@@ -6,6 +6,7 @@ from django.db import DatabaseError, models, transaction
 from raftlog.apply.transactions import altered
 from tests.backends import cluster as sqlite
 from tests.backends import postgresql
+from tests.marks import POSTGRESQL, VENDORS
 
 COMPUTED = {
     "sqlite": [
@@ -29,7 +30,7 @@ COMPUTED = {
 }
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+@pytest.fixture(scope="module", params=VENDORS)
 def cluster(request, django_db_blocker, tmp_path_factory):
     with django_db_blocker.unblock():
         if request.param == "sqlite":
@@ -142,7 +143,7 @@ SETTINGS = [
 ]  # fmt: skip
 
 
-@pytest.mark.parametrize("cluster", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("cluster", [POSTGRESQL], indirect=True)
 def test_the_settings_of_the_session_are_replicated(cluster):
     one, other = cluster.hosts
     one.run("CREATE SCHEMA other")

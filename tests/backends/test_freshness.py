@@ -25,6 +25,7 @@ from raftlog.utils import clock
 from tests.backends import postgresql
 from tests.client.notes import Note, add_note
 from tests.client.one_node import one_node, sqlite_settings
+from tests.marks import POSTGRESQL, VENDORS
 
 NO_LEADER = (0, "no leader confirmed its leadership in time")
 
@@ -49,7 +50,7 @@ def now(monkeypatch):
     return now
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=VENDORS)
 def node(request, tmp_path, django_db_blocker, now):
     database = postgresql.settings(0) if request.param == "postgresql" else sqlite_settings(tmp_path)
     database |= {"CONN_MAX_AGE": None, "CONN_HEALTH_CHECKS": True}
@@ -259,7 +260,7 @@ def test_the_cluster_pages_find_their_user_without_a_leader(node):
     assert page(request).content == b"0"
 
 
-@pytest.mark.parametrize("node", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("node", [POSTGRESQL], indirect=True)
 def test_on_postgresql_max_staleness_applies_only_outside_transactions(node, now):
     node.confirms = lambda: NO_LEADER
     now[0] += 5

@@ -93,7 +93,13 @@ class Session:
         self.host.connection.rollback()
 
 
-@pytest.fixture(params=[f"sqlite-{SERIALIZABLE}", f"postgresql-{SERIALIZABLE}", f"postgresql-{SNAPSHOT}"])
+@pytest.fixture(
+    params=[
+        f"sqlite-{SERIALIZABLE}",
+        pytest.param(f"postgresql-{SERIALIZABLE}", marks=pytest.mark.postgresql),
+        pytest.param(f"postgresql-{SNAPSHOT}", marks=pytest.mark.postgresql),
+    ]
+)
 def engine_and_level(request):
     return request.param.split("-")
 

@@ -19,6 +19,7 @@ from tests.backends import postgresql
 from tests.backends.conftest import Database
 from tests.backends.postgresql import roll_back_prepared
 from tests.backends.sizes import low_thresholds
+from tests.marks import VENDORS
 
 ROWS = 12
 
@@ -54,7 +55,7 @@ class Thing(models.Model):
         return self.text
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+@pytest.fixture(scope="module", params=VENDORS)
 def hosts(request, django_db_blocker, tmp_path_factory):
     with django_db_blocker.unblock():
         is_sqlite = request.param == "sqlite"
@@ -468,7 +469,7 @@ def test_a_migration_checks_the_foreign_keys_that_it_may_have_broken(cluster):
 # A project's test database, which has no node
 
 
-@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
+@pytest.mark.parametrize("vendor", VENDORS)
 def test_a_test_database_takes_the_same_paths(vendor, tmp_path, django_db_blocker):
     with django_db_blocker.unblock(), low_thresholds():
         database = Database(tmp_path / "db") if vendor == "sqlite" else postgresql.Database()

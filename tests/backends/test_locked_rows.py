@@ -8,6 +8,7 @@ from django.db import OperationalError, transaction
 
 from raftlog.exceptions.database import TransactionConflict
 from tests.backends.rooms import Room, make_hosts
+from tests.marks import POSTGRESQL
 
 __all__ = ["make_hosts"]  # the fixture
 
@@ -39,7 +40,7 @@ def test_two_hosts_that_lock_the_same_never_both_book(make_hosts):
         assert first.run("SELECT who FROM booking WHERE room = %s", number) == [(f"second {number}",)]
 
 
-@pytest.mark.parametrize("make_hosts", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("make_hosts", [POSTGRESQL], indirect=True)
 @pytest.mark.parametrize("isolation", ["serializable", "snapshot"])
 def test_a_row_that_one_host_has_locked_is_locked_for_the_other(make_hosts, isolation):
     first, second = make_hosts(isolation)
@@ -54,7 +55,7 @@ def test_a_row_that_one_host_has_locked_is_locked_for_the_other(make_hosts, isol
             lock_on_second(second)
 
 
-@pytest.mark.parametrize("make_hosts", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("make_hosts", [POSTGRESQL], indirect=True)
 def test_what_was_only_read_under_snapshot_isolation_conflicts_with_nothing(make_hosts):
     """The second transaction locks the blue room, and reads the red one without a lock. So both transactions commit."""
     first, second = make_hosts("snapshot")

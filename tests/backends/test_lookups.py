@@ -104,7 +104,7 @@ READS = {
 }
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_a_read_conflicts_with_what_changes_it_and_not_with_other_users(hosts):
     false, missed, changes = [], [], 0
     for name, read in READS.items():

@@ -10,6 +10,7 @@ from django.db.migrations.state import ProjectState
 from raftlog.apply.transactions.write_set import decode_write_set
 from tests.backends import cluster as sqlite
 from tests.backends import postgresql
+from tests.marks import VENDORS
 
 
 class Migration(migrations.Migration):
@@ -20,7 +21,7 @@ class Migration(migrations.Migration):
     ]
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=VENDORS)
 def cluster(request, django_db_blocker, tmp_path):
     with django_db_blocker.unblock():
         made = (

@@ -18,6 +18,7 @@ from raftlog.raft.server.lease_page import Lease
 from raftlog.raft.server.table_marks import EVERYTHING
 from tests.backends import postgresql
 from tests.client.one_node import one_node, sqlite_settings
+from tests.marks import POSTGRESQL, VENDORS
 
 LONG_NAME = "n" * 63
 SCHEMA = [
@@ -52,7 +53,7 @@ def run(sql):
         return cursor.fetchall() if cursor.description else None
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+@pytest.fixture(scope="module", params=VENDORS)
 def node(request, tmp_path_factory, django_db_blocker):
     is_sqlite = request.param == "sqlite"
     database = sqlite_settings(tmp_path_factory.mktemp("tables")) if is_sqlite else postgresql.settings(0)
@@ -147,7 +148,7 @@ def test_a_function_of_the_application_may_read_any_table_unlike_djangos(node):
     assert not waits(node, "SELECT md5('a') FROM cold", after=WRITE_HOT)
 
 
-@pytest.mark.parametrize("node", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("node", [POSTGRESQL], indirect=True)
 @pytest.mark.parametrize(
     ("query", "write"),
     [
@@ -167,7 +168,7 @@ def test_postgresql_has_further_ways_to_read_a_table(node, query, write):
     assert waits(node, query, after=write)
 
 
-@pytest.mark.parametrize("node", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("node", [POSTGRESQL], indirect=True)
 def test_with_an_operator_of_the_project_any_query_may_read_any_table(node):
     run("CREATE FUNCTION hotter(int, int) RETURNS bool IMMUTABLE LANGUAGE sql AS 'SELECT count(*) > 0 FROM hot'")
     run("CREATE OPERATOR >>> (function = hotter, leftarg = int, rightarg = int)")
@@ -177,7 +178,7 @@ def test_with_an_operator_of_the_project_any_query_may_read_any_table(node):
         run("DROP FUNCTION hotter CASCADE")
 
 
-@pytest.mark.parametrize("node", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("node", [POSTGRESQL], indirect=True)
 @pytest.mark.parametrize(
     ("definition", "query"),
     [
@@ -193,7 +194,7 @@ def test_a_name_that_another_program_has_created_since_may_read_any_table(node, 
     assert node.reads
 
 
-@pytest.mark.parametrize("node", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("node", [POSTGRESQL], indirect=True)
 def test_set_config_waits_for_the_tables_that_it_reads(node):
     assert waits(node, "SELECT set_config('app.n', n::text, false) FROM hot", after=WRITE_HOT)
     assert not waits(node, "SELECT set_config('app.n', '1', false)", after=WRITE_HOT)

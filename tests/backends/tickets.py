@@ -14,7 +14,6 @@ from raftlog.exceptions.database import TransactionConflict
 from tests.backends import cluster as sqlite
 from tests.backends import postgresql
 
-ENGINES = ["sqlite3", "postgresql"]
 _NOCASE = "CREATE COLLATION nocase (provider = icu, locale = 'und-u-ks-level2', deterministic = false)"
 _notes = count()
 _apps = Apps([AppConfig("desk", sys.modules[__name__])])  # reverse relations need an installed app

@@ -89,7 +89,7 @@ class KeyedRegister(CompareAndSetRegister):
 
 @given(register_operations(keys=("a", "b")))
 @settings(max_examples=150)
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_checking_each_key_by_itself_gives_the_result_of_the_whole(operations):
     model = KeyedRegister(0)
     assert check(operations, model).is_linearizable == brute_force(operations, model)

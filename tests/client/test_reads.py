@@ -35,7 +35,7 @@ def count_linearizably() -> int:
 @pytest.fixture(
     params=[
         "raftlog.backends.sqlite3",
-        "raftlog.backends.postgresql",
+        pytest.param("raftlog.backends.postgresql", marks=pytest.mark.postgresql),
     ]
 )
 def engine(request):

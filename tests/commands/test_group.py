@@ -14,6 +14,7 @@ from raftlog.raft.server.calls import Call
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item, Order
 from tests.commands.caller import Caller, group_sizes
+from tests.marks import POSTGRESQL
 
 
 def names():
@@ -82,7 +83,7 @@ def test_a_group_is_extended_only_up_to_a_limit(leader, caller, monkeypatch):
 
 
 @pytest.mark.usefixtures("only_extensions")
-@pytest.mark.parametrize("leader", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("leader", [POSTGRESQL], indirect=True)
 def test_a_group_is_not_extended_while_a_transaction_waits_for_its_row(leader, caller, declare):
     from tests.backends.postgresql.transaction.beside import in_thread, wait_for_lock_wait  # it needs psycopg
 

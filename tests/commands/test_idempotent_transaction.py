@@ -20,6 +20,7 @@ from raftlog.utils import clock
 from tests.backends import cluster as sqlite_cluster
 from tests.backends import postgresql
 from tests.backends.things import Thing, things
+from tests.marks import VENDORS
 
 
 class Hosts:
@@ -48,7 +49,7 @@ class Hosts:
         return sorted(IdempotencyKey.objects.using(self.here.name).values_list("key", flat=True))
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=VENDORS)
 def hosts(request, tmp_path, django_db_blocker, monkeypatch):
     with django_db_blocker.unblock():
         made = (

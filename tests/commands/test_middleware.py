@@ -16,9 +16,10 @@ from raftlog.exceptions import CommandFailed, InvalidArguments, OutcomeUnknown
 from raftlog.models import ScheduledCall
 from tests.apply.warehouse.models import Item
 from tests.commands.caller import group_sizes
+from tests.marks import POSTGRESQL
 
 local = threading.local()
-on_postgresql = pytest.mark.parametrize("leader", ["postgresql"], indirect=True)
+on_postgresql = pytest.mark.parametrize("leader", [POSTGRESQL], indirect=True)
 
 
 def current():

@@ -28,7 +28,7 @@ VALUES = st.one_of(
 @example({"ADDRESS": None, "BIND": None, "MEMBERS": {0: None}})
 @example({"MEMBERS": {"a": [], "b": []}})
 @example({"TLS_CA": "é" * 300})  # longer than a file's name may be
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_any_settings_give_settings_or_named_problems(raw):
     problems = conf.find_problems(raw)
     for problem in problems:

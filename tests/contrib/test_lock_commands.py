@@ -13,12 +13,13 @@ from raftlog.contrib.locks.lease import SURE
 from raftlog.contrib.locks.models import Claim, Done, LockClock
 from raftlog.raft.consensus.log_time import MAX_STEERING
 from tests.contrib.locks import MODELS, lock_tables
+from tests.marks import VENDORS
 
 SECOND = 1_000_000
 START = 1_700_000_000 * SECOND
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=VENDORS)
 def database(request, tmp_path, django_db_blocker):
     with django_db_blocker.unblock(), lock_tables(request.param, tmp_path):
         yield request.param
@@ -387,7 +388,7 @@ QUICK = settings(
 
 
 @pytest.mark.parametrize("machine", [LocksModel, SemaphoresModel])
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_locks_do_the_same_as_the_model_and_have_one_sure_holder(log, machine):
     with connection.cursor() as cursor:
         cursor.execute("PRAGMA synchronous = OFF")

@@ -10,6 +10,7 @@ from tests.differential.faults import FAULTS, put_back
 from tests.differential.run import run_seed, run_steps
 from tests.differential.shrinking import Difference, shrink
 from tests.differential.steps import Step
+from tests.marks import ENGINES
 from tests.seeds import seeds
 
 pytestmark = pytest.mark.seeds
@@ -19,7 +20,7 @@ SEEDS = {"sqlite3": 40, "postgresql": 15}  # with the usual thresholds, and agai
 
 @pytest.mark.filterwarnings("ignore:CONCURRENTLY is ignored")  # these hosts have no node that could build an index
 @pytest.mark.parametrize("option", ["", " --large"])
-@pytest.mark.parametrize("engine", ["sqlite3", "postgresql"])
+@pytest.mark.parametrize("engine", ENGINES)
 def test_generated_projects_do_the_same_with_raftlog(engine, option, django_db_blocker):
     with django_db_blocker.unblock(), low_thresholds() if option else nullcontext():
         for seed in seeds(SEEDS[engine]):
@@ -56,7 +57,7 @@ def test_a_failing_program_is_made_smaller():
     assert [[child.text for child in step.children] for step in smallest.steps] == [["21"], ["63"]]
 
 
-@pytest.mark.parametrize("engine", ["sqlite3", "postgresql"])
+@pytest.mark.parametrize("engine", ENGINES)
 def test_a_difference_is_found(engine, django_db_blocker):
     """A step that asks which side runs it cannot give the same on both."""
     with django_db_blocker.unblock():

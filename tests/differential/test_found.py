@@ -115,9 +115,12 @@ FOUND = {
         ),
     ),
 }
+MARKS = {"sqlite3": pytest.mark.slow, "postgresql": pytest.mark.postgresql}
 
 
-@pytest.mark.parametrize(("name", "engine"), [(name, engine) for name, (engine, *_) in FOUND.items()])
+@pytest.mark.parametrize(
+    ("name", "engine"), [pytest.param(name, engine, marks=MARKS[engine]) for name, (engine, *_) in FOUND.items()]
+)
 def test_it_ends_as_on_djangos_own_backend(name, engine, django_db_blocker):
     _, *steps = FOUND[name]
     with django_db_blocker.unblock():

@@ -6,6 +6,7 @@ from raftlog.feed import changes as reading
 from tests.backends import postgresql
 from tests.client.one_node import one_node, sqlite_settings
 from tests.feed.models import MODELS
+from tests.marks import VENDORS
 
 
 @pytest.fixture(autouse=True)
@@ -19,7 +20,7 @@ def node(tmp_path, django_db_blocker):
         yield made
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=VENDORS)
 def any_node(request, tmp_path, django_db_blocker):
     settings = sqlite_settings(tmp_path) if request.param == "sqlite" else postgresql.settings(0)
     with django_db_blocker.unblock(), one_node(settings, *MODELS) as made:

@@ -6,6 +6,7 @@ import pytest
 
 from tests import services
 from tests.lone_process import run_alone
+from tests.marks import ENGINES
 
 pytestmark = pytest.mark.long("scenarios")
 
@@ -90,7 +91,7 @@ except NodeUnavailable as error:
 """
 
 
-@pytest.fixture(params=["sqlite3", "postgresql"])
+@pytest.fixture(params=ENGINES)
 def settings_text(request):
     if request.param == "sqlite3":
         yield ""

@@ -9,6 +9,7 @@ import pytest
 
 from tests import services
 from tests.hosts import TIMEOUT, HostCluster
+from tests.marks import VENDORS
 from tests.processes.orm_site import SMALL
 from tests.processes.postgresql_databases import cluster_of, node_databases
 
@@ -85,7 +86,7 @@ def libraries(tmp_path_factory):
     return directory
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=VENDORS)
 def cluster(request, libraries, tracer, tmp_path):
     options = {"settings_module": "traced", "options": SMALL}
     with contextlib.ExitStack() as stack:

@@ -9,6 +9,7 @@ import pytest
 
 from tests.backends.postgresql import connect
 from tests.hosts import HostCluster
+from tests.marks import VENDORS
 from tests.processes.gate import OPEN, REJECTS, WAITS
 from tests.processes.postgresql_databases import cluster_of, node_databases
 
@@ -96,7 +97,7 @@ class Site:
         return bool(self.sql("a", f"SELECT 1 FROM gated WHERE name = '{value}'"))
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+@pytest.fixture(scope="module", params=VENDORS)
 def running(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("rejected")
     with contextlib.ExitStack() as stack:

@@ -7,6 +7,7 @@ import urllib.request
 import pytest
 
 from tests.hosts import TIMEOUT
+from tests.marks import VENDORS
 from tests.processes.recipe_project import ROUTING, arguments, evaluate, in_background, recipe_project
 from tests.recipes import recipe
 from tests.waiting import wait_until
@@ -83,7 +84,7 @@ def query_default(host, sql):
         return default.execute(sql).fetchall()
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+@pytest.fixture(scope="module", params=VENDORS)
 def cluster(request, tmp_path_factory):
     """A new cluster, which the recipe for containers has migrated from all hosts at once."""
     settings = "\n".join([recipe(RECIPES, "settings"), recipe(CHANGES, "settings"), SETTINGS])

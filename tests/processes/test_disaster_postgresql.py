@@ -8,7 +8,7 @@ import pytest
 from tests.processes.postgresql_databases import assert_equal, cluster_of, node_databases
 from tests.processes.recipes import follow
 
-pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios")]
+pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios"), pytest.mark.postgresql]
 
 TIMEOUT = 120
 

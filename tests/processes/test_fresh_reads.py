@@ -5,6 +5,7 @@ import select
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from tests.marks import POSTGRESQL
 from tests.processes.gate import OPEN, WAITS
 from tests.processes.rejecting_site import running, site
 from tests.processes.shelf.holder import Application
@@ -40,7 +41,7 @@ def forwarded_queries(host):
     return next(family.samples[0].value for family in families if family.name == "raftlog_forwarded_queries")
 
 
-@pytest.mark.parametrize("running", ["postgresql"], indirect=True)
+@pytest.mark.parametrize("running", [POSTGRESQL], indirect=True)
 def test_a_query_runs_on_the_primary_while_its_host_is_held_up(site):
     """The gate stays shut, so only the primary has the row (rule: forwarded queries)."""
     follower = site.cluster["b"]

@@ -15,6 +15,7 @@ from raftlog.node.live import LIVE_PATH
 from raftlog.raft.transport.client import NodeClient
 from tests.browser.redis_server import Redis
 from tests.hosts import TIMEOUT, HostCluster
+from tests.marks import VENDORS
 from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.waiting import wait_until
 
@@ -55,7 +56,7 @@ print(Account.objects.count(), seen[0].rows[0].operation)
 """
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=VENDORS)
 def cluster(request, tmp_path):
     with ExitStack() as stack:
         redis = Redis(tmp_path)

@@ -8,7 +8,7 @@ from tests.processes.postgresql_databases import assert_equal, cluster_of, recre
 
 __all__ = ["server"]  # the fixture
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.postgresql]
 
 
 def test_an_unmodified_project_survives_the_loss_of_its_leader(tmp_path, server):

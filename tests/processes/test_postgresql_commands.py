@@ -11,7 +11,7 @@ from tests.processes.postgresql_databases import assert_equal, cluster_of, node_
 from tests.processes.shelf.holder import Application
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.postgresql]
 
 TABLES = (
     "CREATE TABLE errand (id serial PRIMARY KEY, name text UNIQUE, "

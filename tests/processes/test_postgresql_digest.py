@@ -8,7 +8,7 @@ from tests.processes.postgresql_application import Application
 from tests.processes.postgresql_hosts import PostgresqlCluster
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios")]
+pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios"), pytest.mark.postgresql]
 
 AWAITING_TABLE = "SELECT pid FROM pg_locks WHERE NOT granted AND relation = 'item'::regclass"
 

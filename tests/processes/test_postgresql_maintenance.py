@@ -12,7 +12,7 @@ from tests.hosts import TIMEOUT
 from tests.processes.postgresql_hosts import DATABASE, PostgresqlCluster, run_sql
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios")]
+pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios"), pytest.mark.postgresql]
 
 PAGE = Path(__file__).parents[2] / "docs" / "howto" / "postgresql-maintenance.md"
 RECIPES = dict(re.findall(r"<!-- recipe: ([\w-]+) -->\n```\w+\n(.*?)```", PAGE.read_text(), re.DOTALL))

@@ -7,7 +7,7 @@ import pytest
 from tests.hosts import TIMEOUT
 from tests.processes.postgresql_hosts import DATABASE, PostgresqlCluster
 
-pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios")]
+pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios"), pytest.mark.postgresql]
 
 ROLES = f"""
 CREATE ROLE shop LOGIN;

@@ -11,7 +11,7 @@ from tests.processes.orm_site import WRITES
 from tests.processes.postgresql_databases import assert_equal, cluster_of, node_databases
 from tests.processes.recipes import follow
 
-pytestmark = pytest.mark.long("versions")
+pytestmark = [pytest.mark.long("versions"), pytest.mark.postgresql]
 
 NEEDS_18 = """
 from django.db import connection

@@ -5,6 +5,7 @@ import contextlib
 import pytest
 
 from tests.hosts import HostCluster
+from tests.marks import VENDORS
 from tests.processes.media import Shell
 from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.waiting import wait_until
@@ -35,7 +36,7 @@ def messages_for_pages(count):
 GROUPS = "result = Group.objects.count()"
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+@pytest.fixture(scope="module", params=VENDORS)
 def cluster(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("leases")
     with contextlib.ExitStack() as stack:

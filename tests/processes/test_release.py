@@ -13,6 +13,7 @@ import pytest
 
 import raftlog
 from tests import services
+from tests.marks import VENDORS
 from tests.processes.tutorial import DATABASE_PREFIX, NODES, ROOT, Tutorial, tutorial_followed
 from tests.waiting import wait_until
 
@@ -87,7 +88,7 @@ def python_with_psycopg(wheel, tmp_path_factory):
     return install(f"{wheel}[postgres]", tmp_path_factory.mktemp("venv"))
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=VENDORS)
 def engine(request):
     """The vendor, and the arguments of Tutorial for it."""
     if request.param == "sqlite":

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.marks import POSTGRESQL
 from tests.processes.tutorial import tutorial_followed
 
 pytestmark = pytest.mark.processes
@@ -83,7 +84,7 @@ def test_a_marker_keeps_its_options(raft_inline):
 """
 
 
-@pytest.fixture(scope="module", params=["postgresql", pytest.param("sqlite", marks=pytest.mark.long("scenarios"))])
+@pytest.fixture(scope="module", params=[POSTGRESQL, pytest.param("sqlite", marks=pytest.mark.long("scenarios"))])
 def default(request):
     return request.param
 

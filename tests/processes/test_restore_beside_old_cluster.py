@@ -9,6 +9,7 @@ import pytest
 
 from raftlog.exceptions import RaftlogError
 from tests.hosts import TIMEOUT, HostCluster
+from tests.marks import VENDORS
 from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.processes.recipes import change_settings, follow
 from tests.waiting import wait_until
@@ -24,7 +25,7 @@ from raftlog.models import ScheduledCall
 MAKE_DUE = "assert ScheduledCall.objects.update(run_after=1) == 1"
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=VENDORS)
 def cluster(request, tmp_path, monkeypatch):
     monkeypatch.setenv("TEST_BACKUPS", str(tmp_path / "backups"))
     options = {"BACKUP_STORAGE": "backups", "ARCHIVE_INTERVAL": 0.2}

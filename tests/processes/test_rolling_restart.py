@@ -7,6 +7,7 @@ import sys
 import pytest
 
 from tests.hosts import HostCluster
+from tests.marks import VENDORS
 from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.waiting import wait_until
 
@@ -39,7 +40,7 @@ print(json.dumps({"failures": failures, "missing": saves - Account.objects.filte
 OPTIONS = {"PROPOSAL_TIMEOUT": 120}  # a busy machine may need more than the default to start a node
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=VENDORS)
 def cluster(request, tmp_path):
     if request.param == "sqlite":
         with HostCluster(3, tmp_path, settings_module="tests.processes.orm_settings", options=OPTIONS) as made:

@@ -11,6 +11,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from tests.hosts import HostCluster
+from tests.marks import VENDORS
 from tests.processes import recipes
 from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.processes.shelf.holder import Application
@@ -28,7 +29,7 @@ SETTINGS = "tests.processes.slow_site"
 WRITE = "UPDATE shelf_book SET hits = hits + 1"
 
 
-@pytest.fixture(scope="module", params=["sqlite", "postgresql"])
+@pytest.fixture(scope="module", params=VENDORS)
 def cluster(request, tmp_path_factory):
     directory = tmp_path_factory.mktemp("slow")
     options = {"ELECTION_TIMEOUT": 2.0}  # a disk that is slower than this counts as stalled

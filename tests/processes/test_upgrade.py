@@ -9,6 +9,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from tests.hosts import TIMEOUT, HostCluster
+from tests.marks import VENDORS
 from tests.processes.recipes import confirmed
 from tests.processes.upgrade.releases import RELEASES, install
 
@@ -25,7 +26,7 @@ with raftlog.linearizable():
 """
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=VENDORS)
 def cluster(request, tmp_path, monkeypatch):
     monkeypatch.setenv("TEST_BACKUPS", str(tmp_path / "backups"))
     with ExitStack() as stack:

@@ -12,7 +12,7 @@ from tests.simulation.model_server import copy, digest, first_server, take_step
 from tests.simulation.mutations import mutated
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_a_small_space_is_explored_whole_and_no_invariant_falls():
     result = Explorer(Bounds(terms=2, proposals=0, crashes=0, messages=3)).run()
     assert result.violation == ""
@@ -24,14 +24,14 @@ def test_a_small_space_is_explored_whole_and_no_invariant_falls():
 @pytest.mark.parametrize(
     "bounds", [Bounds(states=15_000), Bounds(states=10_000, pre_vote=True, losses=1, duplicates=1)]
 )
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_no_invariant_falls_within_the_first_states(bounds):
     result = Explorer(bounds).run()
     assert result.violation == ""
     assert result.states >= bounds.states
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_no_invariant_falls_where_logs_are_compacted_and_snapshots_come_at_any_moment():
     """One server's log has a wrong entry in the place of a committed one. A snapshot replaces it."""
     bounds = Bounds(states=12_000, terms=4, diverged=True, compactions=1, crashes=1, proposals=0, messages=4)

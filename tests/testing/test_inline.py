@@ -25,6 +25,7 @@ from tests.apply.conftest import default_database, make_tables, project_database
 from tests.apply.warehouse.commands import OutOfStock, add_item, order, swallow, take
 from tests.apply.warehouse.models import Item, Order
 from tests.backends import postgresql
+from tests.marks import VENDORS
 from tests.processes.postgresql_databases import node_databases
 
 pytestmark = pytest.mark.usefixtures("project_database")
@@ -53,7 +54,7 @@ def replicated_inline(replicated_sqlite):
         yield inline
 
 
-@pytest.fixture(params=["sqlite", "postgresql"])
+@pytest.fixture(params=VENDORS)
 def inline(request, replicated_sqlite, django_db_blocker):
     """raft_inline on each backend, as in a project's tests."""
     opened = replicated_sqlite if request.param == "sqlite" else replicated_postgresql
@@ -406,7 +407,7 @@ def test_the_history_has_the_calls_of_the_test(raft_inline):
         assert [call.position for call in raftlog.history(**options)] == [refused.position]
 
 
-@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
+@pytest.mark.parametrize("vendor", VENDORS)
 def test_travel_runs_each_scheduled_call_at_its_own_time(vendor, replicated_sqlite, django_db_blocker, new_command):
     def tick(context, left: int) -> datetime.datetime:
         if not left:

@@ -17,6 +17,7 @@ from tests.apply.databases import FIRST, replicated
 from tests.apply.log import SESSION, TABLES, apply_all, inserting, opened
 from tests.apply.machines import new_machine
 from tests.apply.warehouse.models import Item
+from tests.marks import VENDORS
 
 ITEM = "warehouse_item"
 
@@ -70,8 +71,8 @@ def before_each_statement(monkeypatch, callback):
         monkeypatch.setattr(psycopg.Cursor, "execute", looking)
 
 
-@pytest.mark.parametrize("vendor", ["sqlite", "postgresql"])
-@pytest.mark.exhaustive
+@pytest.mark.parametrize("vendor", VENDORS)
+@pytest.mark.slow
 def test_a_crash_before_any_statement_leaves_the_apply_metadata_of_a_whole_entry(
     vendor, tmp_path, monkeypatch, django_db_blocker
 ):

@@ -16,6 +16,8 @@ from raftlog.operations.divergence.differences import remainders
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, Running, connect, parameter_privileges_locked
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.postgresql
+
 
 @pytest.fixture
 def host(django_db_blocker):

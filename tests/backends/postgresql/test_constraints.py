@@ -9,6 +9,8 @@ from django.db import IntegrityError
 from tests import services
 from tests.backends import postgresql
 
+pytestmark = pytest.mark.postgresql
+
 NEWEST = pytest.mark.long("versions")
 PERIODS = """CREATE EXTENSION btree_gist;
 CREATE TABLE p (id int, during int4range, note text, PRIMARY KEY (id, during WITHOUT OVERLAPS));

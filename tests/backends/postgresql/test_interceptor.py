@@ -9,6 +9,8 @@ from django.db import DatabaseError, IntegrityError, models, transaction
 from raftlog.exceptions.database import NotReplicable
 from tests.backends.postgresql import Database, connect
 
+pytestmark = pytest.mark.postgresql
+
 ALIAS = "replicated"
 
 

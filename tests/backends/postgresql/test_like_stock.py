@@ -9,6 +9,8 @@ from django.db import DatabaseError
 from raftlog.exceptions.database import NotReplicable
 from tests.backends.postgresql import PostgreSQLBackendCluster, connect, settings
 
+pytestmark = pytest.mark.postgresql
+
 TABLES = "CREATE TABLE note (id serial PRIMARY KEY)"
 ADD = "INSERT INTO note DEFAULT VALUES RETURNING id"
 DEFERRED = "CONSTRAINT TRIGGER react AFTER INSERT ON note INITIALLY DEFERRED FOR EACH ROW"

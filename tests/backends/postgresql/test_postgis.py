@@ -17,7 +17,7 @@ from tests import services
 from tests.backends import postgresql
 from tests.backends.postgresql.snapshots import ALIAS, snapshot_of
 
-pytestmark = pytest.mark.long("versions")  # the newest server has PostGIS
+pytestmark = [pytest.mark.long("versions"), pytest.mark.postgresql]  # the newest server has PostGIS
 
 OWN_SYSTEM = """INSERT INTO spatial_ref_sys (srid, auth_name, auth_srid, srtext, proj4text)
 SELECT 990000, 'own', 1, srtext, proj4text FROM spatial_ref_sys WHERE srid = 4326"""

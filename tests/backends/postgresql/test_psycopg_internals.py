@@ -17,6 +17,8 @@ from raftlog.exceptions import NotReplicable
 from tests import services
 from tests.architecture.source import PACKAGE
 
+pytestmark = pytest.mark.postgresql
+
 TEXT_OID = 25
 JSON_OID = 114
 

@@ -8,6 +8,8 @@ from django.test.utils import CaptureQueriesContext
 
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect
 
+pytestmark = pytest.mark.postgresql
+
 INSERT = "INSERT INTO worded VALUES ('a', 1)"
 TABLES = f"{SCHEMA}; CREATE FUNCTION fill() RETURNS void LANGUAGE sql AS $$ {INSERT} $$"
 

@@ -5,6 +5,8 @@ from django.db import transaction
 
 from raftlog.exceptions import NotReplicable
 
+pytestmark = pytest.mark.postgresql
+
 LOGGED = """
 CREATE TABLE event (n int) PARTITION BY LIST (n);
 CREATE TABLE event_1 PARTITION OF event FOR VALUES IN (1);

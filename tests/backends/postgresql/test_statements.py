@@ -8,6 +8,8 @@ from django.db import DatabaseError, transaction
 
 from tests.backends.postgresql.single_host import database
 
+pytestmark = pytest.mark.postgresql
+
 __all__ = ["database"]  # the fixture
 
 

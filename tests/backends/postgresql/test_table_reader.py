@@ -9,6 +9,8 @@ from raftlog.operations.divergence import digest
 from raftlog.operations.divergence.differences import ANSWERS, asking, remainders, row_differences
 from tests.backends.postgresql import SCHEMA, connect, settings
 
+pytestmark = pytest.mark.postgresql
+
 ROWS = """
 INSERT INTO parent SELECT n, 'name ' || n, n FROM generate_series(1, 50) AS n;
 INSERT INTO pair SELECT n % 5, 'y' || n, n / 2.0 FROM generate_series(1, 50) AS n;

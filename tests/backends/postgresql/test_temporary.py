@@ -9,6 +9,8 @@ from raftlog.exceptions.database import NotReplicable
 from raftlog.sql import large_statements
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect, settings
 
+pytestmark = pytest.mark.postgresql
+
 WRITE = "INSERT INTO plain (a) VALUES ('permanent')"
 STATE = """
 SELECT relname, relkind,

@@ -14,6 +14,8 @@ from tests.backends import postgresql
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect
 from tests.backends.things import Thing, things
 
+pytestmark = pytest.mark.postgresql
+
 
 class Parcel(models.Model):
     class Meta:

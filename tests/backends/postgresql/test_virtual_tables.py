@@ -2,7 +2,11 @@
 
 from contextlib import closing
 
+import pytest
+
 from tests.backends.postgresql import PostgreSQLBackendCluster
+
+pytestmark = pytest.mark.postgresql
 
 SCHEMA = """
 CREATE TABLE note (

@@ -29,6 +29,7 @@ from tests.apply.log import batch, opened
 from tests.apply.machines import new_machine
 from tests.apply.warehouse.models import Item
 from tests.backends import postgresql
+from tests.marks import ENGINES
 
 
 @pytest.fixture
@@ -36,7 +37,7 @@ def settings(tmp_path):
     return conf.load_settings({"CLUSTER": "shop", "NODE_ID": "a", "DATA_DIR": tmp_path / "raft"})
 
 
-@pytest.fixture(params=["sqlite3", "postgresql"])
+@pytest.fixture(params=ENGINES)
 def databases(request, tmp_path, django_db_blocker):
     """(settings with Django's ENGINE, settings with raftlog's). The database has two items with a gap in their keys."""
     if request.param == "sqlite3":

@@ -12,13 +12,14 @@ import pytest
 from raftlog.snapshots.unreplicated import count_rows, inspect_database
 from tests.apply.conftest import default_database
 from tests.backends import postgresql
+from tests.marks import VENDORS
 
 SCENARIOS = ["adopt", "adopt-again", "restore", "restore-replace", "recover", "rejoin", "repair-database", "leave"]
 ONLY_FILES = ["repair-log", "backup", "certificates"]  # they write to no database, so one engine is enough
 
 
 @pytest.mark.long("scenarios")
-@pytest.mark.parametrize("engine", ["sqlite", "postgresql"])
+@pytest.mark.parametrize("engine", VENDORS)
 def test_subcommands_are_killed_at_each_step_and_run_again(engine, tmp_path):
     database = {"ENGINE": "raftlog.backends.sqlite3"} if engine == "sqlite" else postgresql.settings(0)
     scenarios = SCENARIOS + (ONLY_FILES if engine == "sqlite" else [])

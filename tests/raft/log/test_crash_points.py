@@ -41,7 +41,7 @@ def test_no_crash_in_a_short_history_breaks_a_promise():
     assert not found.violations
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_no_crash_breaks_a_promise():
     out = io.StringIO()
     code = crash_points.main(["--json", "--rounds", "2", "--operations", "30", "--samples", "8"], out)
@@ -71,13 +71,13 @@ def save_without_sync(monkeypatch, slots):
     monkeypatch.setattr(SlotFile, "save", save)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_hard_state_that_does_not_sync_is_found(monkeypatch):
     save_without_sync(monkeypatch, HARD_STATE_SLOTS)
     assert_found("hard state")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_hard_state_that_goes_back_to_the_older_slot_is_found(monkeypatch):
     """An invalid slot may have held a vote, so the other slot must not replace it in silence (rule: torn or
     damaged)."""
@@ -89,13 +89,13 @@ def test_hard_state_that_goes_back_to_the_older_slot_is_found(monkeypatch):
     assert_found("not refused", operations=60, samples=1)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_recovery_that_leaves_a_torn_tail_in_place_is_found(monkeypatch):
     monkeypatch.setattr(recovery, "zero_sectors", lambda file, start, end: None)
     assert_found("not a record's beginning")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_recovery_that_does_not_rewrite_the_last_group_is_found(monkeypatch):
     """After a failed sync its pages count as clean. So another sync makes nothing durable unless they are written
     again."""
@@ -108,7 +108,7 @@ def test_recovery_that_does_not_rewrite_the_last_group_is_found(monkeypatch):
     assert_found("a second crash after recovery lost")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_segment_that_is_published_without_syncing_the_directory_is_found(monkeypatch):
     def publish(filesystem, directory, sequence, first_index):
         path = f"{directory}/{segment.segment_name(sequence=sequence, first_index=first_index)}"
@@ -119,14 +119,14 @@ def test_segment_that_is_published_without_syncing_the_directory_is_found(monkey
     assert_found("were durable and are gone")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_segment_that_is_never_sealed_is_found(monkeypatch):
     """Only the newest segment may be unfinished."""
     monkeypatch.setattr(SegmentedLog, "_seal", lambda self, *arguments: None)
     assert_found("the seal of the segment is missing")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_truncation_kept_in_memory_only_is_found(monkeypatch):
     def truncate_from(self, index):
         self._contents.cut(index)
@@ -138,7 +138,7 @@ def test_truncation_kept_in_memory_only_is_found(monkeypatch):
     assert_found("LogDamaged")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_compaction_that_removes_before_it_decides_is_found(monkeypatch):
     """A missing segment counts as damage unless the base says that it is not needed."""
 
@@ -160,7 +160,7 @@ def remove_what_is_there(self, paths):
     )
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_reset_that_removes_before_its_segment_is_published_is_found(monkeypatch):
     """Between the two there would be no log at all."""
 
@@ -186,13 +186,13 @@ def test_reset_that_removes_before_its_segment_is_published_is_found(monkeypatch
     assert_found("no segment", first_seed=5)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_base_that_does_not_sync_is_found(monkeypatch):
     save_without_sync(monkeypatch, BASE_SLOTS)
     assert_found("is none of")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_reset_that_publishes_its_segment_before_the_decision_is_durable_is_found(monkeypatch):
     """A crash between the two would find segments of two logs that do not belong together."""
 
@@ -218,7 +218,7 @@ def test_command_reports_a_violation_with_how_to_replay_it(monkeypatch):
     assert "crash_points --seed 3 --rounds 1 --operations 10" in out.getvalue()
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_torn_tail_taken_for_damage_is_found(monkeypatch):
     original = Scanner.scan_tail
 
@@ -231,7 +231,7 @@ def test_torn_tail_taken_for_damage_is_found(monkeypatch):
     assert_found("LogDamaged")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_damaged_tail_that_is_silently_cut_is_found(monkeypatch):
     """A complete batch with a wrong checksum is damage, at the tail too (rule: torn or damaged)."""
 
@@ -246,7 +246,7 @@ def test_damaged_tail_that_is_silently_cut_is_found(monkeypatch):
     assert_found("flipped", operations=60, samples=1)
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_remnants_of_a_write_without_room_are_found(monkeypatch):
     monkeypatch.setattr(SegmentedLog, "_clean", lambda self: None)
     assert_found("not a record's beginning")

@@ -20,7 +20,7 @@ __all__ = ["disk"]  # the fixture
 SLOT_BYTES = BASE_SLOTS.slot_bytes
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_flip_of_any_byte_is_refused_or_harmless(disk):
     """Flip one random bit in bytes all over each file."""
     whole = contents(copy_of(disk))

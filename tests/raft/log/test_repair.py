@@ -40,7 +40,7 @@ def flip(filesystem, path, at):
     filesystem.inodes[filesystem.names[path]].durable[at] ^= 0x10
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_every_damage_is_repaired_or_reported_as_beyond_repair(disk):
     """Flip a byte anywhere. Entries before the cut are whole, the others are aside, and the directory has a recovery
     id."""
@@ -175,7 +175,7 @@ class PowerCut(Exception):
     pass
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_every_crash_of_a_repair_leaves_a_directory_that_is_refused_or_repaired(disk):
     """A directory that may have been changed has a recovery id."""
     damaged = copy_of(disk)

@@ -32,7 +32,7 @@ def test_a_whole_directory_has_no_findings_and_every_entry_is_read(disk):
     assert total_bytes(disk, "d") * 0.8 < read <= total_bytes(disk, "d")
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_every_flipped_byte_is_found_or_changes_no_contents(disk):
     """Flip one random bit in bytes all over each file. If nothing is found, the contents are whole."""
     whole = contents(copy_of(disk))

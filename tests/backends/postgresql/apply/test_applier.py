@@ -32,6 +32,8 @@ from tests.backends import postgresql
 from tests.backends.postgresql.batches import started
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.postgresql
+
 SHOWN = "SELECT (SELECT count(*) FROM worded), applied_index FROM raftlog_appliedindex"
 
 

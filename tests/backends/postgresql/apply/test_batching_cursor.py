@@ -23,6 +23,8 @@ from tests.backends import postgresql
 from tests.backends.postgresql.batches import started
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.postgresql
+
 PARENT, CHILD = range(2)
 TEXTS = ["plain", "", None, "it's", 'a "b", (c)', "back\\slash\\", "%s $1 {x}", "NULL", "é\n☃"]
 

@@ -10,6 +10,8 @@ from raftlog.backends.postgresql.apply.materialized_views import refilling
 from tests.backends import postgresql
 from tests.backends.postgresql.jobs import ADD_JOB, cluster, in_block, on_follower
 
+pytestmark = pytest.mark.postgresql
+
 __all__ = ["cluster"]  # the fixture
 
 

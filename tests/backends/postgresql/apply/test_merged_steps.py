@@ -12,6 +12,8 @@ from tests.apply.databases import FIRST, replicated
 from tests.apply.log import SESSION, apply_all, opened
 from tests.apply.machines import new_machine
 
+pytestmark = pytest.mark.postgresql
+
 
 @pytest.fixture(autouse=True)
 def unblocked(django_db_blocker):

@@ -22,6 +22,8 @@ from raftlog.operations.divergence.differences import COMPUTED
 from raftlog.sql import large_statements
 from tests.backends import postgresql
 
+pytestmark = pytest.mark.postgresql
+
 # True on the primary, whose database is number 0. It stands for a condition that reads the clock.
 ON_PRIMARY = "current_database() LIKE '%\\_0'"
 CONSTRAINTS = """

@@ -5,6 +5,8 @@ from django.db import transaction
 
 from tests.backends.postgresql import PostgreSQLBackendCluster
 
+pytestmark = pytest.mark.postgresql
+
 FUNCTIONS = """
 CREATE FUNCTION longest() RETURNS int LANGUAGE sql IMMUTABLE AS 'SELECT {}';
 CREATE FUNCTION fits(text) RETURNS boolean LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN length($1) <= longest(); END';

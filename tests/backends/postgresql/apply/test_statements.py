@@ -13,6 +13,8 @@ from raftlog.exceptions import NotReplicable
 from tests.backends import postgresql
 from tests.backends.postgresql.jobs import ADD_JOB, JOBS, cluster, in_block, on_follower
 
+pytestmark = pytest.mark.postgresql
+
 __all__ = ["cluster"]  # the fixture
 
 ALL_TABLES = "SELECT string_agg(tablename, ',') FROM pg_tables WHERE schemaname = 'public'"

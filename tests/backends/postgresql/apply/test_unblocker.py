@@ -14,6 +14,8 @@ from raftlog.backends.postgresql.apply.unblocker import BLOCKING_TIMEOUT, Unbloc
 from tests.backends import postgresql
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.postgresql
+
 
 def test_a_role_that_may_not_cancel_tries_again(caplog):
     database = postgresql.settings(1)

@@ -20,6 +20,8 @@ from tests.backends.postgresql.logical_decoding import Change, Decoder
 from tests.postgresql_server import PostgresqlServer
 from tests.seeds import FIRST_SEED
 
+pytestmark = pytest.mark.postgresql
+
 TRANSACTIONS = int(os.environ.get("RAFTLOG_TRANSACTIONS", "400"))
 TABLES = ["item", "note", "part_1", "part_2", "slot"]
 SCHEMA = """

@@ -12,6 +12,8 @@ from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from tests.backends.postgresql import PostgreSQLBackendCluster, connect, settings
 from tests.backends.postgresql.outcomes import outcome
 
+pytestmark = pytest.mark.postgresql
+
 # These exist before raftlog comes, as in a database that is adopted.
 TABLES = """
 CREATE TABLE job (id int PRIMARY KEY);

@@ -1,7 +1,11 @@
 """The stack of captured changes, which is stored in pages."""
 
+import pytest
+
 from raftlog.backends.postgresql.capture import stack
 from raftlog.backends.postgresql.capture.stack import EMPTY, Change, ChangeStack
+
+pytestmark = pytest.mark.postgresql
 
 
 def test_the_stack_unwinds_across_its_pages(monkeypatch):

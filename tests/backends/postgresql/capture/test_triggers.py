@@ -14,6 +14,8 @@ from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions.database import NotReplicable
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, Replica, Running, connect, settings
 
+pytestmark = pytest.mark.postgresql
+
 WORDS = "SELECT * FROM worded ORDER BY 1"
 
 

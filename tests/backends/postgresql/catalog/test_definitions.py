@@ -11,6 +11,8 @@ from raftlog.backends.postgresql.catalog.scope import Scope
 from tests import services
 from tests.backends import postgresql
 
+pytestmark = pytest.mark.postgresql
+
 OBJECTS = """
 CREATE SCHEMA other;
 CREATE TYPE mood AS ENUM ('good', 'bad');

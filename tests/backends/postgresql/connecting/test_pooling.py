@@ -21,6 +21,8 @@ from tests import services
 from tests.backends.postgresql import Database, NodeLike, Running, connect
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.postgresql
+
 
 @pytest.fixture
 def stack(django_db_blocker):

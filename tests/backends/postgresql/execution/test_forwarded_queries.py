@@ -10,6 +10,8 @@ from raftlog.backends.postgresql.sessions import router
 from raftlog.utils import staleness
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster
 
+pytestmark = pytest.mark.postgresql
+
 WORDS = "SELECT word FROM worded"
 
 

@@ -6,6 +6,8 @@ from django.test.utils import CaptureQueriesContext
 
 from tests.backends.postgresql.single_host import database
 
+pytestmark = pytest.mark.postgresql
+
 __all__ = ["database"]  # the fixture
 
 

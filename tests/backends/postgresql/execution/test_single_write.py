@@ -13,6 +13,8 @@ from raftlog.sql import large_statements, tokens
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect, require_prepared_transactions
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.postgresql
+
 ADD = "UPDATE worded SET n = n + 1 WHERE word = %s"
 WRITES = [
     (ADD, "a"),

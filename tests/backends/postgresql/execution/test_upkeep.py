@@ -5,6 +5,8 @@ import pytest
 from raftlog.backends.postgresql.execution.upkeep import without_full
 from tests.backends.postgresql.single_host import database
 
+pytestmark = pytest.mark.postgresql
+
 __all__ = ["database"]  # the fixture
 
 

@@ -9,6 +9,8 @@ from raftlog.backends.postgresql.gate.gate import Gate, table_of
 from raftlog.exceptions.database import PrimaryLost
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect
 
+pytestmark = pytest.mark.postgresql
+
 WRITE = "INSERT INTO plain VALUES ('a')"
 
 

@@ -9,6 +9,8 @@ from tests import server_faults, services
 from tests.backends.postgresql import Replica
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.postgresql
+
 
 @pytest.fixture(scope="module")
 def server():

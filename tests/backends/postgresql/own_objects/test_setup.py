@@ -9,6 +9,8 @@ from psycopg.errors import InsufficientPrivilege
 
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect, settings
 
+pytestmark = pytest.mark.postgresql
+
 ROLE = f"raftlog_test_{os.getpid()}_visitor"
 TABLES = f"""{SCHEMA};
 GRANT USAGE ON SCHEMA public TO {ROLE};

@@ -9,6 +9,8 @@ from raftlog.backends.postgresql.primary.health import REPORT_REQUEST
 from raftlog.backends.postgresql.primary.review import MoveBackoff, PrimaryReview, Survey, _hand_over
 from raftlog.backends.postgresql.primary.supervisor import FailingServers
 
+pytestmark = pytest.mark.postgresql
+
 
 def moves_during(seconds, backoff=None, start=0):
     """Return the times of the moves for a fault that each new primary has after five seconds, and the last back-off."""

@@ -5,6 +5,8 @@ import pytest
 from raftlog.exceptions import NotReplicable
 from tests.backends.postgresql.jobs import cluster, in_block
 
+pytestmark = pytest.mark.postgresql
+
 __all__ = ["cluster"]  # the fixture
 
 

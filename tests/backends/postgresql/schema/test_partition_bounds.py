@@ -5,6 +5,8 @@ from django.db import transaction
 
 from raftlog.exceptions import NotReplicable
 
+pytestmark = pytest.mark.postgresql
+
 BOUNDS = "SELECT relname, pg_get_expr(relpartbound, oid) FROM pg_class WHERE relispartition ORDER BY 1"
 
 

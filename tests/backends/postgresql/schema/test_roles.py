@@ -20,6 +20,8 @@ from raftlog.sql import large_statements
 from tests.backends import postgresql
 from tests.backends.postgresql.ordinary_roles import ACCESS_RULES, ordinary_cluster
 
+pytestmark = pytest.mark.postgresql
+
 FORCE = """ALTER TABLE note ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
 CREATE POLICY own ON note USING (tenant = current_setting('app.tenant', true))"""
 

@@ -11,6 +11,8 @@ from raftlog.management.raft.check import OK, WARNING, limit_results
 from tests.backends.postgresql import connect
 from tests.backends.postgresql.ordinary_roles import ordinary_roles
 
+pytestmark = pytest.mark.postgresql
+
 
 @pytest.fixture(scope="module")
 def made():

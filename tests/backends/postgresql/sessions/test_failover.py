@@ -19,6 +19,8 @@ from tests.backends.postgresql import PostgreSQLBackendCluster, Running, connect
 from tests.postgresql_server import PostgresqlServer
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.postgresql
+
 # The deferred trigger runs the SQL of a row during its commit.
 TABLES = """
 CREATE TABLE job (sql text NOT NULL DEFAULT 'SELECT');

@@ -13,6 +13,8 @@ from raftlog.exceptions.database import NotReplicable
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.postgresql
+
 TABLES = f"""{SCHEMA}
 CREATE VIEW words AS SELECT upper(word) FROM worded; CREATE VIEW clock AS SELECT now() IS NULL AS is_stopped;
 CREATE VIEW indirect AS TABLE clock;

@@ -18,6 +18,8 @@ from tests.backends import postgresql
 from tests.backends.postgresql import PostgreSQLBackendCluster, Running
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.postgresql
+
 LONG = pytest.mark.long("scenarios")
 TABLES = """
 CREATE TABLE item (n int); CREATE TABLE audited (n int); CREATE SEQUENCE numbers CACHE 20;

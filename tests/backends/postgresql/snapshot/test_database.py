@@ -32,6 +32,8 @@ from tests.backends.postgresql.snapshots import (
 )
 from tests.operations.backup.file_modes import mode_of, no_umask
 
+pytestmark = pytest.mark.postgresql
+
 __all__ = ["database"]  # the fixture
 
 

@@ -12,6 +12,8 @@ from raftlog.snapshots import make as snapshots
 from tests.backends.postgresql.snapshots import ALIAS, database, set_applied_index, snapshot_of
 from tests.operations.backup.file_modes import mode_of
 
+pytestmark = pytest.mark.postgresql
+
 __all__ = ["database"]  # the fixture
 
 

@@ -18,6 +18,8 @@ from tests.backends import postgresql
 from tests.backends.postgresql.ordinary_roles import ACCESS_RULES, ordinary_roles
 from tests.backends.postgresql.snapshots import ALIAS, pg_dump_that_edits, set_applied_index, snapshot_of
 
+pytestmark = pytest.mark.postgresql
+
 SCHEMA = """
 SET ROLE {site};
 CREATE TABLE note (id serial PRIMARY KEY, tenant text);

@@ -11,6 +11,8 @@ from tests import services
 from tests.architecture.source import ROOT
 from tests.backends import postgresql
 
+pytestmark = pytest.mark.postgresql
+
 PAGE = (ROOT / "docs" / "operations.md").read_text()
 SECTION = PAGE.partition("### Copy the database for staging")[2].partition("\n#")[0]
 RESTORE, DROP_TRIGGERS = re.findall(r"^\$ (.+)$", SECTION, re.MULTILINE)

@@ -13,6 +13,8 @@ from tests.backends import postgresql
 from tests.client.one_node import one_node
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.postgresql
+
 
 def commit(*statements):
     try:

@@ -4,6 +4,8 @@ import pytest
 
 from raftlog.backends.postgresql.sql.literals import as_array
 
+pytestmark = pytest.mark.postgresql
+
 
 @pytest.mark.parametrize(
     ("values", "text"),

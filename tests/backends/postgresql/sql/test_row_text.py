@@ -6,6 +6,8 @@ import pytest
 
 from raftlog.backends.postgresql.sql.row_text import SEPARATOR, count_records, fields, parse_records, record
 
+pytestmark = pytest.mark.postgresql
+
 
 @pytest.mark.parametrize(
     "image",

@@ -5,6 +5,8 @@ import pytest
 from raftlog.backends.postgresql.sql.session_effects import Effect, of_stored_code
 from raftlog.backends.postgresql.sql.statements import describe
 
+pytestmark = pytest.mark.postgresql
+
 NONE, UNKNOWN = Effect(0), Effect.SETTING | Effect.UNLISTED
 
 

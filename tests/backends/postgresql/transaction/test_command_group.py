@@ -13,7 +13,7 @@ from tests.commands.caller import group_sizes
 from tests.commands.conftest import caller, declare, leader
 
 __all__ = ["caller", "declare", "leader"]
-pytestmark = pytest.mark.parametrize("leader", ["postgresql"], indirect=True)
+pytestmark = [pytest.mark.parametrize("leader", ["postgresql"], indirect=True), pytest.mark.postgresql]
 
 
 @pytest.fixture

@@ -22,6 +22,8 @@ from raftlog.operations.divergence.scan import Scanner
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.postgresql
+
 ADD = "UPDATE worded SET n = n + 1 WHERE word = 'a'"
 COUNT = "SELECT n FROM worded WHERE word = 'a' FOR UPDATE NOWAIT"
 WAITING = "SELECT FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"

@@ -16,6 +16,8 @@ from raftlog.exceptions.database import TransactionNotProposed
 from tests.backends.postgresql import SCHEMA, Host, PostgreSQLBackendCluster
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.postgresql
+
 TABLES = f"""{SCHEMA}
 INSERT INTO worded VALUES ('a', 0);
 CREATE FUNCTION own_code() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END';

@@ -18,7 +18,7 @@ from tests.commands.conftest import caller, declare, leader
 from tests.waiting import wait_until
 
 __all__ = ["caller", "declare", "leader"]
-pytestmark = pytest.mark.parametrize("leader", ["postgresql"], indirect=True)
+pytestmark = [pytest.mark.parametrize("leader", ["postgresql"], indirect=True), pytest.mark.postgresql]
 
 
 @pytest.fixture(autouse=True)

@@ -20,7 +20,7 @@ from tests.backends.postgresql.transaction.beside import in_thread, uncommitted,
 from tests.commands.conftest import caller, declare, leader
 
 __all__ = ["caller", "declare", "leader"]
-pytestmark = pytest.mark.parametrize("leader", ["postgresql"], indirect=True)
+pytestmark = [pytest.mark.parametrize("leader", ["postgresql"], indirect=True), pytest.mark.postgresql]
 
 
 KEYED = Keyed(scope="", key="k", digest=bytes(16))

@@ -81,7 +81,7 @@ def used_fast_path(cluster):
     st.sampled_from(TYPES),
     st.one_of(st.none(), st.booleans(), st.integers(), st.floats(), st.binary(), st.text(), NUMBERS),
 )
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_a_value_is_what_sqlite_would_have_stored(declared, value):
     try:
         kept = stored_value(value, affinity(declared))

@@ -241,7 +241,7 @@ def outcome(cursor, sql, parameters):
     return cursor.fetchall() if cursor.description else cursor.rowcount
 
 
-@pytest.mark.exhaustive
+@pytest.mark.slow
 def test_each_statement_of_a_committed_transaction_gives_what_plain_sqlite_gives_in_log_order(cluster):
     rng, seen, commuted = random.Random(1), [], 0
 
