@@ -12,7 +12,7 @@ from raftlog.utils.log_fields import log_fields
 divergence_found = Signal()
 """Sent once on a node whose database differs from the majority's, by the thread that detected the difference.
 
-The sender is the node. Argument: `divergence` (a `raftlog.operations.divergence.differences.Divergence`).
+The sender is the node. Argument: `divergence` (a `raftlog.operations.divergence.diagnosis.Divergence`).
 """
 
 damage_found = Signal()

@@ -13,7 +13,7 @@ from django.http import HttpRequest
 
 from raftlog.admin.pages import may
 from raftlog.apply.metadata.tables import IdempotencyKey, ScheduledCall
-from raftlog.operations.divergence.differences import COMPUTED
+from raftlog.operations.divergence.table_reader import COMPUTED
 from raftlog.operations.inspection.entries import Visibility
 
 

@@ -235,7 +235,7 @@ class BackendPort:
         return ""
 
     def table_reader(self) -> Any:
-        """Return a TableReader (operations/divergence/differences.py) with its own connection."""
+        """Return a TableReader (operations/divergence/table_reader.py) with its own connection."""
         raise NotImplementedError
 
     def fetch_open_results(self) -> None:

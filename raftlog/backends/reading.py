@@ -17,7 +17,7 @@ from raftlog.apply.transactions.column_names import ColumnNameStore
 from raftlog.apply.transactions.table_schema import UnsupportedTable
 from raftlog.apply.transactions.versions import BaseVersions, TableVersions
 from raftlog.apply.transactions.write_set import ColumnNames
-from raftlog.operations.divergence.differences import COMPUTED
+from raftlog.operations.divergence.table_reader import COMPUTED
 
 
 class Bound(NamedTuple):
@@ -28,7 +28,7 @@ class Bound(NamedTuple):
 
 
 class BaseSnapshot(ABC):
-    """Implements Snapshot (operations/divergence/differences.py), using the vendor's Schema."""
+    """Implements Snapshot (operations/divergence/table_reader.py), using the vendor's Schema."""
 
     def __init__(self, cursor: Any, schema: Any, versions: BaseVersions) -> None:
         self._schema = schema

@@ -49,7 +49,7 @@ from raftlog.operations.backup.replaced import RestoreCheck
 from raftlog.operations.backup.schedule import BackupSchedule
 from raftlog.operations.divergence.compare import Comparison
 from raftlog.operations.divergence.definition_check import DefinitionCheck
-from raftlog.operations.divergence.differences import Divergence
+from raftlog.operations.divergence.diagnosis import Divergence
 from raftlog.operations.divergence.digest import Digests
 from raftlog.operations.divergence.lost_write_files import LostWrites
 from raftlog.operations.divergence.scan import Scanner

@@ -43,7 +43,6 @@ IN_MEMORY = {
 }
 # Named tuples that are sent or stored outside any struct.
 TUPLES = {
-    "operations.divergence.differences.Row",
     "apply.transactions.results.ApplyResult",
     "apply.transactions.fingerprint.Remainder",
 }

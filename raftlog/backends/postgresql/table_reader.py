@@ -26,7 +26,7 @@ from raftlog.backends.postgresql.own_objects.setup import own_schema
 from raftlog.backends.postgresql.sql.row_text import CANONICAL, Image, fields, record
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.operations.divergence.definitions import Definitions
-from raftlog.operations.divergence.differences import TableRewritten
+from raftlog.operations.divergence.table_reader import TableRewritten
 
 _FILLED_VIEWS: Final = (
     "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
@@ -38,7 +38,7 @@ _BLOCKS_OTHERS: Final = (
 
 
 class TableReader:
-    """Implements TableReader of operations/divergence/differences.py. Its methods raise psycopg.Error."""
+    """Implements TableReader of operations/divergence/table_reader.py. Its methods raise psycopg.Error."""
 
     def __init__(self, parameters: dict[str, Any]) -> None:
         self._connection = connect_untraced(psycopg.Connection, **parameters, row_factory=tuple_row)

@@ -1,6 +1,6 @@
 """Finds rows on this host that no other member has. Subcommands check for them before moving a database aside.
 
-A running member is sent the same requests as for a row comparison (divergence/differences.py). Its database is read
+A running member is sent the same requests as for a row comparison (divergence/row_requests.py). Its database is read
 in chunks and may change in the meantime, in which case a changed row counts as missing.
 
 This code runs on a subcommand's main thread.
@@ -21,7 +21,8 @@ from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import ask, fetch_status
 from raftlog.operations.backup.make import DESCRIBE_ENTRY
 from raftlog.operations.backup.survivors import other_members
-from raftlog.operations.divergence.differences import CHUNK, TableReader, remainders
+from raftlog.operations.divergence.table_reader import TableReader
+from raftlog.operations.divergence.table_sums import CHUNK, remainders
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.snapshots.unreplicated import Found
 

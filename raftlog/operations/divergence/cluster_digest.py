@@ -75,7 +75,7 @@ class MemberDigest:
         return self.client.request(name, {"digest": self._digest} | (arguments or {}), timeout=self._timeout)
 
     def ask_about_rows(self, name: str, arguments: dict[str, Any]) -> Any:
-        """Query the digest's snapshot. See operations/divergence/differences.py."""
+        """Query the digest's snapshot. See operations/divergence/row_requests.py."""
         return self.ask(name.replace("fingerprint", "digest"), arguments)
 
     def poll(self) -> None:

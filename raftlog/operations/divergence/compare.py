@@ -27,8 +27,10 @@ from raftlog.apply.port import port_of
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.operations.divergence.definitions import Definitions
-from raftlog.operations.divergence.differences import ANSWERS, Diagnoser, Divergence, TableReader
+from raftlog.operations.divergence.diagnosis import Diagnoser, Divergence
 from raftlog.operations.divergence.lost_writes import RESULTS, SaveLostWrites, answer_results, find_lost_writes
+from raftlog.operations.divergence.row_requests import ANSWERS
+from raftlog.operations.divergence.table_reader import TableReader
 from raftlog.raft.server.component import Component, Request, request
 from raftlog.raft.server.server import RaftServer
 from raftlog.utils import clock

@@ -18,17 +18,9 @@ from typing import Any, Final
 
 from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.exceptions import RaftlogError
-from raftlog.operations.divergence.differences import (
-    ANSWERS,
-    CHUNK,
-    COMPUTED,
-    ScanEnded,
-    Snapshot,
-    TableReader,
-    TableRewritten,
-    pausing,
-    sum_rows,
-)
+from raftlog.operations.divergence.row_requests import ANSWERS
+from raftlog.operations.divergence.table_reader import COMPUTED, Snapshot, TableReader, TableRewritten
+from raftlog.operations.divergence.table_sums import CHUNK, ScanEnded, pausing, sum_rows
 from raftlog.raft.server.component import Component, Request, request
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from raftlog.apply.metadata.running_hash import History
 from raftlog.exceptions import SnapshotError
-from raftlog.operations.divergence.differences import Ask
+from raftlog.operations.divergence.row_requests import Ask
 
 RESULTS: Final = "fingerprint_results"  # name of the request that answer_results() answers
 

@@ -23,7 +23,8 @@ from raftlog.apply.transactions.write_set import Checksum, reservation
 from raftlog.client.session import ClientSession
 from raftlog.exceptions import RaftlogError, SnapshotError
 from raftlog.operations.divergence.compare import REPAIR_ADVICE, AskPeer, Comparison
-from raftlog.operations.divergence.differences import BY_HAND, LIKELY_CAUSE, ScanEnded, pausing, remainders
+from raftlog.operations.divergence.diagnosis import BY_HAND, LIKELY_CAUSE
+from raftlog.operations.divergence.table_sums import ScanEnded, pausing, remainders
 from raftlog.raft.consensus.entries import RESERVE
 from raftlog.raft.server.component import Component, request
 from raftlog.raft.server.ports import APPLIED, REFUSED

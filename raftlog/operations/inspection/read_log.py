@@ -25,7 +25,7 @@ from raftlog.apply.port import port_of
 from raftlog.conf import Settings
 from raftlog.exceptions import NodeUnavailable, RaftlogError
 from raftlog.operations.ask import connect, fetch_status
-from raftlog.operations.divergence.differences import Snapshot
+from raftlog.operations.divergence.table_reader import Snapshot
 from raftlog.operations.inspection.entries import (
     FAILED,
     PENDING,

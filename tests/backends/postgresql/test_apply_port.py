@@ -12,7 +12,7 @@ from raftlog.backends.postgresql.apply.unblocker import parameters_of
 from raftlog.backends.postgresql.apply_port import ApplyPort
 from raftlog.exceptions import ApplyStopped
 from raftlog.exceptions.database import TransactionConflict
-from raftlog.operations.divergence.differences import remainders
+from raftlog.operations.divergence.table_sums import remainders
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, Running, connect, parameter_privileges_locked
 from tests.waiting import wait_until
 

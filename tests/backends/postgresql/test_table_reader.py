@@ -4,10 +4,12 @@ import pytest
 
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.table_reader import TableReader
-from raftlog.operations.divergence import differences as divergence
-from raftlog.operations.divergence import digest
-from raftlog.operations.divergence.differences import ANSWERS, asking, remainders, row_differences
+from raftlog.operations.divergence import digest, table_sums
+from raftlog.operations.divergence.differences import row_differences
+from raftlog.operations.divergence.row_requests import ANSWERS, answer_sum, asking
+from raftlog.operations.divergence.table_sums import remainders
 from tests.backends.postgresql import SCHEMA, connect, settings
+from tests.operations.divergence.databases import use_chunks_of
 
 pytestmark = pytest.mark.postgresql
 
@@ -44,7 +46,7 @@ class Database:
 
 @pytest.fixture
 def two(monkeypatch):
-    monkeypatch.setattr(divergence, "CHUNK", 8)
+    use_chunks_of(8, monkeypatch)
     databases = [Database(number) for number in range(2)]
     yield databases
     for database in databases:
@@ -82,25 +84,25 @@ def test_a_digest_reads_every_row_and_agrees_with_the_sums_that_apply_keeps(two)
     here.raw.execute("DELETE FROM parent WHERE id > 20")
     kept = snapshot.stored_fingerprints()
     for table, rows in (("parent", 50), ("pair", 50), ("plain", 30)):
-        assert divergence.sum_rows(pinned.snapshot, table) == (rows, kept[table])
+        assert table_sums.sum_rows(pinned.snapshot, table) == (rows, kept[table])
         whole = {"table": table, "after": None, "upto": None}
-        assert divergence.answer_sum(pinned, whole) == kept[table]
-    first = divergence.ANSWERS["fingerprint_chunk"](pinned, {"table": "parent", "after": None})
-    assert divergence.answer_sum(pinned, {"table": "parent", "after": None, "upto": first["last"]}) == first["sum"]
+        assert answer_sum(pinned, whole) == kept[table]
+    first = ANSWERS["fingerprint_chunk"](pinned, {"table": "parent", "after": None})
+    assert answer_sum(pinned, {"table": "parent", "after": None, "upto": first["last"]}) == first["sum"]
 
 
 def test_a_truncate_after_the_snapshot_restarts_the_scan_instead_of_passing_for_an_edit(two, monkeypatch):
     here, _ = two
     # The table ends with the same rows, so its checksum stays valid.
     pending = ["CREATE TEMP TABLE saved AS TABLE plain; TRUNCATE plain; INSERT INTO plain TABLE saved"]
-    remainder_of = divergence.remainder_of
+    remainder_of = table_sums.remainder_of
 
     def after_truncate(snapshot, table, pause):
         if table == "plain" and pending:
             here.raw.execute(pending.pop())
         return remainder_of(snapshot, table, pause)
 
-    monkeypatch.setattr(divergence, "remainder_of", after_truncate)
+    monkeypatch.setattr(table_sums, "remainder_of", after_truncate)
     assert here.tables_at_fault() == []
     assert pending == []
     here.raw.execute("TRUNCATE plain")

@@ -8,13 +8,19 @@ from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import FORMAT, Inserts, Updates, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.inspection.table_reader import TableReader
-from raftlog.operations.divergence.differences import ANSWERS
+from raftlog.operations.divergence import row_requests, table_sums
+from raftlog.operations.divergence.row_requests import ANSWERS
 
 SCHEMA = """
 CREATE TABLE t (id integer PRIMARY KEY, v text);
 CREATE TABLE pair (x integer, y text, v blob, PRIMARY KEY (x, y)) WITHOUT ROWID;
 CREATE TABLE plain (v);
 """
+
+
+def use_chunks_of(rows, monkeypatch):
+    for module in (row_requests, table_sums):
+        monkeypatch.setattr(module, "CHUNK", rows)
 
 
 class Database:

@@ -17,9 +17,12 @@ from raftlog.operations.divergence.cluster_digest import (
     report,
     sentence,
 )
-from raftlog.operations.divergence.differences import ANSWERS, MAX_ROWS, sum_rows
+from raftlog.operations.divergence.differences import MAX_ROWS
 from raftlog.operations.divergence.digest import FAILED, Digest, PinnedReader
+from raftlog.operations.divergence.row_requests import ANSWERS
+from raftlog.operations.divergence.table_sums import sum_rows
 from raftlog.operations.status.report import MemberStatus, NodeStatus
+from tests.operations.divergence.databases import use_chunks_of
 
 
 class FakeSnapshot:
@@ -148,7 +151,7 @@ def test_the_minority_is_named_with_its_rows_and_those_of_the_majority(theirs, e
 
 
 def test_differing_rows_are_found_in_every_chunk(monkeypatch):
-    monkeypatch.setattr("raftlog.operations.divergence.differences.CHUNK", 2)
+    use_chunks_of(2, monkeypatch)
     many = {number: str(number) for number in range(1, 12)}
     odd = {key: value for key, value in many.items() if key not in (3, 11)} | {7: "seven", 12: "12"}
     found = report(FakeDigest(FakeMember("a", many), FakeMember("b", odd), FakeMember("c", many)))

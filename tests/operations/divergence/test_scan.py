@@ -15,9 +15,9 @@ from raftlog.apply.transactions.write_set import Checksum, reservation
 from raftlog.backends.sqlite3.inspection.table_reader import TableReader
 from raftlog.exceptions import NodeUnavailable
 from raftlog.operations.divergence import scan
-from raftlog.operations.divergence.differences import remainders
 from raftlog.operations.divergence.digest import Digest, PinnedReader
 from raftlog.operations.divergence.scan import Scanner
+from raftlog.operations.divergence.table_sums import remainders
 from tests.operations.divergence.databases import Database
 from tests.operations.divergence.nodes import Service
 

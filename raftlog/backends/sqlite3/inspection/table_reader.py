@@ -23,13 +23,13 @@ from raftlog.backends.sqlite3.inspection.virtual_contents import (
 )
 from raftlog.backends.sqlite3.schema.computed import computed_values, has_computed_keys
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
-from raftlog.operations.divergence.differences import COMPUTED
+from raftlog.operations.divergence.table_reader import COMPUTED
 
 PAUSE_STEPS: Final = 100_000  # SQLite virtual machine steps between pauses in a long statement
 
 
 class TableReader:
-    """Implements TableReader (operations/divergence/differences.py). Raises sqlite3.Error for an unreadable file."""
+    """Implements TableReader (operations/divergence/table_reader.py). Raises sqlite3.Error for an unreadable file."""
 
     def __init__(self, alias: str, path: Path) -> None:
         self._connection = connect(alias, path, "ro")

@@ -18,7 +18,7 @@ from raftlog.backends.postgresql.apply import check_constraints
 from raftlog.backends.postgresql.catalog.table_schema import Schema
 from raftlog.backends.postgresql.table_reader import TableReader
 from raftlog.feed.changes import names_in_feed
-from raftlog.operations.divergence.differences import COMPUTED
+from raftlog.operations.divergence.table_reader import COMPUTED
 from raftlog.sql import large_statements
 from tests.backends import postgresql
 

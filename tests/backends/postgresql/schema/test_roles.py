@@ -15,7 +15,7 @@ from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.table_reader import TableReader
 from raftlog.exceptions import NodeUnavailable
 from raftlog.exceptions.database import NotReplicable
-from raftlog.operations.divergence.differences import remainders
+from raftlog.operations.divergence.table_sums import remainders
 from raftlog.sql import large_statements
 from tests.backends import postgresql
 from tests.backends.postgresql.ordinary_roles import ACCESS_RULES, ordinary_cluster
