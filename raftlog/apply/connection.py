@@ -14,7 +14,8 @@ from raftlog.apply.metadata.applied import Applied, read_applied
 from raftlog.apply.metadata.tables import has_tables
 from raftlog.apply.modes import Mode
 from raftlog.apply.port import TransactionPort, port_of
-from raftlog.apply.transactions.results import ApplyResult
+from raftlog.apply.transactions.applier import AdmitGroup
+from raftlog.apply.transactions.report import ApplyReport
 from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.exceptions import DatabaseReplaced, InvalidEntry, MalformedEntry, UnknownEntry
 from raftlog.raft.consensus.entries import HEADER_BYTES, WRITE_SET_KINDS
@@ -80,12 +81,12 @@ class ApplyConnection:
         with self.connection.wrap_database_errors, around, atomic, self.connection.cursor() as cursor:
             yield cursor
 
-    def apply_transaction(self, entry: Entry, mode: Mode) -> ApplyResult:
+    def apply_transaction(self, entry: Entry, mode: Mode, admit_group: AdmitGroup) -> ApplyReport:
         """Apply a transaction or schema entry. Raises RetryBatch, UnknownEntry, database errors."""
         try:
-            return self.transactions.apply(entry.index, entry.payload[HEADER_BYTES:], mode, entry.log_time)
+            return self.transactions.apply(entry.index, entry.payload[HEADER_BYTES:], mode, entry.log_time, admit_group)
         except MalformedEntry as error:
-            return self.transactions.applier.malformed(error)
+            return ApplyReport.malformed(error)
         except InvalidEntry as error:
             raise UnknownEntry(f"entry {entry.index}: {error}") from error
 

@@ -20,8 +20,9 @@ from raftlog.apply.metadata.former_clusters import record_former_cluster
 from raftlog.apply.metadata.rejections import record_if_rejected
 from raftlog.apply.metadata.sessions import Result, refused
 from raftlog.apply.modes import Mode, RetryBatch
+from raftlog.apply.transactions.report import ApplyReport
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Refused, Unexplained, encode_apply_result
-from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord
+from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord, decode_write_set
 from raftlog.exceptions import ApplyStopped, InvalidEntry, NeedsSnapshot, UnknownEntry
 from raftlog.raft.consensus.configuration import decode_configuration
 from raftlog.raft.consensus.entries import (
@@ -152,13 +153,16 @@ class Dispatcher:
 
     def _run_proposal(self, entry: Entry, header: ClientHeader) -> Result:
         """Run a transaction that is not a duplicate."""
-        result = self._run_transaction(entry)
-        differences, groups = self._database.transactions.take_effects()
-        if result.status != APPLIED:  # a rejected transaction may have left the effects of its rolled-back attempt
-            differences, groups = b"", []
-        self._effects.extend_hash(entry, result, differences)
-        if groups or differences:
-            self._effects.changed(entry, header, groups, self._calls)
+        if self._rejection is None:
+            report = self._database.apply_transaction(entry, self._effects.mode, partial(self._admit_group, entry))
+        else:
+            report = _report_of_rejection(entry, self._rejection)
+        status = APPLIED if report.result.kind is ApplyStatus.APPLIED else FAILED
+        result = Result(status, entry.index, encode_apply_result(report.result))
+        self._require_agreement(entry, result, report)
+        self._effects.extend_hash(entry, result, report.differences)
+        if report.changes or report.differences:
+            self._effects.changed(entry, header, report.changes, self._calls)
         return result
 
     def _adopt_cluster(self, entry: Entry) -> None:
@@ -192,33 +196,23 @@ class Dispatcher:
             effects.applied, feature_version=max(version, effects.applied.feature_version)
         )
 
-    def _run_transaction(self, entry: Entry) -> Result:
-        cause: Unexplained | None
-        if self._rejection is not None:
-            cause = _cause_of(self._rejection)
-            apply_result = ApplyResult(ApplyStatus.REFUSED, cause.reason)
-        else:
-            self._database.transactions.applier.admit_group = partial(self._admit_group, entry)
-            apply_result = self._database.apply_transaction(entry, self._effects.mode)
-            cause = self._database.transactions.applier.unexplained
-        status = APPLIED if apply_result.kind is ApplyStatus.APPLIED else FAILED
-        result = Result(status, entry.index, encode_apply_result(apply_result))
-        applier = self._database.transactions.applier
+    def _require_agreement(self, entry: Entry, result: Result, report: ApplyReport) -> None:
+        """Deal with a result that the other hosts may not share. Raises RetryBatch, Held, NeedsSnapshot."""
         # The result of PostgreSQL's primary is final, so the entry's caller need not wait for that of a majority.
-        if (entry.payload[0] == SCHEMA or applier.has_replayed) and not applier.has_origin:
+        if (entry.payload[0] == SCHEMA or report.has_replays) and not report.has_origin:
             self._effects.statement_index = entry.index
-        if cause is not None and status == FAILED:
-            self._hold_until_confirmed(entry, result, cause, self._primary_of_entry())
+        cause = report.unexplained
+        if cause is not None and result.status == FAILED:
+            self._hold_until_confirmed(entry, result, cause, self._primary_of(entry, report))
         elif cause is not None and self._watch.has_peers():
             raise NeedsSnapshot(entry.index, f"entry {entry.index}: {cause.summary}; this node pulls a snapshot")
-        return result
 
-    def _primary_of_entry(self) -> EntryPrimary | None:
-        """Return the primary that has run the current entry's transaction, unless there is none or no other host."""
-        transactions = self._database.transactions
-        if not (transactions.applier.has_origin and self._watch.has_peers()):
+    def _primary_of(self, entry: Entry, report: ApplyReport) -> EntryPrimary | None:
+        """Return the primary that has run the entry's transaction, unless there is none or no other host."""
+        if not (report.has_origin and self._watch.has_peers()):
             return None
-        return EntryPrimary(transactions.primary_id(), has_committed_here=transactions.applier.has_committed)
+        transactions = self._database.transactions
+        return EntryPrimary(transactions.primary_id(), has_committed_here=transactions.has_committed(entry.index))
 
     def _hold_until_confirmed(
         self, entry: Entry, failure: Result, cause: Unexplained, primary: EntryPrimary | None = None
@@ -230,6 +224,17 @@ class Dispatcher:
             raise RetryBatch(Mode.SINGLE)
         self._effects.extend_hash(entry, failure, b"")
         raise Held(entry.index, self._effects.running_hash, cause, primary)
+
+
+def _report_of_rejection(entry: Entry, rejection: Exception) -> ApplyReport:
+    """Report a transaction that the database has rejected, for example at commit, without running it again."""
+    cause = _cause_of(rejection)
+    result = ApplyResult(ApplyStatus.REFUSED, cause.reason)
+    try:
+        write_set = decode_write_set(entry.payload[HEADER_BYTES:])
+    except InvalidEntry:
+        return ApplyReport(result, cause)
+    return ApplyReport.of(write_set, result, cause)
 
 
 def _cause_of(rejection: Exception) -> Unexplained:

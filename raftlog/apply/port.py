@@ -15,11 +15,10 @@ from typing import Any, Protocol
 
 from django.core.exceptions import ImproperlyConfigured
 
-from raftlog.apply.metadata.changes import Group
 from raftlog.apply.modes import Mode
-from raftlog.apply.transactions.applier import BaseApplier
+from raftlog.apply.transactions.applier import AdmitGroup, BaseApplier
 from raftlog.apply.transactions.fingerprint import Unhashed
-from raftlog.apply.transactions.results import ApplyResult
+from raftlog.apply.transactions.report import ApplyReport
 from raftlog.apply.transactions.write_set import CallGroup, UpkeepStatement, WriteSet
 
 
@@ -65,6 +64,13 @@ class TransactionPort:
         """PostgreSQL: return the member that is the primary after the entries so far, or ""."""
         return ""
 
+    def has_committed(self, index: int) -> bool:
+        """PostgreSQL: whether this host, as the primary, has committed the transaction of the current entry, `index`.
+
+        That commit is separate from the apply transaction, and so remains if apply() raises or is rolled back.
+        """
+        return False
+
     def may_commit_later(self) -> bool:
         """PostgreSQL: whether queries already see the effects of the entries so far, and none waits for the commit."""
         return False
@@ -82,7 +88,7 @@ class TransactionPort:
         """Configure foreign key enforcement around the transaction of a single entry."""
         return contextlib.nullcontext()
 
-    def apply(self, index: int, body: bytes, mode: Mode, log_time: int = 0) -> ApplyResult:
+    def apply(self, index: int, body: bytes, mode: Mode, log_time: int, admit_group: AdmitGroup) -> ApplyReport:
         """Apply a transaction or schema entry. Raises RetryBatch, InvalidEntry, ApplyStopped, the driver's errors."""
         raise NotImplementedError
 
@@ -90,11 +96,6 @@ class TransactionPort:
         """Return the row and table versions for the apply metadata after the last entry, `index`."""
         with self._transaction.internal():
             return bytes(self.applier.versions.close(index))
-
-    def take_effects(self) -> tuple[bytes, list[Group]]:
-        """Return and clear the last entry's running_hash.encode_differences() and its changes for the feed."""
-        effects, self.applier.effects = self.applier.effects, (b"", [])
-        return effects
 
     def take_unhashed(self) -> Unhashed:
         """Return and clear the tables that entries have left unhashed, or whose checksums they have completed."""

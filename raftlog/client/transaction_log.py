@@ -124,7 +124,7 @@ class InlineLog:
     ) -> ApplyResult:
         assert applier is not None
         index = applier.applied_index + 1
-        apply_result = applier.apply_and_commit(index, body)
+        apply_result = applier.apply_and_commit(index, body).result
         for observer in self.observers:
             observer(index, body, apply_result)
         return apply_result

@@ -35,6 +35,7 @@ class Host:
         self.raw.execute("PRAGMA synchronous = OFF")
         self.applier = TransactionApplier(self.raw)
         self.applier.make_tables()
+        self.last_report = None  # the ApplyReport of the last entry that this host has applied
         self.apply_results: list[ApplyResult] = []  # of the entries that this host has applied; catch_up() adds to them
 
     def commit(self, write_set, body, applier=None, lock=None) -> ApplyResult:
@@ -71,7 +72,8 @@ class Host:
 
     def catch_up(self, upto: int | None = None) -> ApplyResult:
         for index in range(len(self.apply_results) + 1, (len(self.cluster.entries) if upto is None else upto) + 1):
-            self.apply_results.append(self.applier.apply_and_commit(index, self.cluster.entries[index - 1]))
+            self.last_report = self.applier.apply_and_commit(index, self.cluster.entries[index - 1])
+            self.apply_results.append(self.last_report.result)
         return self.apply_results[-1]
 
     def run(self, sql, *params):

@@ -59,7 +59,7 @@ class Replica:
         self.entries[:] = template.entries
 
     def take(self, index, body, apply_result) -> None:
-        assert self.applier.apply_and_commit(index, body) == apply_result
+        assert self.applier.apply_and_commit(index, body).result == apply_result
         self.entries.append((index, body))
 
     def close(self) -> None:

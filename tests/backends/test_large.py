@@ -197,7 +197,7 @@ def test_the_triggers_of_a_large_statement_fire_once(cluster):
 
 def test_the_change_feed_names_the_table_of_a_large_statement(cluster):
     cluster.things.update(weight=1)
-    assert applier_of(cluster.one).effects[1] == [Group(TABLE, "thing", [], [])]
+    assert cluster.one.last_report.changes == [Group(TABLE, "thing", [], [])]
 
 
 @pytest.mark.parametrize(
@@ -220,8 +220,9 @@ def test_a_host_whose_rows_differ_rejects_a_large_statement(cluster):
     write_set = decode_write_set(cluster.entries[-1])
     with contextlib.suppress(ZeroDivisionError), applier.transaction_for(write_set):
         applier.cursor.execute("UPDATE thing SET weight = 7 WHERE id = 3")
-        assert applier.apply(len(cluster.entries), write_set).kind is ApplyStatus.CONFLICT
-        assert applier.unexplained.table == "thing"
+        report = applier.apply(len(cluster.entries), write_set)
+        assert report.result.kind is ApplyStatus.CONFLICT
+        assert report.unexplained.table == "thing"
         raise ZeroDivisionError
     applier.versions.forget()
 
@@ -262,8 +263,9 @@ def test_a_host_on_which_a_statement_with_constants_changes_other_rows_rejects_i
     write_set = decode_write_set(cluster.entries[-1])
     with contextlib.suppress(ZeroDivisionError), applier.transaction_for(write_set):
         applier.cursor.execute(damage)
-        assert applier.apply(len(cluster.entries), write_set).kind is ApplyStatus.CONFLICT
-        assert applier.unexplained.table == "thing"
+        report = applier.apply(len(cluster.entries), write_set)
+        assert report.result.kind is ApplyStatus.CONFLICT
+        assert report.unexplained.table == "thing"
         raise ZeroDivisionError
     applier.versions.forget()
 

@@ -14,19 +14,18 @@ from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol
 
 from raftlog.apply.administration import dialect_of
-from raftlog.apply.metadata.changes import Group
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.transactions.altered import Rows
 from raftlog.apply.transactions.column_names import COLUMN_NAMES_TABLE, ColumnNameStore, column_names_of
 from raftlog.apply.transactions.entry import BaseEntry
 from raftlog.apply.transactions.fragments import FRAGMENT_TABLE, FragmentStore
+from raftlog.apply.transactions.report import ApplyReport
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.apply.transactions.table_schema import TableSchema, UnsupportedTable
 from raftlog.apply.transactions.versions import BaseVersions, Recent
 from raftlog.apply.transactions.well_formed import check_values, check_write_set
 from raftlog.apply.transactions.write_set import (
     FAST_PATH,
-    HAS_REPLAYS,
     CallGroup,
     UpkeepStatement,
     WriteSet,
@@ -44,6 +43,9 @@ _UNEXPECTED: Final = (
     ValueError,
     UnsupportedTable,
 )
+
+# Raises Refused unless the transaction of a worker's calls may commit.
+AdmitGroup = Callable[[CallGroup], None]
 
 
 class TableSchemas(Protocol):
@@ -66,17 +68,7 @@ class BaseApplier(ABC):
         self.fragments = FragmentStore(cursor, versions.schema_prefix, versions.placeholder, **reading)
         self.column_names = ColumnNameStore(cursor, versions.schema_prefix, versions.placeholder)
         self.log_time = 0  # the entry's, if a node applies it. The backend's port sets this
-        # Raises Refused unless a worker's transaction may commit. The node's Dispatcher sets this for each entry.
-        self.admit_group: Callable[[CallGroup], None] = lambda group: None
-        # These describe the last entry (see the methods of TransactionPort). apply() sets them.
-        self.effects: tuple[bytes, list[Group]] = b"", []
-        # Why the entry was rejected, unless another one since its base explains the rejection. This database, or
-        # the one where the transaction ran, then doesn't match the log.
-        self.unexplained: Unexplained | None = None
         self.upkeep: list[UpkeepStatement] = []  # applied since the last TransactionPort.take_upkeep()
-        self.has_replayed = False  # whether the entry ran a large statement, whose result the other hosts must confirm
-        self.has_origin = False  # whether PostgreSQL's primary has run the transaction
-        self.has_committed = False  # whether this host is that primary, and its server has committed the transaction
 
     @property
     def applied_index(self) -> int:
@@ -94,7 +86,9 @@ class BaseApplier(ABC):
             self.cursor.execute(statement.format(**dialect_of(self.versions.vendor)))
         self.versions.make_tables(adopt_existing_tables)
 
-    def apply(self, index: int, write_set: WriteSet, mode: Mode = Mode.SINGLE) -> ApplyResult:
+    def apply(
+        self, index: int, write_set: WriteSet, mode: Mode = Mode.SINGLE, admit_group: AdmitGroup | None = None
+    ) -> ApplyReport:
         """Certify and apply the entry at `index`. The caller begins the transaction and closes the versions.
 
         InvalidEntry leaves no change. After RetryBatch or a driver error, the caller must roll back.
@@ -102,34 +96,25 @@ class BaseApplier(ABC):
         check_write_set(write_set, self.versions.vendor)
         self.versions.open()
         self.prepare()
-        self.effects, self.unexplained = (b"", []), None
-        self.has_origin, self.has_committed = write_set.origin is not None, False
-        self.has_replayed = bool(write_set.flags & HAS_REPLAYS)
         if write_set.fragments is None:
-            return self._apply(index, write_set, mode)
+            return self._apply(index, write_set, write_set, mode, admit_group)
         try:
             whole = self.fragments.assemble(write_set.fragments)
             check_write_set(whole, self.versions.vendor)
         except Refused as refused:
-            apply_result = refused.apply_result
+            report = ApplyReport.of(write_set, refused.apply_result)
         except MalformedEntry as error:
-            apply_result = self.malformed(error)
+            report = ApplyReport.malformed(error, has_origin=write_set.origin is not None)
         else:
-            apply_result = self._apply(index, whole, mode)
+            report = self._apply(index, write_set, whole, mode, admit_group)
         self.prepare()
         self.fragments.delete(write_set.fragments.stream)
-        return apply_result
+        return report
 
-    def malformed(self, error: MalformedEntry, *, is_certain: bool = True) -> ApplyResult:
-        """Return the result of an entry that cannot be applied. If that `is_certain`, no host has to ask the others."""
-        self.effects, self.has_replayed = (b"", []), False
-        self.unexplained = None if is_certain else Unexplained("", None, str(error), is_refusal=True)
-        return ApplyResult(ApplyStatus.REFUSED, f"DatabaseError: {error}")
-
-    def _run(self, entry: BaseEntry, write_set: WriteSet) -> ApplyResult:
+    def _run(self, entry: BaseEntry, write_set: WriteSet, admit_group: AdmitGroup | None) -> ApplyResult:
         """An unexpected exception is a result only if the entry is demonstrably at fault (rule: malformed entries)."""
-        if write_set.group is not None:
-            self.admit_group(write_set.group)
+        if write_set.group is not None and admit_group is not None:
+            admit_group(write_set.group)
         try:
             return entry.run()
         except _UNEXPECTED as error:
@@ -139,18 +124,22 @@ class BaseApplier(ABC):
                 "version that can apply it"
             ) from error
 
-    def _apply(self, index: int, write_set: WriteSet, mode: Mode) -> ApplyResult:
+    def _apply(
+        self, index: int, logged: WriteSet, write_set: WriteSet, mode: Mode, admit_group: AdmitGroup | None
+    ) -> ApplyReport:
+        """Apply `write_set`, which is either the entry's own, `logged`, or was assembled from its fragments."""
         entry = self.new_entry(index, write_set)
         saved = None if mode is Mode.TOGETHER else self.versions.savepoint()
         if saved:
             self.cursor.execute("SAVEPOINT raftlog_entry")
 
         try:
-            apply_result = self._run(entry, write_set)
+            apply_result = self._run(entry, write_set, admit_group)
         except MalformedEntry as error:
             self._roll_back(saved)
+            has_origin = logged.origin is not None
             # The primary commits its transaction without reading the steps.
-            apply_result = self.malformed(error, is_certain=not self.has_origin)
+            report = ApplyReport.malformed(error, has_origin=has_origin, is_certain=not has_origin)
         except InvalidEntry:
             self._roll_back(saved)  # so that the entries before this one can be committed
             raise
@@ -158,17 +147,20 @@ class BaseApplier(ABC):
             apply_result = error.apply_result if isinstance(error, Refused) else self.apply_result_of(error)
             if saved or entry.is_certified:  # only then may the entry have changed rows
                 self._roll_back(saved)
+            report = ApplyReport.of(logged, apply_result)
             if apply_result.kind is ApplyStatus.REFUSED:
-                self.unexplained = entry.other_result() or Unexplained("", None, str(error), is_refusal=True)
+                report.unexplained = entry.other_result() or Unexplained("", None, str(error), is_refusal=True)
             # A row from the insert fast path may legitimately violate a CHECK or NOT NULL constraint.
             elif apply_result.kind is not ApplyStatus.INTEGRITY or not write_set.flags & FAST_PATH:
-                self.unexplained = entry.unexplained(apply_result.reason, getattr(error, "row", None))
+                report.unexplained = entry.unexplained(apply_result.reason, getattr(error, "row", None))
         else:
             self.column_names.add(write_set.column_names)
-            self.effects, self.unexplained = entry.finish(), entry.other_result()
+            report = ApplyReport.of(logged, apply_result)
+            report.differences, report.changes = entry.finish()
+            report.unexplained = entry.other_result()
         if saved:
             self.cursor.execute("RELEASE raftlog_entry")
-        return apply_result
+        return report
 
     def _roll_back(self, saved: Recent | None) -> None:
         """Undo the entry. Without a savepoint, the whole batch has to be applied again."""
@@ -177,18 +169,18 @@ class BaseApplier(ABC):
         self.undo()
         self.versions.restore(saved)
 
-    def apply_and_commit(self, index: int, body: bytes | WriteSet) -> ApplyResult:
+    def apply_and_commit(self, index: int, body: bytes | WriteSet) -> ApplyReport:
         """Apply an entry without a node, in a transaction of its own."""
         write_set = decode_write_set(body) if isinstance(body, bytes) else body
         try:
             with self.transaction_for(write_set):
-                apply_result = self.apply(index, write_set)
+                report = self.apply(index, write_set)
                 self.versions.write(self.versions.close(index))
         except BaseException:
             self.versions.forget()
             self.schema.forget()
             raise
-        return apply_result
+        return report
 
     @abstractmethod
     def new_entry(self, index: int, write_set: WriteSet) -> BaseEntry:

@@ -13,7 +13,8 @@ import psycopg
 
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.port import TransactionPort
-from raftlog.apply.transactions.results import ApplyResult
+from raftlog.apply.transactions.applier import AdmitGroup
+from raftlog.apply.transactions.report import ApplyReport
 from raftlog.apply.transactions.write_set import Notifications, Primary, WriteSet, decode_write_set
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.apply.batching_cursor import MetadataCursor
@@ -102,7 +103,7 @@ class ApplyPort(TransactionPort):
         if not self.applier.cursor.defers:
             self._transaction.ensure_open()
 
-    def apply(self, index: int, body: bytes, mode: Mode, log_time: int = 0) -> ApplyResult:
+    def apply(self, index: int, body: bytes, mode: Mode, log_time: int, admit_group: AdmitGroup) -> ApplyReport:
         write_set = decode_write_set(body)
         self.applier.log_time = log_time
         if write_set.needs_own_transaction and mode is not Mode.SINGLE:
@@ -112,7 +113,7 @@ class ApplyPort(TransactionPort):
             # PostgreSQL sends equal notifications only once in each transaction, so a repeated one needs a new batch.
             if self._repeats_notification(write_set):
                 raise RetryBatch(Mode.TOGETHER)
-            return self.applier.apply(index, write_set, mode)
+            return self.applier.apply(index, write_set, mode, admit_group)
 
     def _repeats_notification(self, write_set: WriteSet) -> bool:
         notified = self.applier.notified
@@ -132,6 +133,9 @@ class ApplyPort(TransactionPort):
         with self._transaction.internal():
             self._ensure_open()
             return self.applier.versions.open().primary
+
+    def has_committed(self, index: int) -> bool:
+        return self.applier.committed_index == index
 
     def may_commit_later(self) -> bool:
         return self.applier.may_commit_later

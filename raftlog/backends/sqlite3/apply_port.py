@@ -16,7 +16,9 @@ from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.port import TransactionPort
-from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
+from raftlog.apply.transactions.applier import AdmitGroup
+from raftlog.apply.transactions.report import ApplyReport
+from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import WriteSet, decode_write_set
 from raftlog.backends.sqlite3.interceptor import ApplyingInterceptor
@@ -109,28 +111,28 @@ class ApplyPort(TransactionPort):
             with transaction.internal():
                 transaction.cursor.execute("PRAGMA foreign_keys = ON")
 
-    def apply(self, index: int, body: bytes, mode: Mode, log_time: int = 0) -> ApplyResult:
+    def apply(self, index: int, body: bytes, mode: Mode, log_time: int, admit_group: AdmitGroup) -> ApplyReport:
         self._transaction.applier.log_time = log_time
         if self._is_in_short_transaction:  # short_transaction() has prepared the connection
-            return self._apply(index, decode_write_set(body), mode)
+            return self._apply(index, decode_write_set(body), mode, admit_group)
         with self._transaction.internal(), self._transaction.capture.sink.muting():
-            return self._apply(index, decode_write_set(body), mode)
+            return self._apply(index, decode_write_set(body), mode, admit_group)
 
-    def _apply(self, index: int, write_set: WriteSet, mode: Mode) -> ApplyResult:
+    def _apply(self, index: int, write_set: WriteSet, mode: Mode, admit_group: AdmitGroup) -> ApplyReport:
         transaction = self._transaction
         if mode is not Mode.SINGLE and not transaction.applier.enforcement(write_set, enforced=1).can_share_transaction:
             raise RetryBatch(Mode.SINGLE)  # PRAGMA foreign_keys cannot change inside a transaction
         if mode is not Mode.SINGLE or not write_set.needs_own_transaction:
-            return transaction.applier.apply(index, write_set, mode)
+            return transaction.applier.apply(index, write_set, mode, admit_group)
         # The savepoint restores the dropped triggers if the entry is refused.
         transaction.cursor.execute("SAVEPOINT raftlog_triggers")
         self._drop_triggers()
-        apply_result = transaction.applier.apply(index, write_set)
-        if apply_result.kind is not ApplyStatus.APPLIED:
+        report = transaction.applier.apply(index, write_set, mode, admit_group)
+        if report.result.kind is not ApplyStatus.APPLIED:
             transaction.cursor.execute("ROLLBACK TO raftlog_triggers")
             transaction.capture.reload_installed()
         transaction.cursor.execute("RELEASE raftlog_triggers")
-        return apply_result
+        return report
 
     def _drop_triggers(self) -> None:
         """Drop all TEMP triggers, because a schema statement fails if it drops something that a trigger refers to."""

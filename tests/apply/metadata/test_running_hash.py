@@ -117,7 +117,7 @@ def test_rows_that_were_there_before_count(replicated_sqlite):
 
 
 def refused(steps, *, base, edit, entries=()):
-    """Apply `steps` as entry 5 after an edit by hand. Returns BaseApplier.unexplained."""
+    """Apply `steps` as entry 5 after an edit by hand. Returns why the entry was held, or None."""
     machine, log = new_machine("default"), Log()
     log.transaction(Inserts(0, [[1, "a", 1], [2, "b", 2]]), base=3)
     for entry in entries:
@@ -128,11 +128,16 @@ def refused(steps, *, base, edit, entries=()):
         other = raw()
         other.execute(edit)
         other.close()
+    causes = []
+
+    def accept(held):
+        causes.append(held.cause)
+        machine.watch.accept(held.index)
+
+    machine.watch.is_compared, machine.watch.hold = True, accept
     apply_all(machine, log.writer.payloads[-1:])
-    database, _ = machine._open()
-    found = database.transactions.applier.unexplained
     machine.close()
-    return found
+    return causes[0] if causes else None
 
 
 @pytest.mark.parametrize(

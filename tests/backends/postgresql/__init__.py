@@ -187,7 +187,7 @@ class Database(Running):
             self.local_transaction.applier.make_tables()
 
     def _take(self, index, body, apply_result) -> None:
-        assert self.replica.applier.apply_and_commit(index, body) == apply_result
+        assert self.replica.applier.apply_and_commit(index, body).result == apply_result
         self.entries.append((index, body))
 
     def assert_equal(self) -> None:
@@ -222,6 +222,7 @@ class Host(Running):
         self.address = make_conninfo(host=database["HOST"], port=database["PORT"], dbname=database["NAME"])
         self.replica = Replica(database)
         self.replica.applier.node_id = self.node_id
+        self.last_report = None  # the ApplyReport of the last entry that this host has applied
         self.apply_results: list[ApplyResult] = []  # of the entries that this host has applied; catch_up() adds to them
         self.alarms: list[str] = []  # why a node would have needed a snapshot, for each entry that gave it a reason
 
@@ -267,8 +268,9 @@ class Host(Running):
         with self.cluster.lock:
             entries = self.cluster.entries[:upto]
             for index in range(len(self.apply_results) + 1, len(entries) + 1):
-                self.apply_results.append(self.replica.applier.apply_and_commit(index, entries[index - 1]))
-                if unexplained := self.replica.applier.unexplained:
+                self.last_report = self.replica.applier.apply_and_commit(index, entries[index - 1])
+                self.apply_results.append(self.last_report.result)
+                if unexplained := self.last_report.unexplained:
                     self.alarms.append(unexplained.summary)
                 self.replica.connection.execute("UPDATE raftlog_appliedindex SET applied_index = %s", [index])
             return self.apply_results[-1] if self.apply_results else ApplyResult(ApplyStatus.APPLIED)

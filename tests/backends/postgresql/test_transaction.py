@@ -199,7 +199,7 @@ def test_a_database_that_was_edited_refuses_what_does_not_fit_and_says_why(clust
     two.catch_up()
     assert one.apply_results[-1].kind is ApplyStatus.APPLIED
     assert two.apply_results[-1].kind is ApplyStatus.CONFLICT
-    unexplained = two.replica.applier.unexplained
+    unexplained = two.last_report.unexplained
     assert (unexplained.table, unexplained.key) == ("worded", ("a",))
 
 

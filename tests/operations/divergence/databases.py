@@ -48,7 +48,7 @@ class Database:
             read_tables=[],
             read_rows=[],
         )
-        assert self.applier.apply_and_commit(self.index, write_set).kind is ApplyStatus.APPLIED
+        assert self.applier.apply_and_commit(self.index, write_set).result.kind is ApplyStatus.APPLIED
         self.raw.execute("UPDATE raftlog_appliedindex SET applied_index = ?", (self.index,))
 
     def ask(self, name, arguments):

@@ -42,7 +42,7 @@ class InlineCopies:
         self.entries += 1
         self.rows += decode_write_set(body).row_count
         for number, applier in enumerate(self.appliers):
-            found = applier.apply_and_commit(index, body)
+            found = applier.apply_and_commit(index, body).result
             if found != apply_result:
                 self.unequal.append(f"entry {index}: apply result {apply_result} here, {found} on replica {number}")
 

@@ -92,6 +92,7 @@ class TransactionApplier(BaseApplier):
         self.notified: set[tuple[str, str]] = set()  # the channel and payload of each notification in this transaction
         self.node_id = ""  # of the node that applies the log through this connection, if any
         self.has_rows = False  # whether this connection has already committed the entry's rows (InlineCommit)
+        self.committed_index = 0  # the entry whose transaction this server has just committed as the primary, or 0
         self.merged = MergedSteps(cursor, self.rows)  # this has steps only inside pipelined()
         # Whether the pipelined transaction must commit soon, because queries see the effects of one of its entries only
         # after the commit, or because a caller waits for that entry.
@@ -302,7 +303,7 @@ class TransactionEntry(BaseEntry):
         if self._is_primary(recent.primary):
             # Without a gid, the transaction has only notified or used sequences, and its own connection commits it.
             has_rows = not origin.gid or applier.commit_prepared(origin, changes_schema=self.write_set.is_schema)
-            applier.has_committed = has_rows
+            applier.committed_index = self.index if has_rows else 0
             return has_rows
         return applier.has_rows or applier.take_copied_commit(origin.gid)
 

@@ -175,7 +175,7 @@ class EntryChanges:
         return _Fingerprint(EMPTY, unhashed=self._index)
 
     def finish(self) -> tuple[bytes, list[Group]]:
-        """Complete an accepted entry and return its effects (see TransactionPort.take_effects())."""
+        """Complete an accepted entry and return its effects (see BaseEntry.finish())."""
         self._versions.end_entry(self._index)
         differences = {name: as_sum(difference) for name, difference in self._differences.items()}
         return encode_differences(differences | self._new_fingerprints), self.feed.finish(self._new_fingerprints)

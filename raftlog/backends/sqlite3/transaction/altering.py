@@ -136,7 +136,7 @@ class AlteredTables:
         self._cursor.execute("BEGIN IMMEDIATE")
         try:
             self._capture.drop()
-            apply_result = applier.apply(max(applier.applied_index, write_set.base) + 1, write_set)
+            apply_result = applier.apply(max(applier.applied_index, write_set.base) + 1, write_set).result
             if apply_result.kind is ApplyStatus.APPLIED:
                 write_set.altered = tables.describe(applier.rows)
         finally:

@@ -4,9 +4,11 @@ import threading
 from contextlib import suppress
 
 import msgspec
+import psycopg
 import pytest
 from django.db import connection
 
+from raftlog.apply.held import EntryPrimary
 from raftlog.apply.modes import Mode
 from raftlog.apply.transactions.write_set import (
     CHANGES_PRIMARY,
@@ -22,6 +24,7 @@ from raftlog.apply.transactions.write_set import (
     WriteSet,
     encode_write_set,
 )
+from raftlog.backends.postgresql.apply.applier import TransactionEntry
 from raftlog.backends.postgresql.gate import gate
 from raftlog.conf import load_settings
 from raftlog.exceptions import ApplyStopped
@@ -129,3 +132,28 @@ def test_a_primary_that_holds_an_entry_closes_its_gate_before_it_lets_followers_
     with suppress(ApplyStopped):
         apply_all(primary.machine, [primary.entry(statement, flags=HAS_STATEMENTS)])
     assert (primary.epoch, gate.Gate(primary.other).is_open(epoch)) == (0, False)
+
+
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_primary_remembers_whether_it_has_committed_after_the_apply_transaction_is_rejected(
+    primary, monkeypatch, is_lost
+):
+    """A majority may reject the entry only if the primary's server has lost its transaction."""
+    watch, primaries = primary.machine.watch, []
+
+    def reject(self):
+        raise psycopg.IntegrityError("as the test says")
+
+    def hold(held):
+        primaries.append(held.primary)
+        primary.machine.stop()
+
+    apply_all(primary.machine, [primary.prepared()])
+    entry = primary.prepared()
+    if is_lost:
+        postgresql.roll_back_prepared(primary.other)
+    watch.is_compared, watch.has_peers, watch.hold = True, lambda: True, hold
+    monkeypatch.setattr(TransactionEntry, "finish", reject)
+    with pytest.raises(ApplyStopped, match="was held"):
+        apply_all(primary.machine, [entry])
+    assert primaries == [EntryPrimary(load_settings().node_id, has_committed_here=not is_lost)]

@@ -152,10 +152,10 @@ def pipelining(applier):
         if not write_set.needs_own_transaction:
             with suppress(RetryBatch):
                 with applier.pipelined():
-                    result = applier.apply(index, write_set, Mode.TOGETHER)
+                    report = applier.apply(index, write_set, Mode.TOGETHER)
                     applier.versions.write(applier.versions.close(index))
                 applier.end_pipelining()
-                return result
+                return report
         return apply_and_commit(index, body)
 
     return apply

@@ -208,7 +208,7 @@ def test_a_conflict_names_the_tables_that_have_changed(database):
         database.run(UPDATE_BY_ID, 9, 1)
     database.run("UPDATE worded SET n = 8")
     database.run("UPDATE parent SET rank = 8 WHERE id = 1")
-    assert database.replica.applier.apply_and_commit(99, bodies[0]).tables == ("parent", "worded")
+    assert database.replica.applier.apply_and_commit(99, bodies[0]).result.tables == ("parent", "worded")
 
 
 def test_write_skew_is_a_conflict(make_database):
@@ -240,7 +240,7 @@ def test_a_row_that_is_not_as_it_was_seen_is_a_conflict_though_no_entry_changed_
     body = run_held(database, "UPDATE parent SET rank = 9 WHERE id = 1")
     raw = database.replica.connection
     raw.execute("UPDATE parent SET rank = 77 WHERE id = 1")  # by hand, on this node alone
-    assert database.replica.applier.apply_and_commit(99, body).kind is CONFLICT
+    assert database.replica.applier.apply_and_commit(99, body).result.kind is CONFLICT
 
 
 def test_conflicts_are_raised_at_commit_and_change_nothing(database):

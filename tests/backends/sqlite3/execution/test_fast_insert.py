@@ -118,7 +118,7 @@ def test_errors_are_the_same_as_without_the_fast_path(cluster):
         Tea.objects.using(host.name).create(name=None)
     with pytest.raises(IntegrityError, match="FOREIGN KEY constraint failed"):
         Leaf.objects.using(host.name).create(sort_id=77)
-    assert not host.applier.unexplained
+    assert not host.last_report.unexplained
     assert Tea.objects.using(host.name).create().pk
     assert_whole(cluster)
 
@@ -216,7 +216,7 @@ def test_rows_that_refer_to_others_are_proposed_as_they_are(cluster):
         Leaf.objects.using(one).create(sort=sort, name="b")
     Leaf.objects.using(one).create(name="a")
     assert used_fast_path(cluster)
-    assert not any(host.applier.unexplained for host in cluster.hosts)
+    assert not any(host.last_report.unexplained for host in cluster.hosts)
     assert_whole(cluster)
 
 

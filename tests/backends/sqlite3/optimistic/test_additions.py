@@ -100,7 +100,7 @@ def test_reading_another_row_does_not_conflict_and_the_feed_names_the_changed_co
     with Effects(), transaction.atomic(one.name):
         tallies(one, pk=1).update(sold=F("sold") + 1, at=None)
         tallies(one).get(pk=2)
-    [group] = one.applier.effects[1]
+    [group] = one.last_report.changes
     assert (group.operation, group.table, group.columns, group.keys) == (UPDATE, "tally", ["sold"], [(1,)])
 
 
@@ -139,7 +139,7 @@ def test_the_read_set_of_a_transaction_with_additions_is_still_certified(cluster
         if is_paused:
             be_paused(one)
             one.catch_up()
-    assert one.applier.unexplained is None  # no host has diverged
+    assert one.last_report.unexplained is None  # no host has diverged
     assert_whole(cluster)
 
 
