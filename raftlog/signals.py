@@ -12,13 +12,16 @@ from raftlog.utils.log_fields import log_fields
 divergence_found = Signal()
 """Sent once on a node whose database differs from the majority's, by the thread that detected the difference.
 
-The sender is the node. Argument: `divergence` (a `raftlog.operations.divergence.diagnosis.Divergence`).
+The sender is None. Arguments: `node_id` (str), `index` (int, a log index at or before which the difference arose),
+`tables` (a list of the names of the tables that differ, which may be empty) and `description` (str, a text for people
+whose wording may change).
 """
 
 damage_found = Signal()
 """Sent by the scrubber thread once for each corruption that it finds in the node's directory.
 
-The sender is the node. Argument: `finding` (a `raftlog.raft.log.verify.Finding`).
+The sender is None. Arguments: `node_id` (str), `path` (str, the damaged file or its directory) and `description` (str,
+a text for people whose wording may change).
 """
 
 rows_changed = Signal()

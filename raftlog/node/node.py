@@ -481,7 +481,15 @@ class Node:
         return self.is_leader() and schedule_table.may_change(payload)
 
     def _has_diverged(self, divergence: Divergence) -> None:
-        signals.send_logged(signals.divergence_found, logger, sender=self, divergence=divergence)
+        signals.send_logged(
+            signals.divergence_found,
+            logger,
+            sender=None,
+            node_id=self.settings.node_id,
+            index=divergence.index,
+            tables=list(divergence.tables),
+            description=str(divergence),
+        )
 
     def _has_damage(self, finding: Finding) -> None:
         logger.error(
@@ -491,7 +499,14 @@ class Node:
             extra=log_fields("damage_found", node=self.settings.node_id, reason=str(finding)),
         )
         self.service.state.prefer_other_leader("damaged", f"its log is damaged: {finding}")
-        signals.send_logged(signals.damage_found, logger, sender=self, finding=finding)
+        signals.send_logged(
+            signals.damage_found,
+            logger,
+            sender=None,
+            node_id=self.settings.node_id,
+            path=finding.path,
+            description=str(finding),
+        )
 
     def _has_connected(self, remote: RemoteHello) -> None:
         """This node has connected to a peer."""

@@ -7,10 +7,12 @@ from raftlog import conf, signals
 from raftlog.exceptions import DirectoryInUse, IdentityMismatch, LogLost
 from raftlog.node.history import leader_after
 from raftlog.node.node import Node, check_position
+from raftlog.operations.divergence.diagnosis import Divergence
 from raftlog.raft.consensus.events import BecameCandidate, BecameLeader, LeaderFound, SteppedDown, VoteGranted
 from raftlog.raft.consensus.log import RaftLog
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import TermRun
+from raftlog.raft.log.verify import Finding
 
 CLUSTER, OTHER_CLUSTER = "c" * 32, "d" * 32
 
@@ -29,23 +31,60 @@ def node(tmp_path):
     node.stop()
 
 
+def arguments_of(signal, send):
+    """Call `send`, and return what a receiver of `signal` gets."""
+    heard = []
+
+    def receiver(signal, **arguments):
+        heard.append(arguments)
+
+    signal.connect(receiver)
+    try:
+        send()
+    finally:
+        signal.disconnect(receiver)
+    [arguments] = heard
+    return arguments
+
+
+def test_damage_found_passes_plain_values(node):
+    finding = Finding("log/1", 512, "a bad checksum")
+    assert arguments_of(signals.damage_found, lambda: node._has_damage(finding)) == {
+        "sender": None,
+        "node_id": "a",
+        "path": "log/1",
+        "description": "log/1, offset 512: a bad checksum",
+    }
+
+
+def test_divergence_found_passes_plain_values(node):
+    divergence = Divergence("a", 7, is_exact=True, cause="transaction", tables=["item"], rows=[], peer="b")
+    assert arguments_of(signals.divergence_found, lambda: node._has_diverged(divergence)) == {
+        "sender": None,
+        "node_id": "a",
+        "index": 7,
+        "tables": ["item"],
+        "description": "since entry 7: a transaction entry, in item, compared with b",
+    }
+
+
 def test_an_error_in_a_signal_receiver_is_logged_and_other_receivers_run(node, caplog):
     heard = []
 
     def broken(sender, **kwargs):
         raise ZeroDivisionError("in a receiver")
 
-    def working(sender, finding, **kwargs):
-        heard.append(finding)
+    def working(sender, description, **kwargs):
+        heard.append(description)
 
     signals.damage_found.connect(broken)
     signals.damage_found.connect(working)
     try:
-        node._has_damage("a bad checksum")
+        node._has_damage(Finding("log/1", None, "a bad checksum"))
     finally:
         signals.damage_found.disconnect(broken)
         signals.damage_found.disconnect(working)
-    assert heard == ["a bad checksum"]
+    assert heard == ["log/1: a bad checksum"]
     assert "in a receiver" in caplog.text
 
 

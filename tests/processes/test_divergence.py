@@ -120,7 +120,7 @@ def assert_kept_apart(cluster, victim):
     assert f"CRITICAL raftlog.divergence: {victim}" in printed
     assert "raft repair --database" in printed
     signals = [json.loads(line.removeprefix("SIGNAL ")) for line in printed.splitlines() if line.startswith("SIGNAL ")]
-    assert signals[-1] == status["divergence"]
+    assert signals[-1] == {name: status["divergence"][name] for name in ("node_id", "index", "tables")}
     shown = others[0].manage("raft", "status", timeout=BOUND)
     assert "has diverged" in " ".join(shown.split())
 

@@ -40,7 +40,7 @@ LIKELY_CAUSE: Final = (
 
 
 class Divergence(msgspec.Struct, frozen=True):
-    """Describes how this node's database differs from the majority's. Also sent with the divergence_found signal."""
+    """Describes how this node's database differs from the majority's."""
 
     node_id: str
     # The first entry after which the database differs. Unless `is_exact` is true, an older entry may be responsible.

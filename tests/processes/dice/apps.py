@@ -2,7 +2,6 @@
 
 import json
 
-import msgspec
 from django.apps import AppConfig
 
 
@@ -15,6 +14,6 @@ class DiceConfig(AppConfig):
         divergence_found.connect(tell, dispatch_uid="dice")
 
 
-def tell(divergence, **_):
+def tell(node_id, index, tables, **_):
     """The signal, where a test can see it: in what the node prints."""
-    print("SIGNAL " + json.dumps(msgspec.to_builtins(divergence)), flush=True)
+    print("SIGNAL " + json.dumps({"node_id": node_id, "index": index, "tables": tables}), flush=True)
