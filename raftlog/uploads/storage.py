@@ -16,6 +16,7 @@ from django.conf import settings
 from django.core.exceptions import ImproperlyConfigured, SuspiciousFileOperation
 from django.core.files import File
 from django.core.files.storage import FileSystemStorage
+from django.utils.deconstruct import deconstructible
 
 from raftlog.client import effects, freshness, propose
 from raftlog.client.in_command import in_command
@@ -28,6 +29,7 @@ from raftlog.uploads.change import CHUNK_BYTES, TEMPORARY, FileChange, name_erro
 __all__ = ["ReplicatedStorage"]
 
 
+@deconstructible(path="raftlog.files.ReplicatedStorage")
 class ReplicatedStorage(FileSystemStorage):
     """A FileSystemStorage whose files are replicated to MEDIA_ROOT on every host.
 

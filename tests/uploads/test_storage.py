@@ -13,6 +13,7 @@ from django.core.files import File
 from django.core.files.base import ContentFile
 from django.core.files.storage import FileSystemStorage
 from django.core.files.uploadedfile import TemporaryUploadedFile
+from django.db.migrations.writer import MigrationWriter
 
 from raftlog import TransactionConflict, retry_on_conflict
 from raftlog.client import waits
@@ -340,3 +341,14 @@ def test_backups_are_not_kept_in_the_storage_that_they_contain(settings):
     settings.STORAGES = {"default": {"BACKEND": "raftlog.files.ReplicatedStorage"}}
     with pytest.raises(BackupError, match="would contain each other"):
         open_storage_named("default")
+
+
+class ProjectStorage(ReplicatedStorage):
+    pass
+
+
+@pytest.mark.parametrize(("kind", "module"), [(ReplicatedStorage, "raftlog.files"), (ProjectStorage, __name__)])
+def test_a_migration_imports_the_storage_from_its_public_module(kind, module):
+    code, imports = MigrationWriter.serialize(kind(base_url="/uploads/"))
+    assert code == f"{module}.{kind.__name__}(base_url='/uploads/')"
+    assert imports == {f"import {module}"}
