@@ -60,7 +60,7 @@ class Administration(ABC):
         return []
 
     def setup_problems(self) -> list[tuple[str, str]]:
-        """Return the subject and the remedy of each setting or privilege that the node lacks, for `raft check`."""
+        """Return the subject and the remedy of each setting or privilege that the node lacks, for `raft check-host`."""
         return []
 
     # Adopting a database, and leaving a cluster

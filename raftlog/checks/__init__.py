@@ -42,7 +42,7 @@ from raftlog.utils.staleness import local_reads
 
 TAG: Final = "raftlog"
 # Commands that show raftlog's warnings. On every `migrate` and `shell`, they would bury more important output.
-WARNING_COMMANDS: Final = frozenset({"check", "runserver", "raft run", "raft check"})
+WARNING_COMMANDS: Final = frozenset({"check", "runserver", "raft run", "raft check-host"})
 
 
 # A check's implementation. The function is only called with valid raftlog settings.

@@ -131,7 +131,7 @@ class Settings:
     # Requests and WebSockets of the site that `raft run` serves at once.
     max_site_connections: int = _option(256, 1, 100_000, "connections")
     # Total size of the request bodies that `raft run` holds in temporary files.
-    max_upload_bytes: int = _option(512 * MIB, MIB, 1 << 50, "bytes")
+    max_site_body_bytes: int = _option(512 * MIB, MIB, 1 << 50, "bytes")
     # Size of a log file, preallocated.
     segment_bytes: int = _option(64 * MIB, 64 * KIB, 1024 * MIB, "bytes")
     # How fast the scrubber verifies the data directory; 0 disables the scrubber.

@@ -109,7 +109,7 @@ def _run(
         port,
         tls=_load_tls(node),
         refusals=node.refusals,
-        max_upload_bytes=settings.max_upload_bytes,
+        max_site_body_bytes=settings.max_site_body_bytes,
         on_listening=lambda addresses: _start_serving(settings, local, on_ready),
         background=lambda: project.run(live.run()),  # an in-memory channel layer only works within one loop
     )

@@ -95,7 +95,7 @@ class Files(Component):
         problems = list(filter(None, [(problem := self.problem) and f"apply: {problem}", self._loss]))
         if not ((changed := self._changed) and changed["count"]):
             return {"problems": problems}
-        remedy = "Run `manage.py raft digest` to list them" if self._is_configured else "Use ReplicatedStorage"
+        remedy = "Run `manage.py raft check-replicas` to list them" if self._is_configured else "Use ReplicatedStorage"
         warning = (
             f"files in MEDIA_ROOT did not come through the log, so other hosts differ ({changed['count']:,}; for "
             f"example, {' '.join(changed['first'][0])}). {remedy}, and write files only through the storage"

@@ -92,7 +92,7 @@ def examine(hosts: Hosts, record: Record, *, killed: bool) -> Result:
     if hosts.replicated:
         hosts.cluster.wait_all_applied(120)
         try:
-            hosts.cluster["a"].manage("raft", "digest", timeout=300)
+            hosts.cluster["a"].manage("raft", "check-replicas", timeout=300)
         except RaftlogError as error:
             violations.add(f"hosts are not identical: {error}")
     for host in hosts.cluster:

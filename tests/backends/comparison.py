@@ -1,4 +1,4 @@
-"""Compares the digests of databases of either engine, as `raft digest` does."""
+"""Compares the digests of databases of either engine, as `raft check-replicas` does."""
 
 from types import SimpleNamespace
 
@@ -7,7 +7,7 @@ from raftlog.operations.divergence.digest import Digest, PinnedReader
 
 
 class Member:
-    """A node's digest of the database as it is now, as `raft digest` sees it. All running hashes are equal."""
+    """A node's digest of the database as it is now, as `raft check-replicas` sees it. All running hashes are equal."""
 
     is_done, error = True, ""
 

@@ -129,7 +129,7 @@ class Site(ABC):
             stored = Counter(self.customers(host))
             assert not (lost := self.acknowledged - stored.keys()), f"{host} lacks {lost}"
             assert max(stored.values()) == 1, f"{host} has duplicates: {stored.most_common(5)}"
-        self.manage("shop-0", "raft", "digest")
+        self.manage("shop-0", "raft", "check-replicas")
 
 
 class Compose(Site):

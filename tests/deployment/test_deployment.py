@@ -157,7 +157,7 @@ def test_the_services_run_as_the_user_and_the_public_sees_only_the_site(site):
 
 
 def test_raft_check_finds_nothing_to_add_to_what_raft_deploy_said(site):
-    report = json.loads(site.hosts["b"].manage("raft", "check", "--timeout=10", "--json"))
+    report = json.loads(site.hosts["b"].manage("raft", "check-host", "--timeout=10", "--json"))
     servers = [(each["result"], each["detail"]) for each in report["checks"] if each["what"].startswith("PostgreSQL")]
     reached = [("ok", f"reached from {others}") for others in ("b, c", "a, c", "a, b")]
     assert (servers, report["missing_lines"]) == (reached if site.engine == "postgresql" else [], {})
@@ -235,7 +235,7 @@ def test_every_host_has_every_picture_and_the_same_rows(site):
     for customer in site.customers:
         customer.stopping.set()
         customer.join()
-    site.hosts["a"].manage("raft", "digest")
+    site.hosts["a"].manage("raft", "check-replicas")
     pictures = {url: content for customer in site.customers for url, content in customer.pictures.items()}
     assert len(pictures) > 30
     for host in site.hosts.values():

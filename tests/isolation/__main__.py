@@ -2,8 +2,8 @@
 
 Session n of a spec is a process on host n mod 3. Compared for each step: rows, row counts, SQLSTATE, and after which
 step it ended. Compared before each teardown: the notifications that each session got, and the tables of each host with
-those of the other hosts and of the control. After each spec, every host must accept a write, and `raft digest` must
-pass. Notices are recorded, and do not count.
+those of the other hosts and of the control. After each spec, every host must accept a write, and `raft check-replicas`
+must pass. Notices are recorded, and do not count.
 
 On both sides, a block with BEGIN, COMMIT or the like is sent one statement at a time, each permutation gets new
 connections, and the setup's statements on roles go straight to each server. A value that differs between two runs of

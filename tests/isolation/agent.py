@@ -71,7 +71,7 @@ def catch_up():
 def digest():
     out = io.StringIO()
     try:
-        call_command("raft", "digest", stdout=out, stderr=out)
+        call_command("raft", "check-replicas", stdout=out, stderr=out)
     except BaseException as error:  # noqa: BLE001  (including SystemExit)
         if getattr(error, "code", 1):
             return f"{error!r} {out.getvalue()[-1500:]}"

@@ -223,7 +223,7 @@ class Side:
             if error := self.agent(host).ask("send", ["INSERT INTO shop_probe (n) VALUES (1)"])["error"]:
                 raise Broken(f"host {host} accepts no write: {error}")
         if self.raftlog and (differences := self.agent("a").ask("digest", timeout=LONG)):
-            raise Broken(f"raft digest: {differences}")
+            raise Broken(f"raft check-replicas: {differences}")
 
     def play(self, spec, order, control=None, is_settled=False):
         """Run one permutation. Steps are in its order, between the sessions' setups and teardowns."""

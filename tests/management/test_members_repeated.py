@@ -81,7 +81,7 @@ def raft(command):
         ("add", THREE.with_server("d", Server("ws://d:1", NEW), voter=True)),
         ("add d ws://d:1", THREE.with_server("d", Server("ws://d:1", NEW), voter=True)),
         ("remove c", THREE.without("c")),
-        ("promote c --learner", THREE.with_server("c", SERVERS["c"], voter=False)),
+        ("demote c", THREE.with_server("c", SERVERS["c"], voter=False)),
         ("replace c ws://c:2", THREE.with_server("c", Server("ws://c:2", NEW, 2), voter=True)),
         ("replace c ws://d:1 --by d", THREE.without("c").with_server("d", Server("ws://d:1", NEW, 2), voter=True)),
     ],

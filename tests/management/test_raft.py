@@ -25,7 +25,7 @@ from raftlog.exceptions import (
     NodeUnavailable,
 )
 from raftlog.management.commands.raft import Command, find_subcommands, help_of
-from raftlog.management.raft import add, check, run, status
+from raftlog.management.raft import add, check_host, run, status
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.log.data_directory import damaged, read_last_end
 from tests.management.running import MEMBERS, raft
@@ -42,7 +42,7 @@ def test_each_subcommand_has_help_with_its_exit_codes(name):
     summary, details = help_of(find_subcommands()[name])
     assert summary.endswith(".")
     assert "exit codes:" in details
-    assert {"run", "status", "singleton", "check"} <= find_subcommands().keys()
+    assert {"run", "status", "singleton", "check-host"} <= find_subcommands().keys()
 
 
 def test_raft_without_a_subcommand_lists_all_subcommands():
@@ -67,7 +67,7 @@ for name in sys.argv[1:]:
     print(json.dumps([name, list(sys.modules)]))
 """
 NODE = {"raftlog.raft.server.server", "channels", "daphne", "twisted", "prometheus_client"}
-READ_OR_WRITE_BACKUPS = {"backup", "check", "init", "leave", "recover", "repair", "restore"}
+READ_OR_WRITE_BACKUPS = {"backup", "check-host", "init", "leave", "recover", "repair", "restore"}
 
 
 def test_a_subcommand_imports_only_what_it_uses():
@@ -245,7 +245,7 @@ def test_nodes_to_add_come_in_pairs():
         add.pairs(["d", "ws://d:1", "d", "ws://e:1"])
 
 
-# check
+# check-host
 
 
 @pytest.fixture
@@ -254,24 +254,24 @@ def settings(tmp_path):
 
 
 def test_a_directory_that_can_be_made_is_fine_and_a_file_in_its_place_is_not(settings, tmp_path):
-    assert check.directory_row(settings)[1:] == ("ok", f"{tmp_path / 'raft'} will be created")
+    assert check_host.directory_row(settings)[1:] == ("ok", f"{tmp_path / 'raft'} will be created")
     (tmp_path / "raft").write_text("")
-    assert check.directory_row(settings)[1] == "failed"
+    assert check_host.directory_row(settings)[1] == "failed"
 
 
 def test_a_port_in_use_by_another_process_is_named(settings, monkeypatch):
     def fetch_status(*args, **options):
         raise NodeUnavailable("no socket")
 
-    monkeypatch.setattr(check, "fetch_status", fetch_status)
+    monkeypatch.setattr(check_host, "fetch_status", fetch_status)
     with socket.socket() as listener:
         listener.bind(("127.0.0.1", 0))
         listener.listen()
         port = listener.getsockname()[1]
         taken = conf.load_settings({"ADDRESS": f"ws://127.0.0.1:{port}"})
-        assert check.port_row(taken)[1] == "failed"
-        monkeypatch.setattr(check, "fetch_status", lambda *args, **options: {})
-        assert "this host's node is running" in check.port_row(taken)[2]
+        assert check_host.port_row(taken)[1] == "failed"
+        monkeypatch.setattr(check_host, "fetch_status", lambda *args, **options: {})
+        assert "this host's node is running" in check_host.port_row(taken)[2]
 
 
 def test_peers_that_are_down_are_warnings_and_a_wrong_one_fails(settings):
@@ -280,7 +280,7 @@ def test_peers_that_are_down_are_warnings_and_a_wrong_one_fails(settings):
             return NodeStatus(node_id="x", role="follower")
         raise HandshakeRefused(4401, "wrong secret key")
 
-    rows = {row[0]: row for row in check.peer_rows(settings, ask)}
+    rows = {row[0]: row for row in check_host.peer_rows(settings, ask)}
     assert rows["peer b"][1] == "failed"
     assert "is node x" in rows["peer b"][2]
     assert rows["peer c"][1] == "warning"
@@ -290,7 +290,7 @@ def test_peers_that_are_down_are_warnings_and_a_wrong_one_fails(settings):
 
 @override_settings(RAFTLOG={"NODEID": "a"})
 def test_check_stops_at_wrong_settings_and_fails():
-    code, output = raft("check", "--json")
+    code, output = raft("check-host", "--json")
     assert code == 1
     found = json.loads(output)
     assert not found["ok"]

@@ -101,7 +101,7 @@ def test_thumbnails_and_cleanup_work_on_three_hosts_of_which_one_is_down_for_a_w
     names = set(same_media(cluster))
     assert {"photos/blue.png", blue[0][0], blue[1][0]} <= names
     assert not {"photos/red.png", "photos/green.png"} & names  # django-cleanup has removed them everywhere
-    cluster["c"].manage("raft", "digest")
+    cluster["c"].manage("raft", "check-replicas")
 
 
 # Caches

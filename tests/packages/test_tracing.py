@@ -117,7 +117,7 @@ def test_queries_snapshots_repair_and_backups_work(cluster, tracer, tmp_path):
     follower.manage("raft", "repair", "--database", "--noinput")
     cluster.restart_stopped()  # only a snapshot can fill the new database
     assert follower.shell(COUNT) == "3000"
-    follower.manage("raft", "digest")
+    follower.manage("raft", "check-replicas")
 
     backup = str(tmp_path / "backup.snapshot")
     cluster.leader.manage("raft", "backup", backup)

@@ -184,18 +184,18 @@ def check_new_member(made, node, goal):
 def test_the_digest_names_files_that_were_changed_by_their_paths(cluster):
     a = cluster.shells["a"]
     assert a("save('path/removed', 'x'), save('path/grown', 'x')") is None
-    cluster["b"].manage("raft", "digest", timeout=120)
+    cluster["b"].manage("raft", "check-replicas", timeout=120)
     directory = cluster["a"].directory / "media" / "path"
     (directory / "removed").rename(directory / "added")
     (directory / "grown").write_text("xx")
     with pytest.raises(RaftlogError, match="Files on a that were changed without the storage: 3") as raised:
-        cluster["b"].manage("raft", "digest", timeout=120)
+        cluster["b"].manage("raft", "check-replicas", timeout=120)
     for line in ("added was not saved through the storage", "grown has 2 bytes instead of 1", "removed is missing"):
         assert f"path/{line}" in str(raised.value)
     wait_until(lambda: "did not come through the log" in " ".join(cluster["b"].manage("raft", "status").split()))
     assert a("for name in ('added', 'grown', 'removed'): storage.delete(f'path/{name}')") is None
     wait_until(lambda: not wait_until(cluster["a"].status)["warnings"], "the warning has ended")
-    cluster["b"].manage("raft", "digest", timeout=120)
+    cluster["b"].manage("raft", "check-replicas", timeout=120)
 
 
 @pytest.mark.long("scenarios")

@@ -68,7 +68,7 @@ def test_raft_threads_shows_the_threads_of_a_node(cluster):
 
 
 def test_a_row_edited_by_hand_is_found_by_digest_and_healed_by_repair(cluster):
-    ok, [in_sync] = raft(cluster["a"], "digest", "--json")
+    ok, [in_sync] = raft(cluster["a"], "check-replicas", "--json")
     assert ok
     assert (in_sync["identical"], in_sync["differences"], in_sync["incomplete"]) == (["a", "b", "c"], [], [])
     assert in_sync["tables"][TABLE]["rows"] == 4
@@ -76,7 +76,7 @@ def test_a_row_edited_by_hand_is_found_by_digest_and_healed_by_repair(cluster):
     leader = cluster.wait_for_leader(timeout=BOUND)
     victim = next(node for node in cluster if node.node_id != leader)
     edit(victim, f"UPDATE {TABLE} SET stock = 77 WHERE name = 'nail'")
-    ok, [differs] = raft(cluster[leader], "digest", "--json")
+    ok, [differs] = raft(cluster[leader], "check-replicas", "--json")
     assert not ok
     assert (differs["exit_code"], differs["majority"]) == (1, True)
     [difference] = differs["differences"]
@@ -84,7 +84,7 @@ def test_a_row_edited_by_hand_is_found_by_digest_and_healed_by_repair(cluster):
     [row] = difference["rows"]
     assert (row["reference"]["stock"], row["node"]["stock"]) == (9, 77)
     with pytest.raises(RaftlogError) as ended:
-        cluster[leader].manage("raft", "digest", timeout=BOUND)
+        cluster[leader].manage("raft", "check-replicas", timeout=BOUND)
     shown = str(ended.value)
     assert f"stock: 9 on {differs['reference']}, 77 on {victim.node_id}" in shown
     assert "manage.py raft repair --database" in shown
@@ -109,7 +109,7 @@ def test_a_row_edited_by_hand_is_found_by_digest_and_healed_by_repair(cluster):
     )
     assert statuses[victim.node_id]["first_index"] > 1
     cluster.wait_all_applied(timeout=BOUND)
-    ok, [healed] = raft(victim, "digest", "--json")
+    ok, [healed] = raft(victim, "check-replicas", "--json")
     assert ok, healed
     assert (healed["identical"], healed["tables"][TABLE]) == (["a", "b", "c"], in_sync["tables"][TABLE])
     with contextlib.closing(sqlite3.connect(repaired["kept"].partition(" is now ")[2])) as raw:

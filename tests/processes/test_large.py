@@ -106,4 +106,4 @@ print(Book.objects.filter(hits=1).update(hits=F("hits") + 1))
 
     assert with_operation("statement")[-1]["bytes"] < 300
     wait_until(lambda: with_operation("checksum"), "the checksum is established", timeout=120)
-    cluster["b"].manage("raft", "digest", timeout=120)
+    cluster["b"].manage("raft", "check-replicas", timeout=120)

@@ -95,7 +95,7 @@ def test_existing_data_is_adopted_and_writes_pass_through_both_backends(tmp_path
     manage("migrate", DJANGO_SETTINGS_MODULE="app")
     (tmp_path / "own/base.py").write_text(BACKEND.format(vendor=vendor, package=package))
     (tmp_path / "data/assets").mkdir()
-    for printed in (manage("raft", "init", "--adopt", "--noinput"), manage("raft", "check", "--json")):
+    for printed in (manage("raft", "init", "--adopt", "--noinput"), manage("raft", "check-host", "--json")):
         assert "the cache 'default'" in printed
         assert ("assets/" in printed) == (vendor == "sqlite3")
     manage("shell", "-c", WRITE)

@@ -1,4 +1,4 @@
-"""`raft check` and `raft deploy` print the lines that PostgreSQL servers lack, and those lines are enough."""
+"""`raft check-host` and `raft deploy` print the lines that PostgreSQL servers lack, and those lines are enough."""
 
 import json
 import shutil
@@ -23,7 +23,7 @@ def run(host, *arguments):
 
 def check(host):
     """Return the results about servers, as (member, result, detail), and the missing lines."""
-    done = run(host, "check", "--json", "--timeout=10")
+    done = run(host, "check-host", "--json", "--timeout=10")
     found = json.loads(done.stdout)
     assert done.returncode == (not found["ok"])
     rows = [row for row in found["checks"] if row["what"].startswith("PostgreSQL on ")]
@@ -43,19 +43,20 @@ def set_option(host, name, value):
 def assert_problems_of_the_role_are_reported(host):
     with host.server.connect() as admin:
         admin.execute("ALTER ROLE clerk NOSUPERUSER")
-    results = {row["what"]: row for row in json.loads(run(host, "check", "--json").stdout)["checks"]}
+    results = {row["what"]: row for row in json.loads(run(host, "check-host", "--json").stdout)["checks"]}
     assert results["privilege"]["result"] == "failed"
     with host.server.connect() as admin:
         admin.execute(results["privilege"]["detail"].partition("run: ")[2])
-        assert '"privilege"' not in run(host, "check", "--json").stdout
+        assert '"privilege"' not in run(host, "check-host", "--json").stdout
         admin.execute("ALTER ROLE clerk SUPERUSER")
         admin.execute("ALTER ROLE clerk SET track_counts = off")
-        assert "Set it to on in postgresql.conf" in run(host, "check", "--json").stdout
+        assert "Set it to on in postgresql.conf" in run(host, "check-host", "--json").stdout
         admin.execute("ALTER ROLE clerk RESET track_counts")
 
 
 def assert_connections_are_counted(host):
-    rows = json.loads(run(host, "check", "--json", "--timeout=10", "--processes=10", "--threads=5").stdout)["checks"]
+    done = run(host, "check-host", "--json", "--timeout=10", "--processes=10", "--threads=5")
+    rows = json.loads(done.stdout)["checks"]
     rows = [row for row in rows if row["what"].startswith("connections to ")]
     assert [(row["what"][-1], row["result"]) for row in rows] == [("a", "warning"), ("b", "warning")]
     assert "(100 for the applications of all hosts + 14 for the nodes + 3 reserved" in rows[0]["detail"]
@@ -92,7 +93,8 @@ def test_the_printed_lines_make_a_server_usable(tmp_path):
         rows, missing = check(a)
         assert missing == {"b": {"pg_hba.conf": [hba]}}
         assert [row[:2] for row in rows] == [("a", "ok"), ("b", "failed")]
-        assert f"On b, add to pg_hba.conf and reload PostgreSQL:\n    {hba}\n" in run(b, "check", "--timeout=10").stdout
+        printed = run(b, "check-host", "--timeout=10").stdout
+        assert f"On b, add to pg_hba.conf and reload PostgreSQL:\n    {hba}\n" in printed
 
         b.server.configure(hba, file="pg_hba.conf")
         with b.server.connect() as admin:

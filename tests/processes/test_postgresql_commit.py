@@ -82,7 +82,7 @@ def recover(cluster, writer):
     assert others == [first, first]
     (_, _, total), *rows = first
     assert total == len(rows), "a transaction was applied twice or in part"
-    writer.manage("raft", "digest")  # it fails unless all hosts are identical
+    writer.manage("raft", "check-replicas")  # it fails unless all hosts are identical
     assert [status["divergence"] for status in cluster.statuses().values()] == [None] * 3
     return [name for name, _, _ in rows]
 

@@ -53,22 +53,22 @@ def test_followers_that_get_another_result_take_the_primarys(cluster):
         assert host.query("TABLE made") == primary.query("TABLE made")
     assert any("table public.is_primary_t is missing here" in host.log_file.read_text() for host in followers)
     assert SNAPSHOT not in primary.log_file.read_text()
-    assert raft(primary, "digest").returncode == 0
+    assert raft(primary, "check-replicas").returncode == 0
 
 
 def test_digest_and_check_name_a_definition_that_was_changed_by_hand(cluster):
     primary, host = cluster.leader, cluster.followers[0]
     host.query("CREATE INDEX by_hand ON item ((n + 1))")
     sentence = f"definitions on {host.node_id} differ from the other hosts': index public.by_hand exists only there"
-    for subcommand in ("digest", "check"):
+    for subcommand in ("check-replicas", "check-host"):
         done = raft(primary, subcommand)
         assert done.returncode == 1
         assert "".join(sentence.split()) in "".join(done.stdout.split())
-    found = json.loads(raft(primary, "digest", "--json").stdout)["definitions"]
+    found = json.loads(raft(primary, "check-replicas", "--json").stdout)["definitions"]
     assert found == [{"node": host.node_id, "object": "index public.by_hand", "how": "extra"}]
 
     host.query("DROP INDEX by_hand")
-    assert raft(primary, "digest").returncode == 0
+    assert raft(primary, "check-replicas").returncode == 0
 
 
 @pytest.mark.long("scenarios")

@@ -1,4 +1,4 @@
-"""`raft digest` beside a schema change, which PostgreSQL does not hide from an older snapshot."""
+"""`raft check-replicas` beside a schema change, which PostgreSQL does not hide from an older snapshot."""
 
 from concurrent.futures import ThreadPoolExecutor
 
@@ -35,7 +35,7 @@ def test_a_schema_change_after_the_snapshot_is_not_reported_as_a_difference(prim
     application.run("DROP TABLE IF EXISTS item", "CREATE TABLE item (n int PRIMARY KEY)", "INSERT INTO item VALUES (1)")
     application.run("BEGIN", statement)
     with ThreadPoolExecutor(1) as pool:
-        output = pool.submit(primary.manage, "raft", "digest")
+        output = pool.submit(primary.manage, "raft", "check-replicas")
         wait_until(lambda: primary.query(AWAITING_TABLE), "the digest has its snapshot and waits for the table")
         application.run("COMMIT")
         assert "a, b, c are identical" in output.result()

@@ -37,7 +37,7 @@ def cluster(running):
     running.wait_all_applied(TIMEOUT)
     yield running
     running.wait_all_applied(TIMEOUT)
-    running.leader.manage("raft", "digest")
+    running.leader.manage("raft", "check-replicas")
     assert not any("snapshot" in host.log_file.read_text() for host in running)
 
 

@@ -17,7 +17,7 @@ from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
 
-MAX_UPLOAD_BYTES = 48 * MIB
+MAX_SITE_BODY_BYTES = 48 * MIB
 DESCRIPTORS, CONNECTIONS = 336, 16  # the limit on open files, and the connections of each kind that it allows
 
 
@@ -27,7 +27,7 @@ def node(tmp_path_factory):
         1,
         tmp_path_factory.mktemp("public"),
         settings_module="tests.processes.public_site",
-        options={"MAX_UPLOAD_BYTES": MAX_UPLOAD_BYTES},
+        options={"MAX_SITE_BODY_BYTES": MAX_SITE_BODY_BYTES},
         environment={"TEST_DESCRIPTORS": str(DESCRIPTORS)},
     ) as cluster:
         cluster.begin()
@@ -69,9 +69,9 @@ def test_bodies_of_any_size_arrive_on_one_connection(node):
 
 
 def test_a_body_above_the_limit_is_refused(node):
-    assert request(node, "POST", "/digest/", headers={"Content-Length": str(MAX_UPLOAD_BYTES + 1)})[0] == 413
+    assert request(node, "POST", "/digest/", headers={"Content-Length": str(MAX_SITE_BODY_BYTES + 1)})[0] == 413
     with pytest.raises(ConnectionError):  # its size is not announced
-        request(node, "POST", "/digest/", (bytes(MIB) for _ in range(MAX_UPLOAD_BYTES // MIB + 1)))
+        request(node, "POST", "/digest/", (bytes(MIB) for _ in range(MAX_SITE_BODY_BYTES // MIB + 1)))
 
 
 @pytest.mark.parametrize("sent", [b"", b"GET / HTTP/1.1\r\n"], ids=["silent", "unfinished"])

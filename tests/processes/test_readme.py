@@ -105,7 +105,7 @@ def test_the_example_of_the_readme_works_on_three_hosts_with_either_setup(setup,
     if setup == "data":
         a.manage("migrate", "-v0", STOCK="1")
         a.manage("shell", "-c", STOCK, STOCK="1")
-    checked = a.run("raft", "check")
+    checked = a.run("raft", "check-host")
     assert checked.returncode == (setup == "data"), checked.stdout
     assert ("raft init --adopt" in checked.stdout) == (setup == "data")
     for node_ids, arguments in steps(setup):

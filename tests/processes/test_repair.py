@@ -123,6 +123,6 @@ def test_a_damaged_node_is_refused_repaired_and_not_counted_meanwhile(tmp_path):
         writer.stop()
         assert not writer.is_alive()
         cluster.wait_all_applied(TIMEOUT)
-        damaged.manage("raft", "verify", "--database")
+        damaged.manage("raft", "check-integrity", "--database")
         writer.check(node.database for node in cluster)
         assert rows(home.database) == rows(other.database) == rows(damaged.database)

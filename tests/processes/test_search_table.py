@@ -31,13 +31,13 @@ def test_a_digest_names_the_host_and_a_repair_rebuilds_the_table(tmp_path):
             raw.execute("INSERT INTO search (rowid, body) VALUES (1, 'by hand')")
             raw.commit()
         with pytest.raises(RaftlogError, match="c, table search: differs"):
-            cluster["a"].manage("raft", "digest")
+            cluster["a"].manage("raft", "check-replicas")
         cluster["c"].stop()
         cluster["c"].manage("raft", "repair", "--database", "--noinput")
         cluster["c"].start()
         cluster.wait_for(lambda found: found["c"], 60, "c answers")
         cluster.wait_all_applied(timeout=60)
-        assert "a, b, c are identical" in cluster["a"].manage("raft", "digest")
+        assert "a, b, c are identical" in cluster["a"].manage("raft", "check-replicas")
         one, other = (read_contents(cluster[name].database) for name in "ac")
         assert differences(one, other) == []
         assert any("tea" in row for row in one["search"].rows)

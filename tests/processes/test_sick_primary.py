@@ -87,7 +87,7 @@ def test_a_sick_primary_is_replaced_and_stays_ineligible_until_it_has_recovered(
     wait_until(lambda: not a.status()["ineligible"], "a is eligible")
     a.manage("raft", "transfer", "a")
     cluster.wait_all_applied(60)
-    a.manage("raft", "digest")
+    a.manage("raft", "check-replicas")
 
 
 def test_a_leader_that_was_elected_for_another_reason_does_not_wait_for_a_sick_primary(cluster):

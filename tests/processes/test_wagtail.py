@@ -66,5 +66,5 @@ def test_pages_of_one_host_are_found_on_the_others_though_the_leader_is_killed(t
             wait_until(lambda node=node: found(tutorial, node, "green") == 12, f"{node} finds all pages")
             assert not found(tutorial, node, "draft")
         wait_until(tutorial.databases_are_equal, "the databases of all nodes are equal")
-        digest = tutorial.manage(reader, "raft", "digest")
+        digest = tutorial.manage(reader, "raft", "check-replicas")
         assert "a, b, c are identical" in digest, digest

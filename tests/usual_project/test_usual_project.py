@@ -165,4 +165,4 @@ def back_up_and_restore(project):
     assert_balance(project, "abc", 507)
     assert book(project, "c", 3) == (200, "510")
     assert shell(project, "b", HISTORY.format(since=since)) == "[7, 3]"
-    project.manage("a", "raft", "digest")
+    project.manage("a", "raft", "check-replicas")

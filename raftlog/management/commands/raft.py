@@ -44,7 +44,7 @@ class HelpFormatter(DjangoHelpFormatter, argparse.RawDescriptionHelpFormatter):
 
 class Command(BaseCommand):
     help = "Runs and administers this host's raftlog node. Use `raft SUBCOMMAND --help` for details."
-    requires_system_checks: list[str] = []  # `run` and `check` run them; `status` must work in any state
+    requires_system_checks: list[str] = []  # `run` and `check-host` run them; `status` must work in any state
 
     _wanted = ""  # the argument after `raft`; if that argument is not a subcommand, all subcommands are loaded
 
@@ -77,7 +77,7 @@ class Command(BaseCommand):
                     [(name, help_of(subcommand)[0]) for name, subcommand in self.subcommands.items()],
                 )
             )
-            output.line("\nUse `manage.py raft SUBCOMMAND --help` for details. Start with `manage.py raft check`.")
+            output.line("\nUse `manage.py raft SUBCOMMAND --help` for details. Start with `manage.py raft check-host`.")
             return
         subcommand = self.subcommands[options["subcommand"]]
         output.is_verbatim = getattr(subcommand, "PRINTS_DATA", False)

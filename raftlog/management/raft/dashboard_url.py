@@ -6,7 +6,7 @@ must be opened within 5 minutes, and gives that browser access for 60 minutes.
 
 examples:
   manage.py raft dashboard-url
-  manage.py raft dashboard-url b          served by node b
+  manage.py raft dashboard-url --node b    served by node b
   manage.py raft dashboard-url --json
 """
 
@@ -30,13 +30,13 @@ TIMEOUT = 2.0  # seconds for a node's answer
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument(
-        "node_id", nargs="?", default="", help="the node that serves the dashboard (default: this host's, if running)"
+        "--node", metavar="ID", default="", help="the node that serves the dashboard (default: this host's, if running)"
     )
 
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
-    node_id, address, key = make_key(settings, options["node_id"])
+    node_id, address, key = make_key(settings, options["node"])
     path = f"{PATH}?key={key}"
     url = f"http{address.removeprefix('ws')}{path}"
     output.result({"url": url, "node_id": node_id, "opens_within": KEY_LIFE, "shows_for": COOKIE_LIFE})

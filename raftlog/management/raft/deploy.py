@@ -255,7 +255,7 @@ def _postgresql_steps(settings: Settings, members: Mapping[str, str], choices: C
         ],
         "To apply and test these lines": [
             "sudo systemctl restart postgresql",
-            f"manage.py raft check --processes {processes}",
+            f"manage.py raft check-host --processes {processes}",
         ],
     }
 

@@ -12,7 +12,7 @@ examples:
   manage.py raft members --abandon       cancel a change whose new voters are still catching up
   manage.py raft members --json
 
-see also: raft add, raft remove, raft replace, raft promote, raft update, raft transfer
+see also: raft add, raft remove, raft replace, raft promote, raft demote, raft update, raft transfer
 """
 
 from __future__ import annotations

@@ -9,11 +9,11 @@ usual. Because it may have acknowledged the lost entries, it neither votes nor c
 they have been fetched again, which requires the other nodes to elect a leader. Meanwhile, `raft status` shows the node
 as repairing. A log cannot be repaired if a majority of the nodes, or the only node, has lost part of that log.
 
-The database has diverged if `raft status` or `raft digest` says so. Stop the application on this host as well. When the
-node starts, it rebuilds the database from its own log, which is verified first, or from a healthy peer's snapshot. The
-old database is kept, as a renamed SQLite file or a pg_dump file. If a command caused the divergence and would do so
-again when the log is replayed, use --from-peers. A snapshot is fetched and test-restored first; if that fails, the old
-database stays in place.
+The database has diverged if `raft status` or `raft check-replicas` says so. Stop the application on this host as well.
+When the node starts, it rebuilds the database from its own log, which is verified first, or from a healthy peer's
+snapshot. The old database is kept, as a renamed SQLite file or a pg_dump file. If a command caused the divergence and
+would do so again when the log is replayed, use --from-peers. A snapshot is fetched and test-restored first; if that
+fails, the old database stays in place.
 
 examples:
   manage.py raft repair                     dry run
@@ -41,7 +41,7 @@ from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import DirectoryInUse, RaftlogError, StorageError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss
 from raftlog.management.output import Output
-from raftlog.management.raft.verify import finding_as_data, verify_data_directory
+from raftlog.management.raft.check_integrity import finding_as_data, verify_data_directory
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.backup.empty import empty_database, now_stamp
 from raftlog.operations.backup.losses import rows_that_no_log_holds

@@ -72,7 +72,7 @@ INCOMING = "restore-incoming"
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("file", nargs="?", help="the backup file to restore")
     parser.add_argument("--storage", metavar="NAME", help="use this alias in Django's STORAGES instead of a file")
-    parser.add_argument("--snapshot", metavar="NAME", default="", help="the backup in --storage (default: the newest)")
+    parser.add_argument("--backup", metavar="NAME", default="", help="the backup in --storage (default: the newest)")
     parser.add_argument(
         "--cluster-id", metavar="ID", default="", help="whose backup, if --storage has several clusters"
     )
@@ -126,7 +126,7 @@ def source(
         yield Path(options["file"]), lambda header: iter(())
         return
     store = store_to_restore(settings, options["storage"], options["cluster_id"])
-    snapshot = choose_snapshot(store, goal, options["snapshot"])
+    snapshot = choose_snapshot(store, goal, options["backup"])
     pieces = choose_pieces(store, snapshot.index, goal, keys)
     output.line(f"Using {snapshot.name} from {store.directory} and {len(pieces)} archived log files")
 

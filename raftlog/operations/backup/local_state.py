@@ -1,4 +1,4 @@
-"""Finds what a project keeps on this host outside the replicated database, for `raft init` and `raft check`.
+"""Finds what a project keeps on this host outside the replicated database, for `raft init` and `raft check-host`.
 
 Code can write to any path, so this is a guess from the settings and from the files beside the database.
 """

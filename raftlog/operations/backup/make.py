@@ -77,7 +77,9 @@ def describe_from_directory(settings: Settings, index: int, term: int) -> LogBas
         with closing(open_for_reading(settings.data_dir)) as store:
             log = load_raft_log(store)
             if log.term_at(index) != term:
-                raise BackupError(f"the log in {settings.data_dir} does not belong to the database: see `raft check`")
+                raise BackupError(
+                    f"the log in {settings.data_dir} does not belong to the database: see `raft check-host`"
+                )
             return _with_log_time(store, msgspec.structs.replace(log.base_at(index), committed_in=term))
     except (StorageError, OSError, IndexError) as error:
         raise BackupError(

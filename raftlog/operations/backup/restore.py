@@ -134,7 +134,7 @@ def fetch_snapshot(store: BackupStore, stored: StoredSnapshot, path: Path, on_pr
     if (header.cluster_id, header.index) != (store.cluster_id, stored.index):
         raise BackupError(
             f"{stored.name} contains entry {header.index} of cluster {header.cluster_id}, so it was renamed or "
-            "overwritten with another file. Use another copy of it, or an older backup (--snapshot)"
+            "overwritten with another file. Use another copy of it, or an older backup (--backup)"
         )
 
 

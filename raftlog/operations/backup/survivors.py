@@ -61,7 +61,9 @@ def read_directory(directory: str | os.PathLike[str]) -> Survivor:
             f"{path} is not a node's data directory: {error.filename} is missing. Pass a node's DATA_DIR."
         ) from error
     except (StorageError, OSError) as error:
-        raise SurvivorError(f"{path} cannot be used: {error}. See `manage.py raft verify --data-dir {path}`") from error
+        raise SurvivorError(
+            f"{path} cannot be used: {error}. See `manage.py raft check-integrity --data-dir {path}`"
+        ) from error
     index, configuration = log.configuration
     return Survivor(
         metadata.node_id,

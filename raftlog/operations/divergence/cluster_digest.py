@@ -1,4 +1,4 @@
-"""Compares the data on all nodes for `raft digest`, and identifies the rows that differ.
+"""Compares the data on all nodes for `raft check-replicas`, and identifies the rows that differ.
 
 Each node hashes its tables as of the last entry it has applied. Two nodes at the same index are identical if their
 table sums are equal and their running hashes do not differ. Two nodes at different indexes are identical if both are

@@ -434,7 +434,7 @@ class Comparison(Component):
     def log_unreadable(self, text: str, error: Exception) -> None:
         fields = log_fields("scan_failed", node=self._node_id, reason=str(error))
         logger.warning(
-            "%s: %s: %s. Check the database with `manage.py raft verify --database`",
+            "%s: %s: %s. Check the database with `manage.py raft check-integrity --database`",
             self._node_id,
             text,
             error,

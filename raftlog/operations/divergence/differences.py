@@ -36,7 +36,7 @@ class RowDifference(msgspec.Struct, frozen=True):
 
 
 class DifferingRow(msgspec.Struct, frozen=True):
-    """What the status and the node's log say about a RowDifference (rule: secrets). `raft digest` shows the values."""
+    """What the status and the node's log say about a RowDifference (rule: secrets). It omits the values."""
 
     table: str
     key: list[Any]  # only the key's integers

@@ -1,4 +1,4 @@
-"""The node's side of `raft digest`: hash the rows of all replicated tables in one snapshot.
+"""The node's side of `raft check-replicas`: hash the rows of all replicated tables in one snapshot.
 
 Each node opens a snapshot at its current position and hashes the rows. The node then answers requests about them until
 it has been idle for a while. Entries continue to be applied in the meantime.
@@ -64,7 +64,9 @@ class PinnedReader:
     def snapshot(self) -> Iterator[Snapshot]:
         with self.lock:
             if self.pinned is None:
-                raise RaftlogError("this digest has ended, or has not reached its entry yet: run `raft digest` again")
+                raise RaftlogError(
+                    "this digest has ended, or has not reached its entry yet: run `raft check-replicas` again"
+                )
             yield self.pinned
 
     def close(self) -> None:
@@ -127,7 +129,7 @@ class Digest(threading.Thread):
         except Exception as error:  # noqa: BLE001  (of any driver; status() reports the error)
             self.state, self.error = FAILED, error_without_values(f"{type(error).__name__}: {error}")
             logger.warning(
-                "a digest failed: %s. Fix the cause and run `manage.py raft digest` again",
+                "a digest failed: %s. Fix the cause and run `manage.py raft check-replicas` again",
                 self.error,
                 extra=log_fields("digest_failed", reason=self.error),
             )

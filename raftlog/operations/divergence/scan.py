@@ -84,7 +84,7 @@ class Scanner(Component):
             for table, text in sorted(self._stale.items())
         ]
         warnings += [
-            f"the rows of {table} differ between hosts, and no majority agrees. Run `manage.py raft digest`"
+            f"the rows of {table} differ between hosts, and no majority agrees. Run `manage.py raft check-replicas`"
             for table in self._disputed
         ]
         if self._watch.last_certain_change > self._changes_seen and self._comparison.divergence is None:

@@ -204,13 +204,13 @@ CONDITIONS: Final[dict[str, Condition]] = {
         "is the primary, but {detail}",
         "Fix its database server. Another host takes over by itself if a majority can commit on its server; "
         "this shows why none can:",
-        (f"{{node}}$ {_RAFT} check",),
+        (f"{{node}}$ {_RAFT} check-host",),
         is_up=True,
     ),
     "cannot_commit": Condition(
         "cannot commit on the primary, {detail}",
         "Check the network between them, that server's pg_hba.conf, and this host's credentials:",
-        (f"{{node}}$ {_RAFT} check",),
+        (f"{{node}}$ {_RAFT} check-host",),
     ),
     "cannot_be_primary": Condition(
         "may not be the primary, because {detail}",
@@ -246,7 +246,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "mixed_releases": Condition(
         "The hosts have different database releases: {detail}.",
         "They may compute different values for generated columns and indexes. Install one release on all hosts, and "
-        "then check with `manage.py raft digest`.",
+        "then check with `manage.py raft check-replicas`.",
         is_up=True,
     ),
     "election": Condition("An election is in progress.", "It takes a second or two.", is_up=True),

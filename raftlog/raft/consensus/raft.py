@@ -90,7 +90,8 @@ class Raft(ServerState):
         if hard_state.current_term < self.log.last_term:
             raise ValueError(
                 f"the hard state of {self.node_id} is in term {hard_state.current_term}, but its log ends in term "
-                f"{self.log.last_term}: the hard state is older than the log. Run `manage.py raft verify` on this host"
+                f"{self.log.last_term}: the hard state is older than the log. "
+                "Run `manage.py raft check-integrity` on this host"
             )
         super().__post_init__(hard_state, now)
         self.log.max_window_bytes = self.settings.max_window_bytes

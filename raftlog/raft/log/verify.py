@@ -1,7 +1,8 @@
 """Verify every checksum in a data directory: all segment records, the footers, the hard state and the metadata.
 
-check_directory() is a generator, so the caller can throttle the check (the scrubber), show progress (`raft verify`) or
-stop. The generator only reads and takes no lock, so the directory may be a copy or belong to a running node.
+check_directory() is a generator, so the caller can throttle the check (the scrubber), show progress
+(`raft check-integrity`) or stop. The generator only reads and takes no lock, so the directory may be a copy or belong
+to a running node.
 
 - The running node knows how much of its log is durable (DurableEnd). No sector before that point will change, so the
   node reads the open segment up to there once.

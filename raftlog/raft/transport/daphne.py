@@ -57,7 +57,7 @@ class DaphneServer(Server):  # type: ignore[misc]
         host, port: Where to listen. Port 0 picks a free port.
         tls: Serve wss and https instead of ws and http.
         refusals: Where to record the connections that exceed a limit.
-        max_upload_bytes: The limit for the bodies of all requests together.
+        max_site_body_bytes: The limit for the bodies of all requests together.
         on_listening: Called in the main thread with [(host, port)] once connections are accepted.
         background: A coroutine function to run on the event loop from then on. The function must not raise.
     """
@@ -70,7 +70,7 @@ class DaphneServer(Server):  # type: ignore[misc]
         *,
         tls: TlsFiles | None = None,
         refusals: Refusals | None = None,
-        max_upload_bytes: int = 1024 * 1024,
+        max_site_body_bytes: int = 1024 * 1024,
         on_listening: Callable[[list[tuple[str, int]]], None] = lambda addresses: None,
         background: Callable[[], Coroutine[Any, Any, None]] | None = None,
     ) -> None:
@@ -86,7 +86,7 @@ class DaphneServer(Server):  # type: ignore[misc]
         self._address = host, port
         self._tls = tls
         self._refusals = refusals or Refusals()
-        self._max_upload_bytes = max_upload_bytes
+        self._max_site_body_bytes = max_site_body_bytes
         self._on_listening = on_listening
         self._background = background
         self._task: asyncio.Task[None] | None = None  # keeps `background` from being garbage collected
@@ -115,7 +115,7 @@ class DaphneServer(Server):  # type: ignore[misc]
         factory: Any = _HttpFactory(self)
         if self._tls is not None:
             factory = _with_tls(factory, self._tls)
-        factory = PublicConnections(factory, self._refusals, self._max_upload_bytes)
+        factory = PublicConnections(factory, self._refusals, self._max_site_body_bytes)
         host, port = self._address
         try:
             listener = the_reactor.listenTCP(port, factory, BACKLOG, interface=host)

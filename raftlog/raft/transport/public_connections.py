@@ -97,13 +97,13 @@ class ReadQueue:
 class PublicConnections(WrappingFactory):
     """Wraps each connection of `factory` in a PublicConnection, and holds the limits that they share."""
 
-    def __init__(self, factory: Any, refusals: Refusals, max_upload_bytes: int) -> None:
+    def __init__(self, factory: Any, refusals: Refusals, max_site_body_bytes: int) -> None:
         super().__init__(factory)  # type: ignore[no-untyped-call]
         self.refusals = refusals
         self.members_hosts: set[str] = set()  # the addresses from which a connection has been authenticated
         self.next_is_urgent = False  # the listener sets this before passing a connection on
         self._reads, self._urgent_reads = ReadQueue(), ReadQueue()
-        self.uploads = Quota(max_upload_bytes, self._refuse_upload)
+        self.uploads = Quota(max_site_body_bytes, self._refuse_upload)
         self.buffers = Quota(MAX_BUFFERED_BYTES, self._refuse_buffer)
         self.idle: dict[PublicConnection, None] = {}  # the one that has been silent for longest comes first
         self._max_idle = affordable_connections(MAX_IDLE)
@@ -122,7 +122,7 @@ class PublicConnections(WrappingFactory):
 
     def record_large_upload(self, connection: PublicConnection, problem: str) -> None:
         reason = f"{problem}, and the limit for all requests together is {self.uploads.limit} bytes"
-        remedy = "If your site needs such uploads, raise RAFTLOG['MAX_UPLOAD_BYTES']"
+        remedy = "If your site needs such uploads, raise RAFTLOG['MAX_SITE_BODY_BYTES']"
         self.refusals.record(OVERLOADED, reason, connection.name, remedy=remedy)
 
     def _refuse_upload(self, connection: PublicConnection) -> None:

@@ -64,7 +64,7 @@ def play(project, rounds, *, is_replicated):
         code = f"from tests.differential.commands.player import main; main({str(directory)!r})"
         host.manage("shell", "-c", code, timeout=TIMEOUT + 10 * len(rounds))
         if is_replicated:
-            host.manage("raft", "digest")  # fails unless all hosts have the same rows
+            host.manage("raft", "check-replicas")  # fails unless all hosts have the same rows
             cluster.leader.stop()  # waits for the remaining hooks
     return _read(directory)
 

@@ -84,8 +84,8 @@ def test_the_newest_backup_in_a_storage_is_verified_listed_and_restored_by_name(
     assert (found["name"], found["index"], found["archived_to"]) == (name, 4, None)
     restore = ["restore", "--storage", "backups", "--replace", "--noinput", "--move-aside", "1"]
     with pytest.raises(CommandError, match="there is no backup other"):
-        raft(*restore, "--snapshot", "other")
-    assert "has the backup of entry 4" in raft(*restore, "--snapshot", name)
+        raft(*restore, "--backup", "other")
+    assert "has the backup of entry 4" in raft(*restore, "--backup", name)
     [path] = (tmp_path / "store").rglob(name)
     path.rename(path.with_name(name.replace("4-", "9-")))
     with pytest.raises(CommandError, match=r"contains entry 4 of cluster .* so it was renamed"):

@@ -1,4 +1,4 @@
-"""`raft init --adopt` and `raft check` list what will not be replicated."""
+"""`raft init --adopt` and `raft check-host` list what will not be replicated."""
 
 import pytest
 from django.db import connections

@@ -1,4 +1,4 @@
-"""Checks for `raft check` and `raft deploy` that the members' servers are configured to work as a cluster.
+"""Checks for `raft check-host` and `raft deploy` that the members' servers are configured to work as a cluster.
 
     inspection.py          one host connects to a PostgreSQL server, and reads its settings
     survey.py              has every member do that, for its own server and for the others

@@ -1,4 +1,4 @@
-"""The formula for max_connections, which `raft check` and `raft deploy` apply (docs/howto/postgresql.md).
+"""The formula for max_connections, which `raft check-host` and `raft deploy` apply (docs/howto/postgresql.md).
 
 Any member can become the primary, whose server has a database session for each connection of every host's applications.
 """

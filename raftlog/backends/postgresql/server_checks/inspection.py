@@ -1,4 +1,4 @@
-"""Connects from this host to a PostgreSQL server, and reads the settings that `raft check` examines.
+"""Connects from this host to a PostgreSQL server, and reads the settings that `raft check-host` examines.
 
 A node runs describe_own_server() and try_servers() when survey.py asks it to, and responds with their results.
 """

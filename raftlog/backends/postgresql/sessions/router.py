@@ -259,7 +259,7 @@ class Router:
             if self._is_cancelled:
                 raise errors.QueryCanceled(_CANCELLED)
             if clock.monotonic() > deadline:
-                raise ReadNotConfirmed(f"{reason.strip()}; nothing was read. Run `manage.py raft check`")
+                raise ReadNotConfirmed(f"{reason.strip()}; nothing was read. Run `manage.py raft check-host`")
             known = primary
             primary = self._look_up_primary()
             if primary == known:

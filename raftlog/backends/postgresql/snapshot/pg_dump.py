@@ -49,7 +49,7 @@ def run_pg_dump(
             output = errors.read().decode("utf-8", "replace").strip()
             raise SnapshotError(
                 f"pg_dump failed ({process.returncode}): {output}. "
-                "Check that pg_dump is at least as new as the server, and run `manage.py raft check`"
+                "Check that pg_dump is at least as new as the server, and run `manage.py raft check-host`"
             )
 
 

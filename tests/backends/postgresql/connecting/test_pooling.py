@@ -16,7 +16,7 @@ from raftlog.client.transaction_log import InlineLog
 from raftlog.conf import load_settings
 from raftlog.exceptions import ApplyStopped
 from raftlog.exceptions.database import NotReplicable
-from raftlog.management.raft.check import FAILED, OK, postgresql_rows
+from raftlog.management.raft.check_host import FAILED, OK, postgresql_rows
 from tests import services
 from tests.backends.postgresql import Database, NodeLike, Running, connect
 from tests.waiting import wait_until

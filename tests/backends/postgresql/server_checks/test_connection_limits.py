@@ -1,4 +1,4 @@
-"""`raft check` compares each limit of a server with the connections of all hosts."""
+"""`raft check-host` compares each limit of a server with the connections of all hosts."""
 
 from contextlib import ExitStack
 
@@ -7,7 +7,7 @@ from django.db import connections
 from msgspec import structs
 
 from raftlog.backends.postgresql.server_checks import connection_limits, inspection
-from raftlog.management.raft.check import OK, WARNING, limit_results
+from raftlog.management.raft.check_host import OK, WARNING, limit_results
 from tests.backends.postgresql import connect
 from tests.backends.postgresql.ordinary_roles import ordinary_roles
 

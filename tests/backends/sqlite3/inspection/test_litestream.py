@@ -1,4 +1,4 @@
-"""`raft init --adopt` and `raft check` fail beside Litestream, and say what to do."""
+"""`raft init --adopt` and `raft check-host` fail beside Litestream, and say what to do."""
 
 import re
 import sqlite3
@@ -8,7 +8,7 @@ import pytest
 
 from raftlog.backends.sqlite3.inspection import litestream
 from raftlog.conf import load_settings
-from raftlog.management.raft import check, init
+from raftlog.management.raft import check_host, init
 from raftlog.operations.backup.store import BackupError
 from tests.apply.conftest import default_database
 
@@ -28,11 +28,11 @@ def test_its_tables_fail_the_check_and_the_adoption_until_the_advice_is_followed
         raw.executescript("CREATE TABLE _litestream_seq (id, seq); CREATE TABLE _litestream_lock (id)")
         with pytest.raises(BackupError, match=r"Litestream .* Nothing was changed"):
             init.prepare(settings, {}, None)
-        _, result, advice = check.database_row(settings)
-        assert result == check.FAILED
+        _, result, advice = check_host.database_row(settings)
+        assert result == check_host.FAILED
         assert "disable" in advice
         raw.executescript(re.search('"(DROP .*)"', advice)[1])
-    assert check.database_row(settings)[1] == check.OK
+    assert check_host.database_row(settings)[1] == check_host.OK
 
 
 @pytest.mark.parametrize(

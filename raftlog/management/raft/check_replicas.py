@@ -8,9 +8,9 @@ Without --tables, each node also lists the replicated files that were removed, a
 without the storage. Their contents are not compared. On PostgreSQL, the definitions of all objects are compared too.
 
 examples:
-  manage.py raft digest
-  manage.py raft digest --tables shop_item shop_order
-  manage.py raft digest --json | jq .differences
+  manage.py raft check-replicas
+  manage.py raft check-replicas --tables shop_item shop_order
+  manage.py raft check-replicas --json | jq .differences
 
 exit codes:
   0  all nodes are identical

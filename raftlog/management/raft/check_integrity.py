@@ -7,10 +7,10 @@ the background once an hour, at SCRUB_BYTES_PER_SECOND; `raft status --json` rep
 `raft repair` to fix any damage.
 
 examples:
-  manage.py raft verify
-  manage.py raft verify --data-dir /backup/shop/raft
-  manage.py raft verify --database              SQLite's integrity_check and foreign_key_check; PostgreSQL's amcheck
-  manage.py raft verify --json | jq '.findings[].path'
+  manage.py raft check-integrity
+  manage.py raft check-integrity --data-dir /backup/shop/raft
+  manage.py raft check-integrity --database    SQLite's integrity_check and foreign_key_check; PostgreSQL's amcheck
+  manage.py raft check-integrity --json | jq '.findings[].path'
 
 exit codes:
   0  everything is intact

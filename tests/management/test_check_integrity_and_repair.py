@@ -1,4 +1,4 @@
-"""`raft verify` and `raft repair`: what they find, what they do, and how they end."""
+"""`raft check-integrity` and `raft repair`: what they find, what they do, and how they end."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from django.db import connection
 from django.test import override_settings
 
 from raftlog.management.output import Output
-from raftlog.management.raft.verify import check_database
+from raftlog.management.raft.check_integrity import check_database
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.state import HardState
@@ -55,7 +55,7 @@ def names(directory):
 
 
 def test_verify_says_that_all_is_whole(directory):
-    code, output = raft("verify")
+    code, output = raft("check-integrity")
     assert code == 0
     assert "200 entries" in output
     assert "all intact" in output
@@ -63,11 +63,11 @@ def test_verify_says_that_all_is_whole(directory):
 
 def test_verify_names_file_offset_and_entries(directory):
     flip(directory / names(directory)[1], IN_FIRST_BATCH)
-    code, output = raft("verify")
+    code, output = raft("check-integrity")
     assert code == 1
     assert names(directory)[1] in output
     assert "raft repair" in output
-    code, output = raft("verify", "--json")
+    code, output = raft("check-integrity", "--json")
     report = json.loads(output)
     assert (code, report["ok"]) == (1, False)
     (finding,) = report["findings"]
@@ -76,21 +76,21 @@ def test_verify_names_file_offset_and_entries(directory):
 
 def test_verify_works_beside_the_owner_and_on_a_copy(directory, tmp_path):
     storage = opened(directory, node_id="a")
-    assert raft("verify")[0] == 0
+    assert raft("check-integrity")[0] == 0
     storage.close()
     copy = tmp_path / "copy"
     copy.mkdir()
     for path in directory.iterdir():
         (copy / path.name).write_bytes(path.read_bytes())
     flip(copy / "hard_state", IN_SECOND_SLOT)
-    assert raft("verify", "--data-dir", os.fspath(copy))[0] == 1
-    assert raft("verify")[0] == 0
+    assert raft("check-integrity", "--data-dir", os.fspath(copy))[0] == 1
+    assert raft("check-integrity")[0] == 0
 
 
 def test_verify_of_no_log_has_an_exit_code_of_its_own(directory, tmp_path):
-    assert raft("verify", "--data-dir", str(tmp_path / "none"))[0] == 2
+    assert raft("check-integrity", "--data-dir", str(tmp_path / "none"))[0] == 2
     (tmp_path / "empty").mkdir()
-    assert raft("verify", "--data-dir", str(tmp_path / "empty"))[0] == 2
+    assert raft("check-integrity", "--data-dir", str(tmp_path / "empty"))[0] == 2
 
 
 def test_repair_without_execute_changes_nothing(directory):
@@ -119,7 +119,7 @@ def test_repair_cuts_the_log_and_keeps_the_damaged_file(directory):
     assert storage.log.last_index == lost_from - 1
     assert storage.hard_state.load().recovery_id
     storage.close()
-    assert raft("verify")[0] == 0
+    assert raft("check-integrity")[0] == 0
     code, output = raft("repair")
     assert code == 0
     assert "is not damaged" in output
@@ -156,7 +156,7 @@ def test_repair_asks_first(directory, monkeypatch):
     monkeypatch.setattr("builtins.input", lambda prompt: "no")
     with pytest.raises(CommandError, match="nothing was changed"):
         raft("repair", "--execute")
-    assert raft("verify")[0] == 1
+    assert raft("check-integrity")[0] == 1
 
 
 def test_repair_names_a_way_out_if_it_cannot_fix_the_log(directory, settings):
@@ -170,7 +170,7 @@ def test_repair_names_a_way_out_if_it_cannot_fix_the_log(directory, settings):
         code, output = raft("repair", "--execute", "--noinput")
     assert code == 2
     assert "No other node has the lost entries" in output
-    assert raft("verify")[0] == 1
+    assert raft("check-integrity")[0] == 1
 
 
 def test_repair_goes_by_the_members_that_the_log_names(tmp_path, settings):
