@@ -12,6 +12,7 @@ from django.core.management import CommandError
 from django.db import connection
 from django.test import override_settings
 
+from raftlog.conf import temporary
 from raftlog.management.output import Output
 from raftlog.management.raft.check_integrity import check_database
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
@@ -171,6 +172,21 @@ def test_repair_names_a_way_out_if_it_cannot_fix_the_log(directory, settings):
     assert code == 2
     assert "No other node has the lost entries" in output
     assert raft("check-integrity")[0] == 1
+
+
+def test_repair_gives_a_temporary_learner_its_own_advice(directory, settings):
+    (directory / temporary.FILE_NAME).write_text(json.dumps({"node_id": "a", "address": MEMBERS["a"]}))
+    settings.RAFTLOG = settings.RAFTLOG | {"MEMBERS": {"b": MEMBERS["b"]}}
+    flip(directory / names(directory)[0], IN_FIRST_BATCH)
+    code, output = raft("repair", "--execute", "--noinput")
+    assert code == 0
+    assert "raft run --temporary" in output
+    assert "vote again" not in output
+    flip(directory / "metadata", 60)
+    code, output = raft("repair", "--execute", "--noinput")
+    assert code == 2
+    assert "raft run --temporary" in output
+    assert "raft replace" not in output
 
 
 def test_repair_goes_by_the_members_that_the_log_names(tmp_path, settings):

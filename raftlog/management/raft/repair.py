@@ -51,13 +51,17 @@ from raftlog.raft.log import Storage, open_storage
 from raftlog.raft.log.data_directory import LOCK
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.raft_log import load_raft_log
-from raftlog.raft.log.repair import RepairPlan, execute_plan, plan_repair
+from raftlog.raft.log.repair import REPLACE, RepairPlan, execute_plan, plan_repair
 from raftlog.snapshots.unreplicated import inspect_database
 
 DONE, DAMAGED, IMPOSSIBLE = 0, 1, 2
 NO_OTHER_COPY: Final = (
     "No other node has the lost entries. The database has everything that was applied, so either continue with it "
     "(`manage.py raft leave`, then `raft init --adopt`) or restore the latest backup (`manage.py raft restore`)."
+)
+REPLACE_TEMPORARY_LEARNER: Final = (
+    "The remaining data cannot be repaired. Delete this temporary learner's DATA_DIR and database, then start it again "
+    "with `manage.py raft run --temporary`"
 )
 
 
@@ -96,6 +100,8 @@ def repair_log(
     filesystem: RealFileSystem, plan: RepairPlan, settings: Settings, options: dict[str, Any], output: Output
 ) -> int:
     """Show the plan and, with --execute, carry it out. The caller locks the directory. Returns the exit code."""
+    if settings.is_temporary:
+        plan.impossible = plan.impossible.replace(REPLACE, REPLACE_TEMPORARY_LEARNER)
     report = as_data(plan)
     if not plan.is_needed:
         is_recovering = read_directory(plan.directory).is_recovering
@@ -123,7 +129,10 @@ def repair_log(
     execute_plan(filesystem, plan, recovery_id=secrets.randbits(62) + 1, aside=aside)
     output.result({**report, "done": True, "aside": f"{plan.directory}/{aside}"})
     output.line(f"Repaired. The damaged files are kept in {plan.directory}/{aside}.", style="green")
-    output.line("Start this node (manage.py raft run). It will vote again once it has fetched the lost entries.")
+    if settings.is_temporary:
+        output.line("Start this node (manage.py raft run --temporary). It will fetch the lost entries.")
+    else:
+        output.line("Start this node (manage.py raft run). It will vote again once it has fetched the lost entries.")
     return DONE
 
 
@@ -210,7 +219,8 @@ def repair_database(settings: Settings, output: Output, options: dict[str, Any])
     finally:
         storage.close()
     output.line(f"{kept or 'There is no database to move aside'}.")
-    output.line("Start the node (manage.py raft run) and follow its progress with `raft status`.", style="green")
+    start = "manage.py raft run --temporary" if settings.is_temporary else "manage.py raft run"
+    output.line(f"Start the node ({start}) and follow its progress with `raft status`.", style="green")
     return {"kept": kept, "source": source}
 
 

@@ -46,7 +46,8 @@ REASONS: Final = {
 # The refused side adds this advice to the reason, because a close frame has no room for it.
 HINTS: Final = {
     WRONG_CLUSTER: "if that cluster was recovered or restored without this node, move this node's data directory and "
-    "database aside (raft recover --rejoin), start it, and add it to that cluster with raft add",
+    "database aside (raft recover --rejoin), start it, and add it to that cluster with raft add (a temporary learner "
+    "joins by itself)",
 }
 
 # Advice for the log of the refusing side (refusals.py).
@@ -56,7 +57,7 @@ REMEDIES: Final = {
     WRONG_SECRET: "Give all hosts the same SECRET_KEY or RAFTLOG['SECRET_KEYS']",
     WRONG_CLUSTER: "Compare RAFTLOG['CLUSTER'] on both hosts, and see `manage.py raft status`",
     WRONG_VERSION: _SAME_VERSION,
-    UNKNOWN_NODE: "Stop that node, or add it with `manage.py raft add`",
+    UNKNOWN_NODE: "Stop that node, or add it with `manage.py raft add`. A temporary learner joins again by itself",
     WRONG_NODE: "Check RAFTLOG['NODE_ID'] and RAFTLOG['MEMBERS'] on both hosts",
     BAD_TAG: "If this recurs, look for a proxy or network device that modifies the traffic",
     BROWSER_ORIGIN: "Do not connect to this path from a browser",
