@@ -24,7 +24,7 @@ from django.db import OperationalError, connection
 
 import raftlog
 from benchmarks.whole_site.store.middleware import CountingMiddleware
-from benchmarks.whole_site.workloads import USERS_EACH, next_request, session_key
+from benchmarks.whole_site.workloads import USERS_EACH, WITHOUT_ATOMIC_REQUESTS, next_request, session_key
 
 MAX_ATTEMPTS: Final = 50
 
@@ -85,7 +85,8 @@ class Worker:
         """Make requests until the time `until`, and at least `least` of them."""
         requests: list[Request] = []
         self._reasons.clear()
-        connection.settings_dict["ATOMIC_REQUESTS"] = workload[0] != "pages"  # Django reads it for each request
+        # Django reads this for each request.
+        connection.settings_dict["ATOMIC_REQUESTS"] = workload[0] not in WITHOUT_ATOMIC_REQUESTS
         while (began := time.monotonic()) < until or len(requests) < least:
             method, view, query = next_request(self._rng, self._number, *workload)
             self._counts.clear()

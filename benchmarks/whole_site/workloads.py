@@ -10,6 +10,7 @@ WORKLOADS: Final = {
     "join": "shop, with one select_related()",
     "browse": "join, but 95 % of the requests only read",
     "pages": "browse without ATOMIC_REQUESTS, as Django's default is",
+    "forms": "shop without ATOMIC_REQUESTS, so that each write commits by itself",
     "wait": "shop, with --wait ms of other work between its writes and the commit",
     "home": "TPC-C's new-order and payment, with a warehouse for each process",
     "tpcc": "the same on --warehouses shared warehouses",
@@ -17,6 +18,7 @@ WORKLOADS: Final = {
     "mixed": "shop, but one request in ten is that of counter",
     "stale": "browse, but raftlog skips the check that makes reads fresh",
 }
+WITHOUT_ATOMIC_REQUESTS: Final = ("pages", "forms")
 USERS_EACH: Final = 30  # for each application process
 PRODUCTS: Final = 300
 ITEMS: Final = 1000

@@ -1,4 +1,4 @@
-"""The views, which are the same on every system. ATOMIC_REQUESTS is on, except in the workload pages."""
+"""The views, which are the same on every system. ATOMIC_REQUESTS is on, except in the workloads pages and forms."""
 
 import datetime
 import time
