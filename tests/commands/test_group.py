@@ -90,14 +90,18 @@ def test_a_group_is_not_extended_while_a_transaction_waits_for_its_row(leader, c
     Item.objects.create(name="nail", stock=5)
     updates = []
 
+    # An earlier call locks the row, because a waiter wakes for a moment when the savepoint of that call is released.
+    @declare
+    def lock_the_row():
+        Item.objects.filter(name="nail").update(stock=4)
+
     @declare
     def block_an_update():
-        Item.objects.filter(name="nail").update(stock=4)
         updates.append(in_thread(Item.objects.filter(name="nail").update, stock=3))
         wait_for_lock_wait()
 
-    first, last = (Call(caller.call(commands.get_or_add, name=name)) for name in "az")
-    attempt(leader, first, Call(caller.call(block_an_update)), last, may_extend=lambda: True)
+    calls = caller.call(lock_the_row), caller.call(block_an_update), caller.call(commands.get_or_add, name="z")
+    attempt(leader, *map(Call, calls), may_extend=lambda: True)
     assert updates[0].result(60) == 1
     assert group_sizes(leader) == [2]
 
