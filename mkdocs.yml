@@ -2,6 +2,7 @@
 site_name: raftlog
 site_description: A Raft-replicated command log for Django
 docs_dir: docs
+exclude_docs: pypi.md
 strict: true
 theme:
   name: mkdocs

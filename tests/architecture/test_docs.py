@@ -51,7 +51,7 @@ def test_the_reference_shows_the_current_docstrings(page, caplog):
 def test_the_index_links_every_page():
     linked = set(re.findall(r"\]\(([\w/-]+\.md)", (DOCS / "index.md").read_text()))
     pages = {page.relative_to(DOCS).as_posix() for page in DOCS.rglob("*.md")}
-    assert pages - linked == {"index.md"}
+    assert pages - linked == {"index.md", "pypi.md"}
 
 
 def test_each_subcommand_is_in_the_reference():

@@ -61,8 +61,8 @@ def built(name):
     return path
 
 
-def package_files():
-    return set(run("git", "ls-tree", "-r", "--name-only", "HEAD", "raftlog", cwd=ROOT).splitlines())
+def committed_files(*paths):
+    return set(run("git", "ls-tree", "-r", "--name-only", "HEAD", *paths, cwd=ROOT).splitlines())
 
 
 def install(requirement, directory, *others):
@@ -103,15 +103,15 @@ def engine(request):
 
 def test_the_wheel_has_every_file_of_the_package_and_no_other(wheel):
     names = {name for name in zipfile.ZipFile(wheel).namelist() if not name.startswith(f"{NAME}.dist-info/")}
-    assert names == package_files()
+    assert names == committed_files("raftlog")
 
 
 def test_the_source_distribution_has_the_package_and_its_documents():
     with tarfile.open(built(f"{NAME}.tar.gz")) as archive:
         names = {member.name.removeprefix(f"{NAME}/") for member in archive if member.isfile()}
-    documents = {"CHANGELOG.md", "LICENSE", "MANIFEST.in", "README.md", "SECURITY.md", "pyproject.toml"}
+    documents = {"CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", "README.md", "SECURITY.md"}
     generated = {"PKG-INFO", "setup.cfg", *(name for name in names if name.startswith("raftlog.egg-info/"))}
-    assert names - generated == package_files() | documents
+    assert names - generated == committed_files("raftlog", "docs", "MANIFEST.in", "pyproject.toml") | documents
 
 
 def test_the_metadata_has_the_license_and_the_version_of_the_changelog(wheel):
@@ -121,6 +121,18 @@ def test_the_metadata_has_the_license_and_the_version_of_the_changelog(wheel):
     assert metadata["Version"] == newest
     assert metadata["License-Expression"] == "BSD-3-Clause"
     assert archive.read(f"{NAME}.dist-info/licenses/LICENSE") == (ROOT / "LICENSE").read_bytes()
+
+
+def test_the_description_renders_on_pypi_with_the_examples_of_readme(wheel, tmp_path):
+    metadata = zipfile.ZipFile(wheel).read(f"{NAME}.dist-info/METADATA").decode()
+    description = metadata.partition("\n\n")[2]
+    (tmp_path / "description.md").write_text(description)
+    html = run(install("readme-renderer[md]", tmp_path), "-m", "readme_renderer", "description.md", cwd=tmp_path)
+    assert "<h1" in html
+    assert not re.findall(r'(?:href|src)="(?!https://|#)[^"]*', html)
+    examples = re.findall(r"```.*?```", description, re.DOTALL)
+    assert examples
+    assert [example for example in examples if example not in (ROOT / "README.md").read_text()] == []
 
 
 def test_a_new_project_works_without_a_node(python, tmp_path):
