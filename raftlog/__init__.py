@@ -1,7 +1,5 @@
 """raftlog replicates a Django project's database across several hosts. This module exports its public API.
 
-It has the exceptions that applications commonly catch. All others are in `raftlog.exceptions`.
-
 Names are imported on first use (PEP 562), so that the Raft packages can be imported without Django.
 All of them can be imported before the app registry is ready.
 """
@@ -18,15 +16,30 @@ __all__ = [
     "CommandContext",
     "CommandFailed",
     "CommandMiddleware",
+    "CommandNotSupported",
+    "CommandTimedOut",
     "FeedProgress",
     "FeedReset",
     "HistoryUnavailable",
     "IdempotencyKeyReused",
+    "InsideTransaction",
+    "InvalidArguments",
+    "LockLost",
+    "LockNotAcquired",
     "NotProposed",
+    "NotReplicable",
     "OutcomeUnknown",
+    "Overloaded",
+    "PayloadTooLarge",
+    "PermanentError",
     "RaftlogError",
+    "RaftlogWarning",
     "ReadNotConfirmed",
     "RecordedCall",
+    "RetryableError",
+    "SessionExpired",
+    "StaleToken",
+    "TooStale",
     "TransactionConflict",
     "actor",
     "aoutcome",
@@ -60,20 +73,36 @@ if TYPE_CHECKING:
     from raftlog.contrib.singleton import singleton
     from raftlog.exceptions import (
         CommandFailed,
+        CommandNotSupported,
+        CommandTimedOut,
         HistoryUnavailable,
         IdempotencyKeyReused,
+        InsideTransaction,
+        InvalidArguments,
+        LockLost,
+        LockNotAcquired,
         NotProposed,
+        NotReplicable,
         OutcomeUnknown,
+        Overloaded,
+        PayloadTooLarge,
+        PermanentError,
         RaftlogError,
+        RaftlogWarning,
+        ReadNotConfirmed,
+        RetryableError,
+        SessionExpired,
+        StaleToken,
+        TooStale,
+        TransactionConflict,
     )
-    from raftlog.exceptions.database import ReadNotConfirmed, TransactionConflict
     from raftlog.feed.changes import Change, ChangedRow, FeedProgress, FeedReset, changes
     from raftlog.feed.follow import follow_changes
     from raftlog.operations.inspection.history import RecordedCall, history
 else:
     # Hidden from type checkers, which would otherwise accept any attribute of this module.
     def __getattr__(name):
-        if name == "exceptions":  # so that `except raftlog.exceptions.NoLeader` needs no import of its own
+        if name == "exceptions":  # so that `except raftlog.exceptions.Overloaded` needs no import of its own
             return importlib.import_module("raftlog.exceptions")
         if name not in __all__:
             raise AttributeError(f"module 'raftlog' has no attribute {name!r}")

@@ -21,6 +21,7 @@ import griffe
 ROOT = Path(__file__).parents[1]
 PAGES = (ROOT / "docs/reference/api.md", ROOT / "docs/reference/exceptions.md")
 BLOCK = re.compile(r"^(?P<start><!-- api: (?P<path>\S+)(?P<members>[\w ]*) -->\n).*?^<!-- end -->$", re.M | re.S)
+INTERNAL_BASES = {"NotInLog"}  # left out of a class's declaration
 SIGNATURE_WIDTH = 100  # characters, beyond which each parameter gets a line of its own
 
 Kind = griffe.DocstringSectionKind
@@ -80,7 +81,7 @@ def _declaration(described: griffe.Object) -> str:
     if described.is_class and described.name.islower():  # it is used like a function, as `idempotent` is
         return _signature(described["__init__"], described.name).removesuffix(" -> None").replace("def", "class", 1)
     if described.is_class:
-        bases = ", ".join(map(str, described.bases))
+        bases = ", ".join(base for base in map(str, described.bases) if base not in INTERNAL_BASES)
         return f"class {described.name}({bases})" if bases else f"class {described.name}"
     return f"{described.name}: {described.annotation}" if described.annotation else ""
 

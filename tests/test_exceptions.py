@@ -1,11 +1,12 @@
-"""Process pools, task queues and parallel test runners can pass raftlog's exceptions to another process."""
+"""Which exceptions are public, and that process pools and task queues can pass all of them to another process."""
 
 import importlib
 import json
 import pickle
 import re
 
-from raftlog import command
+import raftlog
+from raftlog import command, exceptions
 from raftlog.exceptions import RaftlogError
 from tests.exception_examples import example_of
 from tests.recipes import ROOT
@@ -20,6 +21,23 @@ def examples():
     for kind in kinds:
         kinds += [each for each in kind.__subclasses__() if each.__module__.startswith("raftlog.")]
         yield example_of(kind)
+
+
+def test_both_modules_export_the_public_exceptions_and_no_others():
+    names = {type(error).__name__ for error in examples()} | {"RaftlogWarning"}
+    for module in (raftlog, exceptions):
+        assert {name for name in names if hasattr(module, name)} == set(exceptions.__all__)
+
+
+def test_the_reference_shows_the_hierarchy():
+    def lines(parent, depth):
+        yield "    " * depth + parent.__name__
+        for name in exceptions.__all__:
+            if parent in getattr(exceptions, name).__bases__:
+                yield from lines(getattr(exceptions, name), depth + 1)
+
+    tree = "\n".join(lines(RaftlogError, 0))
+    assert f"```text\n{tree}\n```" in (ROOT / "docs/reference/exceptions.md").read_text()
 
 
 def test_every_exception_survives_pickling():

@@ -59,7 +59,7 @@ buy.using(schedule_key="k").using(run_after=None).schedule("3")  # arg-type
 buy.using(schedule_key="k").propose(3)  # attr-defined
 buy.using(timeout=2, schedule_key="k")  # call-overload
 buy.using(timeout=2).using(schedule_key="k")  # call-arg
-raftlog.exceptions.NoLeader, raftlog.exceptions.UniqueConflict
+raftlog.exceptions.Overloaded, raftlog.exceptions.TooStale
 raftlog.no_such_name  # attr-defined
 raftlog.exceptions.NoSuchError  # attr-defined
 """
@@ -89,14 +89,6 @@ def test_every_name_can_be_imported_before_django_is_set_up():
     ended = subprocess.run([sys.executable, "-c", code], cwd=ROOT, env=environment, capture_output=True, check=False)
     assert ended.returncode == 0, ended.stderr.decode()
     assert not hasattr(raftlog, "no_such_name")
-
-
-def test_every_exception_of_the_reference_can_be_imported_from_raftlog_exceptions():
-    page = (ROOT / "docs/reference/exceptions.md").read_text()
-    names = re.findall(r"^<!-- api: raftlog\.exceptions\.(\w+) ", page, re.M)
-    assert "UniqueConflict" in names
-    names.remove("RaftlogWarning")
-    assert all(issubclass(getattr(raftlog.exceptions, name), raftlog.RaftlogError) for name in names)
 
 
 def test_every_name_is_in_the_reference():

@@ -23,7 +23,7 @@ from django.utils.translation import gettext_lazy as _
 from raftlog.admin.log_sentences import key_as_text, key_of
 from raftlog.apply.metadata.rejections import DUPLICATE
 from raftlog.apply.transactions.write_set import Addition, Outline, actor_of, decode_outline, decode_write_set
-from raftlog.exceptions import InvalidEntry
+from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.feed.changes import names_in_feed
 from raftlog.operations.inspection.entries import FAILED, REJECTED, SUCCEEDED, Visibility
 from raftlog.raft.consensus.entries import FILE, HEADER_BYTES, SCHEMA, TRANSACTION

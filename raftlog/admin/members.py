@@ -17,7 +17,8 @@ from raftlog import conf
 from raftlog.admin.cluster import colours
 from raftlog.admin.pages import may, refuse_unless, render, report_of_cluster
 from raftlog.conf import load_settings
-from raftlog.exceptions import ConfigurationChangeRefused, RaftlogError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.models import Cluster as ClusterModel
 from raftlog.operations.membership.members import ChangeUnconfirmed, Cluster, describe, tolerance
 from raftlog.operations.status.report import ClusterReport

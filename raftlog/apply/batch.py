@@ -17,7 +17,7 @@ from raftlog.apply.metadata.sessions import Result, Sessions
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.transactions.fingerprint import Unhashed
 from raftlog.apply.transactions.write_set import CallRecord
-from raftlog.exceptions import ApplyStopped
+from raftlog.exceptions.apply import ApplyStopped
 from raftlog.raft.consensus.entries import (
     FILE,
     FRAGMENT,

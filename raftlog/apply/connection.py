@@ -17,7 +17,8 @@ from raftlog.apply.port import TransactionPort, port_of
 from raftlog.apply.transactions.applier import AdmitGroup
 from raftlog.apply.transactions.report import ApplyReport
 from raftlog.apply.transactions.write_set import decode_write_set
-from raftlog.exceptions import DatabaseReplaced, InvalidEntry, MalformedEntry, UnknownEntry
+from raftlog.exceptions.apply import DatabaseReplaced, UnknownEntry
+from raftlog.exceptions.consensus import InvalidEntry, MalformedEntry
 from raftlog.raft.consensus.entries import HEADER_BYTES, WRITE_SET_KINDS
 
 

@@ -23,7 +23,8 @@ from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.transactions.report import ApplyReport
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Refused, Unexplained, encode_apply_result
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord, decode_write_set
-from raftlog.exceptions import ApplyStopped, InvalidEntry, NeedsSnapshot, UnknownEntry
+from raftlog.exceptions.apply import ApplyStopped, NeedsSnapshot, UnknownEntry
+from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.raft.consensus.configuration import decode_configuration
 from raftlog.raft.consensus.entries import (
     CLIENT_KINDS,

@@ -16,8 +16,10 @@ import msgspec
 from django.db import DataError, IntegrityError, transaction, utils
 from django.db.utils import Error as DjangoDatabaseError
 
-from raftlog import exceptions
-from raftlog.exceptions import NotLeader, NotProposed, SessionExpired
+from raftlog.exceptions import NotProposed, Overloaded, PayloadTooLarge, SessionExpired
+from raftlog.exceptions.base import NotInLog
+from raftlog.exceptions.proposals import NodeUnavailable, NoLeader, WriteLockHeld
+from raftlog.raft.consensus.entries import format_proposal_id
 from raftlog.raft.server.ports import REFUSED, Outcome
 
 MAX_TEXT: Final = 2_000  # characters of an exception's text that are kept
@@ -171,6 +173,10 @@ _decoder = msgspec.msgpack.Decoder(Failure)
 
 SESSION_EXPIRED: Final = "SessionExpired"  # refused because its client session is unknown or has expired
 REFUSED_OTHERWISE: Final = "Refused"
+# What a node may name in an outcome NOT_PROPOSED. Any other name becomes NotProposed.
+_REFUSALS: Final[dict[str, type[NotInLog]]] = {
+    kind.__name__: kind for kind in (NoLeader, NodeUnavailable, Overloaded, WriteLockHeld, PayloadTooLarge)
+}
 
 
 def refusal_of(outcome: Outcome) -> tuple[str, str]:
@@ -185,7 +191,6 @@ def proposal_failure(outcome: Outcome) -> Exception:
     """The exception for an outcome REFUSED or NOT_PROPOSED."""
     name, text = refusal_of(outcome)
     if outcome.status == REFUSED:
-        return SessionExpired(f"{text}. Check the database for an earlier attempt before you retry")
-    kind = vars(exceptions).get(name, NotProposed)
-    is_known = isinstance(kind, type) and issubclass(kind, NotProposed) and kind is not NotLeader
-    return kind(text) if is_known else NotProposed(text)
+        advice = "Check the database for an earlier attempt before you retry"
+        return SessionExpired(f"{text}. {advice}", format_proposal_id(outcome.key))
+    return _REFUSALS.get(name, NotProposed)(text)

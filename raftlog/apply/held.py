@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 from raftlog.apply.metadata.running_hash import History
 from raftlog.apply.transactions.fingerprint import Unhashed
 from raftlog.apply.transactions.results import Unexplained
-from raftlog.exceptions import NeedsSnapshot
+from raftlog.exceptions.apply import NeedsSnapshot
 
 REFUSAL_RETRY: Final = 2.0  # seconds until this host retries an entry that its database rejected
 CONFIRM_TIMEOUT: Final = 10.0  # seconds for which the caller of a schema entry waits for slow hosts

@@ -40,13 +40,7 @@ from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.conf import load_settings
-from raftlog.exceptions import (
-    ApplyStopped,
-    DatabaseReplaced,
-    NodeCannotApply,
-    NotProposed,
-    UnknownEntry,
-)
+from raftlog.exceptions.apply import ApplyStopped, DatabaseReplaced, UnknownEntry
 from raftlog.raft.consensus.entries import TRANSACTION, EntryBatch
 from raftlog.raft.server.ports import ApplyProgress, Outcome
 from raftlog.utils.log_fields import log_fields
@@ -89,7 +83,7 @@ class DatabaseStateMachine:
         self._watched_port: object = None  # the connection's port at the last notice_other_writers()
         # Called with the reason when this node's code is too old for an entry; apply() then waits until the node stops.
         # If None, apply() raises instead. The node sets this once, before apply starts.
-        self.on_unknown_entry: Callable[[str, type[NotProposed]], None] | None = None
+        self.on_unknown_entry: Callable[[str], None] | None = None
         # Called with each statement that should run in the background. The node sets this once, before apply starts.
         self.on_upkeep: Callable[[UpkeepStatement], None] = lambda statement: None
         self.progress = ApplyProgress()  # likewise
@@ -214,7 +208,7 @@ class DatabaseStateMachine:
             except ApplyStopped as stopped:
                 self._unhealthy(str(stopped))
                 if isinstance(stopped, UnknownEntry) and self.on_unknown_entry is not None:
-                    self.on_unknown_entry(str(stopped), NodeCannotApply)
+                    self.on_unknown_entry(str(stopped))
                     self._stopping.wait()
                 raise
             except DjangoDatabaseError as error:

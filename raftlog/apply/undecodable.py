@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.exceptions import InvalidEntry, MalformedEntry
+from raftlog.exceptions.consensus import InvalidEntry, MalformedEntry
 
 # msgspec raises TypeError for a list that is the key of a map, and OverflowError for a timestamp that is out of range.
 DECODE_ERRORS: Final = (msgspec.MsgspecError, ValueError, TypeError, OverflowError, RecursionError)

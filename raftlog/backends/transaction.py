@@ -19,7 +19,7 @@ from raftlog.client.open_work import OpenWork
 from raftlog.client.rejections import conflict, too_large
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.waits import count_conflict
-from raftlog.exceptions import NotProposed
+from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.database import DatabaseLocked, ReadNotConfirmed, TransactionNotProposed, WriteLockLost
 from raftlog.utils.log_fields import log_fields
 
@@ -213,7 +213,7 @@ class BaseTransaction(ABC):
         """Propose an entry and return its result. Raises TransactionNotProposed or TransactionOutcomeUnknown."""
         try:
             apply_result = self._commit_entry(write_set, body)
-        except NotProposed:
+        except NotInLog:
             raise
         except BaseException:  # the outcome is unknown
             effects.note_final_effect()

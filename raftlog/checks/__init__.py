@@ -30,7 +30,7 @@ from raftlog.backends.sqlite3 import checks as sqlite_checks
 from raftlog.commands.registry import registry
 from raftlog.conf import Settings
 from raftlog.conf.aliases import is_second_alias
-from raftlog.exceptions import DatabaseNotAdopted
+from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.operations.ask import made_certificates
 from raftlog.operations.backup.local_state import IN_PROCESS_CACHES
 from raftlog.operations.status.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE, READABLE, readable_on_the_wire

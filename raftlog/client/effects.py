@@ -16,7 +16,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
 from raftlog.client.handling import Retry, handling_of, is_retried, is_unavailable
-from raftlog.exceptions import NotProposed, ProposalError
+from raftlog.exceptions import OutcomeUnknown
+from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.database import ReadNotConfirmed, TransactionConflict
 
 ATTEMPTS: Final = 10
@@ -176,7 +177,7 @@ def own_retries() -> Iterator[None]:
 
 def note_failure(error: BaseException) -> None:
     """Record a failed proposal or read, so that the current work knows even if other code swallows the exception."""
-    if isinstance(error, ProposalError) or is_unavailable(error):
+    if isinstance(error, NotInLog | OutcomeUnknown) or is_unavailable(error):
         for effects in _enclosing():
             effects.record_failure(error)
 
@@ -195,7 +196,7 @@ def proposing() -> Iterator[None]:
     try:
         yield
     except BaseException as error:
-        if not isinstance(error, NotProposed):
+        if not isinstance(error, NotInLog):
             note_final_effect()
         note_failure(error)
         raise

@@ -1,7 +1,7 @@
 """The HTTP status and the retry rule of each of raftlog's exceptions (rule: retries).
 
-The middleware and `retry_on_conflict` follow TABLE, and docs/reference/exceptions.md shows the table. The table has the
-names of the classes, because many of them belong to higher layers or optional apps.
+Both follow from the base classes, as docs/reference/exceptions.md describes. The middleware and `retry_on_conflict` use
+them.
 """
 
 from __future__ import annotations
@@ -9,7 +9,16 @@ from __future__ import annotations
 import enum
 from typing import Final, NamedTuple
 
-from raftlog.exceptions import NotProposed, RaftlogError
+from raftlog.exceptions import (
+    NotProposed,
+    OutcomeUnknown,
+    ReadNotConfirmed,
+    RetryableError,
+    SessionExpired,
+    TransactionConflict,
+)
+from raftlog.exceptions.base import NotInLog
+from raftlog.exceptions.database import DatabaseMissing, PrimaryLost, WriteLockLost
 
 
 class Retry(enum.Enum):
@@ -28,67 +37,25 @@ class Handling(NamedTuple):
     retry: Retry
 
 
-AS_IN_DJANGO: Final = Handling(500, Retry.NEVER)
-
-TABLE: Final[dict[Handling, tuple[str, ...]]] = {
-    Handling(503, Retry.AUTOMATIC): ("PrimaryLost", "WriteLockLost"),
-    Handling(500, Retry.AUTOMATIC): ("TransactionConflict", "UniqueConflict"),
-    Handling(503, Retry.SAFE): (
-        "NotProposed",
-        "TransactionNotProposed",
-        "NoLeader",
-        "NotLeader",
-        "Overloaded",
-        "LeaderBusy",
-        "WriteLockHeld",
-        "CommandBlocked",
-        "NodeCannotApply",
-        "NodeUnavailable",
-        "NodeSilent",
-        "NodeOffLimits",
-        "NodeDiverged",
-        "ReadNotConfirmed",
-        "TooStale",
-        "DatabaseMissing",
-    ),
-    Handling(500, Retry.SAFE): ("DatabaseLocked", "DatabaseReplaced", "LockNotAcquired"),
-    Handling(503, Retry.CHECK_FIRST): ("OutcomeUnknown", "TransactionOutcomeUnknown", "FileOutcomeUnknown"),
-    Handling(500, Retry.CHECK_FIRST): ("ProposalError", "SessionExpired"),
-    AS_IN_DJANGO: (
-        "RaftlogError",
-        "NotReplicable",
-        "SchemaChanged",
-        "PayloadTooLarge",
-        "TransactionTooLarge",
-        "CommandNotSupported",
-        "ConfigurationChangeRefused",
-        "CommandFailed",
-        "CommandTimedOut",
-        "CommandCrashed",
-        "NotMigrated",
-        "IdempotencyKeyReused",
-        "InsideTransaction",
-        "InvalidArguments",
-        "CannotEncode",
-        "ChangeFeedOff",
-        "HistoryUnavailable",
-        "LockError",
-        "LockLost",
-        "StaleToken",
-    ),
-}
-
-_BY_NAME: Final = {name: handling for handling, names in TABLE.items() for name in names}
+# This host is cut off, overloaded or failing over.
+_UNAVAILABLE: Final = (NotProposed, OutcomeUnknown, ReadNotConfirmed, DatabaseMissing, PrimaryLost, WriteLockLost)
 
 
 def handling_of(error: BaseException | None) -> Handling:
-    """Return the row of an exception's class, or else of its nearest base class."""
-    if not isinstance(error, RaftlogError):
-        return AS_IN_DJANGO
-    if isinstance(error, NotProposed) and isinstance(error.__cause__, NotProposed):  # a query wraps the real reason
+    if isinstance(error, NotInLog) and isinstance(error.__cause__, NotInLog):  # a query wraps the real reason
         return handling_of(error.__cause__)
-    names = [each.__name__ for each in type(error).__mro__ if each.__module__.startswith("raftlog.")]
-    return next(_BY_NAME[name] for name in names if name in _BY_NAME)
+    is_outage = isinstance(error, _UNAVAILABLE) and not isinstance(error, SessionExpired)
+    return Handling(503 if is_outage else 500, _retry_of(error))
+
+
+def _retry_of(error: BaseException | None) -> Retry:
+    if isinstance(error, TransactionConflict):
+        return Retry.AUTOMATIC
+    if isinstance(error, RetryableError):
+        return Retry.SAFE
+    if isinstance(error, OutcomeUnknown):
+        return Retry.CHECK_FIRST
+    return Retry.NEVER
 
 
 def is_retried(error: BaseException) -> bool:

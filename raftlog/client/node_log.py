@@ -19,7 +19,8 @@ from raftlog.client.waits import Wait, WaitEvent
 from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
 from raftlog.conf import load_settings
 from raftlog.conf.aliases import is_second_alias
-from raftlog.exceptions import NodeUnavailable, NoLeader, NotProposed, RaftlogError, WriteLockHeld
+from raftlog.exceptions import NotProposed, RaftlogError
+from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.database import (
     DatabaseMissing,
     ReadNotConfirmed,
@@ -27,7 +28,8 @@ from raftlog.exceptions.database import (
     TransactionOutcomeUnknown,
     TransactionTooLarge,
 )
-from raftlog.raft.consensus.entries import FRAGMENT, SCHEMA, TRANSACTION
+from raftlog.exceptions.proposals import NodeUnavailable, NoLeader, WriteLockHeld
+from raftlog.raft.consensus.entries import FRAGMENT, SCHEMA, TRANSACTION, format_proposal_id
 from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest
 from raftlog.raft.log.running import has_node_died
 from raftlog.raft.server.lease_page import Lease
@@ -48,7 +50,7 @@ class _Forwarded(Exception):
 
 @contextmanager
 def _as_transaction_errors() -> Iterator[None]:
-    """Convert NotProposed to the error that a query raises, and record failures for the current unit of work."""
+    """Convert a refusal to the error that a query raises, and record failures for the current unit of work."""
     try:
         yield
     except (TransactionNotProposed, TransactionOutcomeUnknown) as failure:
@@ -56,7 +58,7 @@ def _as_transaction_errors() -> Iterator[None]:
         raise
     except WriteLockHeld:  # the caller waits for the lock and retries
         raise
-    except NotProposed as error:
+    except NotInLog as error:
         effects.note_failure(refusal := TransactionNotProposed(f"nothing was done: {error}"))
         raise refusal from error
 
@@ -153,7 +155,7 @@ class NodeLog:
             # The node creates and fills the file before applying an entry, so any entry will do.
             with Wait(WaitEvent.NODE):
                 ClientSession(propose.current_session().proposer).open(self.timeout)
-        except NotProposed as error:
+        except NotInLog as error:
             why = (
                 str(error)
                 if isinstance(error, NodeUnavailable)
@@ -223,7 +225,7 @@ def apply_result_of(outcome: Outcome) -> ApplyResult:
         apply_result = decode_apply_result(outcome.result)
         return ResultOnPrimary(*apply_result) if outcome.is_on_primary else apply_result
     if outcome.status == UNKNOWN:
-        proposal_id = propose.format_proposal_id(outcome.key) + TRANSACTION_SUFFIX
+        proposal_id = format_proposal_id(outcome.key) + TRANSACTION_SUFFIX
         raise TransactionOutcomeUnknown(refusal_of(outcome)[1], proposal_id)
     failure = proposal_failure(outcome)
     if isinstance(failure, WriteLockHeld):

@@ -23,7 +23,9 @@ from raftlog.client.answer import PendingAnswer
 from raftlog.client.session import ANSWER_GRACE, ClientSession, Pending
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.conf import load_settings
-from raftlog.exceptions import NodeUnavailable, NotProposed, OutcomeUnknown, SessionExpired
+from raftlog.exceptions import OutcomeUnknown, SessionExpired
+from raftlog.exceptions.base import NotInLog
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import COMMAND, client_payload
 from raftlog.raft.server.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Outcome, Proposer, RequiredSpace
 from raftlog.raft.transport.client_messages import RequestFailed
@@ -324,7 +326,7 @@ class EntryProposal:
         payload = client_payload(self._kind, session_id, sequence, 0, self._body)
         try:
             _here().current().proposer.propose([payload], self._remaining(), answer.set)
-        except NotProposed as error:
+        except NotInLog as error:
             raise _still_unknown(str(error), proposal_id) from error
         return answer
 
@@ -342,7 +344,8 @@ class EntryProposal:
             text = refusal_of(outcome)[1]
             raise SessionExpired(
                 f"it is no longer known whether proposal {proposal_id} was applied: {text}. Check the database "
-                "before you propose it again"
+                "before you propose it again",
+                proposal_id,
             )
         if outcome.status == NOT_PROPOSED:
             raise _still_unknown(refusal_of(outcome)[1], proposal_id)
@@ -366,11 +369,6 @@ async def _without_blocking(function: Callable[..., Result], *arguments: Any) ->
 def _still_unknown(why: str, proposal_id: str) -> OutcomeUnknown:
     """Return the error for a retry that was not proposed, which says nothing about the earlier attempts."""
     return OutcomeUnknown(f"the retry could not be proposed ({why}), and an earlier attempt may commit", proposal_id)
-
-
-def format_proposal_id(key: bytes) -> str:
-    """Format the key of a payload or an outcome (consensus.entries.KEY) as a proposal ID."""
-    return f"{key[:16].hex()}:{int.from_bytes(key[16:24], 'big')}"
 
 
 def parse_proposal_id(proposal_id: str) -> tuple[bytes, int]:

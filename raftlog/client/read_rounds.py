@@ -17,8 +17,8 @@ from typing import Any, Final, NamedTuple
 from raftlog.client import effects, propose
 from raftlog.client.answer import PendingAnswer
 from raftlog.client.waits import Wait, WaitEvent
-from raftlog.exceptions import NodeUnavailable
 from raftlog.exceptions.database import ReadNotConfirmed, TooStale
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.server.lease_page import Lease
 from raftlog.raft.server.ports import LONG_ENTRY, Proposer
 from raftlog.utils import clock, forks

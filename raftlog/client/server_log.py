@@ -10,7 +10,7 @@ from raftlog.client.node_log import NodeLog, apply_result_of
 from raftlog.client.primary_rounds import PrimaryRounds
 from raftlog.client.read_rounds import ReadRounds
 from raftlog.client.session import ClientSession
-from raftlog.exceptions import NotProposed
+from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.database import TransactionNotProposed
 from raftlog.raft.server.ports import REFUSED
 
@@ -49,7 +49,7 @@ class ServerLog(NodeLog):
         try:
             session.open(self.timeout)
             pending = session.submit(body, self.timeout, kind)
-        except NotProposed as error:
+        except NotInLog as error:
             raise TransactionNotProposed(f"nothing was done: {error}") from error
         outcome = session.wait(pending, pending.sequence, self.timeout, waits_for_progress=True) or session.give_up(
             pending

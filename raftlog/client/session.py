@@ -22,7 +22,8 @@ import msgspec
 from raftlog.apply.failures import proposal_failure
 from raftlog.apply.metadata.sessions import MAX_PROGRAM_BYTES, this_program
 from raftlog.client.answer import PendingAnswer, Result
-from raftlog.exceptions import NoLeader, Overloaded
+from raftlog.exceptions import Overloaded
+from raftlog.exceptions.proposals import NoLeader
 from raftlog.raft.consensus.entries import COMMAND, FILE, OPEN_SESSION, client_payload, proposal_key
 from raftlog.raft.server.ports import APPLIED, UNKNOWN, Outcome, Proposer
 from raftlog.utils import clock, forks

@@ -17,8 +17,9 @@ from msgspec.structs import replace
 from raftlog.client import propose
 from raftlog.client.session import ANSWER_GRACE, ClientSession
 from raftlog.client.waits import Wait, WaitEvent, owner
-from raftlog.exceptions import NodeUnavailable, NotProposed, RaftlogError
+from raftlog.exceptions import NotProposed, RaftlogError
 from raftlog.exceptions.database import DatabaseLocked, WriteLockLost
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.coordinator.messages import ClaimAnswer, ClaimStatus, WriteLockClaim
 from raftlog.raft.server.ports import LONG_ENTRY

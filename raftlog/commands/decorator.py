@@ -48,9 +48,9 @@ class Command(CommandFunction, Generic[P, R]):
             CommandFailed: The function raised any other exception, whose traceback is shown. The function's changes
                 were rolled back.
             CommandTimedOut: The function exceeded its time limit. A subclass of CommandFailed.
-            CommandCrashed: The function ended the worker's process. A subclass of CommandFailed.
-            NotMigrated: The function uses a missing table or column. The function's changes were rolled back.
-            NotProposed: The call was not run, for example because the leader lacks the command. It is safe to retry.
+            CommandNotSupported: The leader's code lacks the command, or does not accept its arguments.
+            PermanentError: The function uses a missing table or column. The function's changes were rolled back.
+            NotProposed: The call was not run, for example because there is no leader. It is safe to retry.
             OutcomeUnknown: The call timed out and the command may still commit. Pass `error.proposal_id` to
                 `raftlog.outcome()` to find out.
             InvalidArguments: The arguments do not match the signature, or would not arrive as they were sent.

@@ -20,15 +20,8 @@ from raftlog.apply.failures import Failure, describe_failure, read_failure, stor
 from raftlog.commands.exception_state import encode_state, rebuild
 from raftlog.commands.reporting import report_exception
 from raftlog.conf import load_settings
-from raftlog.exceptions import (
-    CommandBlocked,
-    CommandCrashed,
-    CommandFailed,
-    CommandNotSupported,
-    CommandTimedOut,
-    IdempotencyKeyReused,
-    NotMigrated,
-)
+from raftlog.exceptions import CommandFailed, CommandNotSupported, CommandTimedOut, IdempotencyKeyReused
+from raftlog.exceptions.commands import CommandBlocked, CommandCrashed, NotMigrated
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.program import migrate_command, reword
 

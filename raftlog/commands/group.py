@@ -27,7 +27,8 @@ from raftlog.commands.hooks import Hook, hook_threads
 from raftlog.commands.registry import CommandFunction, Registry, registry
 from raftlog.commands.request_cycle import closing_old_connections
 from raftlog.commands.runner import Ended, UnbalancedAtomic, failed, find_command, run_call
-from raftlog.exceptions import CommandBlocked, CommandNotSupported, RaftlogError
+from raftlog.exceptions import CommandNotSupported, RaftlogError
+from raftlog.exceptions.commands import CommandBlocked
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.raft.consensus.entries import HEADER_BYTES, client_header
 from raftlog.raft.server.calls import GROUP_TIME, LONG_GROUP_TIME, Call, CallBatch, Report

@@ -27,7 +27,8 @@ from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.commands.registry import MAX_RESULT_BYTES, decode_result, idempotent_result_types
 from raftlog.commands.schedule import cluster_time
 from raftlog.commands.values import ValueType, encode_result
-from raftlog.exceptions import InvalidArguments, ProposalError
+from raftlog.exceptions import InvalidArguments, OutcomeUnknown
+from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.utils import clock
 
@@ -256,5 +257,6 @@ def _forget_expired(alias: str) -> None:
 
     try:
         idempotency_table.forget_expired(alias, log_time(alias))
-    except (DatabaseError, ProposalError) as error:  # a conflict, for example; the caller's transaction has committed
+    except (DatabaseError, NotInLog, OutcomeUnknown) as error:
+        # A conflict, for example. The caller's transaction has committed.
         logger.info("expired idempotency keys will be deleted by a later transaction: %s", error)

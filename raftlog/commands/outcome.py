@@ -52,8 +52,8 @@ def outcome(
         OutcomeUnknown: This host has not applied the proposal, at least not yet.
         CommandFailed: The command failed. The other errors of `propose()` are raised in the same way.
         TransactionConflict: The transaction was rejected, which `IntegrityError` also means.
-        TransactionNotProposed: The transaction never reached the log.
-        SessionExpired: The result is no longer stored.
+        NotProposed: The transaction never reached the log.
+        SessionExpired: The result is no longer stored. A subclass of OutcomeUnknown.
         ValueError: The ID is malformed, or both an ID and a key were given.
     """
     if proposal_id and idempotency_key:
@@ -63,6 +63,8 @@ def outcome(
         try:
             with staleness.local_reads():  # outcome() is needed most when there is no leader
                 return _recorded(idempotency_key, idempotency_scope) if idempotency_key else _outcome(proposal_id)
+        except SessionExpired:  # waiting cannot bring the result back
+            raise
         except OutcomeUnknown:
             if clock.monotonic() >= deadline:
                 raise
@@ -86,6 +88,8 @@ async def aoutcome(
             return await sync_to_async(outcome)(
                 proposal_id, idempotency_key=idempotency_key, idempotency_scope=idempotency_scope
             )
+        except SessionExpired:  # waiting cannot bring the result back
+            raise
         except OutcomeUnknown:
             if clock.monotonic() >= deadline:
                 raise
@@ -98,7 +102,7 @@ def _outcome(proposal_id: str) -> Any:
     found = propose.late_answer(session_id, sequence)
     # A command that never reached the log may since have been retried with the same ID.
     if found is None or (found.status == NOT_PROPOSED and not is_transaction):
-        found = _stored(session_id, sequence)
+        found = _stored(proposal_id, session_id, sequence)
     if found is None:
         unknown = TransactionOutcomeUnknown if is_transaction else OutcomeUnknown
         raise unknown("not yet applied on this host", proposal_id)
@@ -110,7 +114,7 @@ def _outcome(proposal_id: str) -> Any:
     return value_of(found)
 
 
-def _stored(session_id: bytes, sequence: int, *, has_caught_up: bool = False) -> Outcome | None:
+def _stored(proposal_id: str, session_id: bytes, sequence: int, *, has_caught_up: bool = False) -> Outcome | None:
     """Return the outcome stored in this host's database, or None if there is none yet. Raises SessionExpired."""
     key = proposal_key(session_id, sequence)
     inline = propose.inline_proposer()
@@ -127,12 +131,13 @@ def _stored(session_id: bytes, sequence: int, *, has_caught_up: bool = False) ->
             _catch_up(connection.alias)
         except (ReadNotConfirmed, InsideTransaction):
             return None
-        return _stored(session_id, sequence, has_caught_up=True)
+        return _stored(proposal_id, session_id, sequence, has_caught_up=True)
     if session is None or session.acknowledged_below > sequence:
         why = "its client session has ended" if session is None else "it was acknowledged"
         raise SessionExpired(
             f"the result of proposal {session_id.hex()}:{sequence} is no longer stored: {why}. Check the database to "
-            "see whether it was applied"
+            "see whether it was applied",
+            proposal_id,
         )
     return None
 

@@ -16,7 +16,7 @@ from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.port import BackendPort
 from raftlog.client import effects
 from raftlog.client.in_command import in_command
-from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, format_proposal_id, inline_proposer, limits
+from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, inline_proposer, limits
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.commands.failures import decode_failure
 from raftlog.commands.hooks import in_hook
@@ -24,6 +24,7 @@ from raftlog.commands.idempotency_key import IdempotencyName, next_key
 from raftlog.commands.middleware.capturing import Captured, acapture
 from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, decode_result
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown
+from raftlog.raft.consensus.entries import format_proposal_id
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
 from raftlog.utils import forks
 

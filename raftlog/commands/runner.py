@@ -29,7 +29,8 @@ from raftlog.commands.named import Mismatch
 from raftlog.commands.other_databases import other_databases_read_only
 from raftlog.commands.registry import CommandFunction, Registry
 from raftlog.commands.request_cycle import run_like_request
-from raftlog.exceptions import CommandNotSupported, NotMigrated
+from raftlog.exceptions import CommandNotSupported
+from raftlog.exceptions.commands import NotMigrated
 from raftlog.raft.server.calls import Call
 from raftlog.raft.server.ports import APPLIED, FAILED
 

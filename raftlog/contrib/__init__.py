@@ -14,7 +14,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections, router
 
 import raftlog
-from raftlog.exceptions import NotMigrated
+from raftlog.exceptions.commands import NotMigrated
 from raftlog.utils.program import migrate_command, reword
 
 

@@ -17,9 +17,16 @@ from typing import Final, ParamSpec, TypeVar, overload
 from asgiref.sync import iscoroutinefunction
 
 import raftlog
-from raftlog.contrib.locks.exceptions import LockLost, LockNotAcquired
 from raftlog.contrib.locks.lease import Lease
-from raftlog.exceptions import NotProposed, OutcomeUnknown
+from raftlog.exceptions import (
+    CommandNotSupported,
+    LockLost,
+    LockNotAcquired,
+    NotProposed,
+    OutcomeUnknown,
+    PayloadTooLarge,
+    SessionExpired,
+)
 from raftlog.utils.log_fields import log_fields
 
 __all__ = ["Election", "election", "run"]
@@ -77,7 +84,9 @@ class Election:
                 self._lease = api.take(acquire.Wanted(lock_name(self.name), self.ttl, timeout=0))
             except LockNotAcquired:
                 return None
-            except (NotProposed, OutcomeUnknown) as error:
+            except SessionExpired:  # unlike other unknown outcomes, this is not an outage
+                raise
+            except (NotProposed, CommandNotSupported, PayloadTooLarge, OutcomeUnknown) as error:
                 logger.info("this process cannot take part in the election %r right now: %s", self.name, error)
                 return None
             _log_win(self.name, self._lease)

@@ -1,4 +1,7 @@
-"""The exceptions that raftlog adds to queries. All subclass OperationalError, so existing handlers catch them."""
+"""The exceptions that raftlog adds to queries. All subclass OperationalError, so existing handlers catch them.
+
+Only those in `raftlog.exceptions.__all__` are public.
+"""
 
 from __future__ import annotations
 
@@ -6,10 +9,11 @@ import math
 
 from django.db.utils import IntegrityError, OperationalError
 
-from raftlog.exceptions import base
+from raftlog.exceptions import apply
+from raftlog.exceptions.base import NotProposed, OutcomeUnknown, PayloadTooLarge, PermanentError, RetryableError
 
 
-class ReadNotConfirmed(base.RaftlogError, OperationalError):
+class ReadNotConfirmed(RetryableError, OperationalError):
     """The query did not run, because no leader confirmed in time that this host's database is up to date.
 
     Retry, or allow stale reads with `max_staleness()`."""
@@ -26,10 +30,11 @@ class TooStale(ReadNotConfirmed):
         super().__init__(message)
 
 
-class TransactionConflict(base.RaftlogError, OperationalError):
-    """A concurrent transaction changed rows that this one read or wrote.
+class TransactionConflict(RetryableError, OperationalError):
+    """A concurrent transaction changed rows that this one read or wrote, or a failover ended this one.
 
-    This one was rolled back and can be retried.
+    It was rolled back and can be retried. If another transaction took a unique value first, the exception is also an
+    `IntegrityError`.
     """
 
 
@@ -37,15 +42,15 @@ class UniqueConflict(TransactionConflict, IntegrityError):
     """A concurrent transaction committed the same primary key or unique value first. This one was rolled back."""
 
 
-class TransactionOutcomeUnknown(base.OutcomeUnknown, OperationalError):
+class TransactionOutcomeUnknown(OutcomeUnknown, OperationalError):
     """The commit timed out and may still succeed. Pass `proposal_id` to `raftlog.outcome()` to find out."""
 
 
-class TransactionNotProposed(base.NotProposed, OperationalError):
+class TransactionNotProposed(NotProposed, OperationalError):
     """The transaction never reached the log, because there is no leader or node, or too many proposals are pending."""
 
 
-class DatabaseLocked(base.RaftlogError, OperationalError):
+class DatabaseLocked(RetryableError, OperationalError):
     """Other transactions held the write lock for the whole of `OPTIONS["timeout"]`. The statement did not run.
 
     As on Django's own SQLite backend, the message begins with "database is locked".
@@ -66,17 +71,17 @@ class PrimaryLost(TransactionConflict):
     backend."""
 
 
-class TransactionTooLarge(base.PayloadTooLarge, OperationalError):
+class TransactionTooLarge(PayloadTooLarge, OperationalError):
     """The transaction exceeds `RAFTLOG["MAX_TRANSACTION_BYTES"]` or the free disk space, and was rolled back."""
 
 
-class NotReplicable(base.RaftlogError, OperationalError):
+class NotReplicable(PermanentError, OperationalError):
     """The statement was rejected because its effect could differ between nodes. The message suggests an alternative."""
 
 
-class DatabaseReplaced(base.DatabaseReplaced, OperationalError):
+class DatabaseReplaced(apply.DatabaseReplaced, OperationalError):
     """The database file was deleted, renamed or replaced while in use. Nothing was written to the old file."""
 
 
-class DatabaseMissing(base.RaftlogError, OperationalError):
+class DatabaseMissing(RetryableError, OperationalError):
     """The local node has not created the database file yet."""

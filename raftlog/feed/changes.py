@@ -28,7 +28,9 @@ from raftlog.client.propose import current_session
 from raftlog.client.session import is_own_session
 from raftlog.client.waits import reporter
 from raftlog.conf import load_settings
-from raftlog.exceptions import ChangeFeedOff, InsideTransaction, NodeUnavailable
+from raftlog.exceptions import InsideTransaction
+from raftlog.exceptions.apply import ChangeFeedOff
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.utils import clock, staleness
 from raftlog.utils.log_fields import log_fields
 
@@ -308,7 +310,7 @@ def changes(
         if changes were missed.
 
     Raises:
-        ChangeFeedOff: The change feed is disabled on this host.
+        PermanentError: The change feed is disabled on this host.
         InsideTransaction: The feed was read inside `atomic()`.
     """
     of_models = (name for model in models for each in (model, *model._meta.all_parents) for name in names_in_feed(each))

@@ -34,7 +34,7 @@ from django.contrib.auth import get_permission_codename
 from django.core.serializers.json import DjangoJSONEncoder
 from django.db.models import Model
 
-from raftlog.exceptions import ChangeFeedOff
+from raftlog.exceptions.apply import ChangeFeedOff
 from raftlog.feed.changes import RETRY, Change, ChangeFeed, FeedProgress, FeedReset, changes, names_in_feed
 from raftlog.utils.log_fields import log_fields
 

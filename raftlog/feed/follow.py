@@ -10,7 +10,7 @@ from django.db import connections
 from django.db.models import Model
 
 from raftlog import signals
-from raftlog.exceptions import ChangeFeedOff
+from raftlog.exceptions.apply import ChangeFeedOff
 from raftlog.feed.changes import RETRY, Change, ChangeFeed, FeedReset, changes
 from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
@@ -42,7 +42,7 @@ def follow_changes(since: int | None = None) -> None:
         since: The log index to start after, or None to start now.
 
     Raises:
-        ChangeFeedOff: The change feed is disabled on this host.
+        PermanentError: The change feed is disabled on this host.
     """
     global _thread
     forks.notice()

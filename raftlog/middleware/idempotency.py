@@ -29,7 +29,8 @@ from raftlog.client.request_name import name_of
 from raftlog.commands.idempotency_key import IdempotencyName, numbered_keys
 from raftlog.commands.idempotent_transaction import idempotent
 from raftlog.commands.middleware.capturing import key_namespace
-from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, NotProposed, OutcomeUnknown, ProposalError
+from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, OutcomeUnknown, SessionExpired
+from raftlog.exceptions.base import NotInLog
 from raftlog.middleware.base import Middleware
 from raftlog.middleware.unavailable import problem
 from raftlog.utils.log_fields import log_fields
@@ -173,14 +174,16 @@ class IdempotencyMiddleware(Middleware):
             return (yield from self._outside(request, name, fingerprint))
         except IdempotencyKeyReused as error:
             return problem(422, "This idempotency key was used for another request", str(error))
-        except (NotProposed, OutcomeUnknown) as error:
+        except SessionExpired:  # not an outage, so the status is 500
+            raise
+        except (NotInLog, OutcomeUnknown) as error:
             logger.warning(
                 "%s with an idempotency key: %s. The client may repeat the request with the same key",
                 name_of(request),
                 error,
                 extra=log_fields("response_not_recorded", about=name_of(request), reason=str(error)),
             )
-            is_known = isinstance(error, NotProposed) and not hasattr(request, "raftlog_is_committed")
+            is_known = isinstance(error, NotInLog) and not hasattr(request, "raftlog_is_committed")
             title = _("Nothing was changed") if is_known else _("The outcome of your request is unknown")
             return problem(503, title, _("Retry with the same key."), retry=True)
 
@@ -225,7 +228,7 @@ class IdempotencyMiddleware(Middleware):
                 with idempotent(name.key, scope=name.scope, request_fingerprint=fingerprint) as once:
                     if not once.is_repeat:
                         once.result = self._recorded(name, response)
-            except ProposalError as error:
+            except (NotInLog, OutcomeUnknown) as error:
                 logger.warning(
                     "the response to %s was not recorded: %s. A repeat will run the view again, "
                     "but not its commands, which have their own keys",

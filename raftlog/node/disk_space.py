@@ -20,7 +20,8 @@ from django.db import connections
 
 from raftlog.client.session import ClientSession
 from raftlog.conf import Settings
-from raftlog.exceptions import NotProposed, SnapshotError
+from raftlog.exceptions.base import NotInLog
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.ask import PEER_TIMEOUT
 from raftlog.raft.consensus.entries import FILE
 from raftlog.raft.server.component import AskPeer, Component, request
@@ -150,7 +151,7 @@ class DiskSpace(Component):
     def _discard(self, session: ClientSession, upload: int) -> bool:
         try:
             pending = session.submit(encode_change(FileChange("discard", upload=upload)), DISCARD_TIMEOUT, FILE)
-        except NotProposed:
+        except NotInLog:
             return False
         outcome = pending.wait(DISCARD_TIMEOUT) or session.give_up(pending)
         session.mark_resolved(pending.sequence)

@@ -26,7 +26,7 @@ from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, HAS_NOTIFICATI
 from raftlog.commands import schedule_table
 from raftlog.commands.scheduled_states import StateCounts
 from raftlog.conf import Settings
-from raftlog.exceptions import DirectoryInUse, DiskFull
+from raftlog.exceptions.storage import DirectoryInUse, DiskFull
 from raftlog.node import markers
 from raftlog.node.activity import ActivityMonitor
 from raftlog.node.disk_space import DiskSpace

@@ -19,7 +19,9 @@ from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.client.waits import NOT_ANSWERING, REPORT_REQUEST, REPORT_TIMEOUT, Causes, ProcessReport, WaitEvent
 from raftlog.conf import Settings
-from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageFailed
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.storage import DirectoryInUse, StorageFailed
 from raftlog.operations.ask import connect, is_listening
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim

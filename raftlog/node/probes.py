@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Any, Final, Generic, TypeVar
 
 from raftlog.client.answer import PendingAnswer
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.node.metrics import CONTENT_TYPE
 from raftlog.node.readiness import NotReadyReason, reasons_in
 from raftlog.operations.status.probe_paths import FRESH, HEALTHZ, LIVEZ, METRICS, PATHS, READYZ

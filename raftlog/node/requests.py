@@ -3,7 +3,7 @@
 A client sends a request name, with arguments as plain data. A request may run on any thread, and only "metrics",
 "reach", "readiness" and "try_database_servers" wait for other hosts.
 A membership change continues after the response, and the change's progress is shown in the status.
-Changes raise NotProposed (such as NotLeader or ConfigurationChangeRefused) or InvalidEntry.
+Changes raise NotInLog (such as NotLeader or ConfigurationChangeRefused) or InvalidEntry.
 """
 
 from __future__ import annotations
@@ -25,7 +25,8 @@ from msgspec.structs import replace
 from raftlog.apply.administration import administration_of
 from raftlog.backends.postgresql.server_checks import inspection
 from raftlog.backends.sqlite3.schema.modules import REQUEST as MODULES
-from raftlog.exceptions import ConfigurationChangeRefused, LogCompacted, LogTruncated
+from raftlog.exceptions.proposals import ConfigurationChangeRefused
+from raftlog.exceptions.storage import LogCompacted, LogTruncated
 from raftlog.node.metrics import exposition
 from raftlog.node.node import Node
 from raftlog.node.readiness import NotReadyReason

@@ -16,7 +16,8 @@ from django.db import connections
 
 from raftlog.client.this_process import set_current_node
 from raftlog.conf import Settings
-from raftlog.exceptions import DirectoryInUse, TransportError
+from raftlog.exceptions.storage import DirectoryInUse
+from raftlog.exceptions.transport import TransportError
 from raftlog.node.allocator import use_few_heaps
 from raftlog.node.from_settings import vendor_of
 from raftlog.node.live import Live

@@ -13,7 +13,8 @@ from django.core.exceptions import ImproperlyConfigured
 
 from raftlog import conf
 from raftlog.conf.temporary import FILE_NAME, TemporaryIdentity, read_identity
-from raftlog.exceptions import IdentityMismatch, TransportError
+from raftlog.exceptions.storage import IdentityMismatch
+from raftlog.exceptions.transport import TransportError
 from raftlog.node.from_settings import vendor_of
 from raftlog.operations.ask import make_own_certificates
 from raftlog.raft.log.data_directory import LOCK, METADATA, replace_file

@@ -17,7 +17,8 @@ import msgspec
 from raftlog.apply import features
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.conf import Settings
-from raftlog.exceptions import ConfigurationChangeRefused, RaftlogError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.node.from_settings import vendor_of
 from raftlog.operations.ask import ask
 from raftlog.operations.membership.members import poll

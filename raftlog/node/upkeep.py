@@ -9,7 +9,8 @@ from typing import Any, Final
 
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.write_set import UpkeepStatement
-from raftlog.exceptions import RaftlogError, SnapshotError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.server.component import Component, request
 from raftlog.raft.server.server import RaftServer
 from raftlog.snapshots.engine import snapshot_engine

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from raftlog.apply.transactions.well_formed import check_write_set
 from raftlog.apply.transactions.write_set import decode_write_set
-from raftlog.exceptions import MalformedEntry
+from raftlog.exceptions.consensus import MalformedEntry
 from raftlog.raft.consensus.entries import FILE, HEADER_BYTES, PLAIN, WRITE_SET_KINDS, client_header
 from raftlog.uploads.change import decode_change
 

@@ -24,7 +24,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
 from raftlog.conf import Settings
-from raftlog.exceptions import LogCompacted, LogTruncated, SnapshotError
+from raftlog.exceptions.storage import LogCompacted, LogTruncated, SnapshotError
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.component import request
 from raftlog.raft.server.consensus_state import ConsensusState

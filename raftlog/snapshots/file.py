@@ -24,7 +24,7 @@ import msgspec
 
 from raftlog.apply.dispatch import REBUILD_ADVICE
 from raftlog.apply.features import FIRST
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature

@@ -14,7 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftlog.apply.state_machine import DatabaseStateMachine
-from raftlog.exceptions import ApplyStopped, DatabaseReplaced, SnapshotError
+from raftlog.exceptions.apply import ApplyStopped, DatabaseReplaced
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.server.ports import MaintenanceHooks, OnApplied
 from raftlog.snapshots.file import Progress, SnapshotHeader

@@ -18,7 +18,7 @@ from raftlog.apply import features
 from raftlog.apply.metadata.applied import SCHEMA_VERSION
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.conf import load_settings
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log.access import create_private
 from raftlog.snapshots.engine import snapshot_engine

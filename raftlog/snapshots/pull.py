@@ -27,7 +27,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from raftlog.exceptions import NodeUnavailable, SnapshotError, TransportError
+from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.storage import SnapshotError
+from raftlog.exceptions.transport import TransportError
 from raftlog.raft.consensus.log_base import NO_TRANSFER, SnapshotWanted, Transfer
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.component import AskPeer, request

@@ -13,7 +13,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final
 
-from raftlog.exceptions import RaftlogError, SnapshotError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.server.component import request
 from raftlog.snapshots import tally
 from raftlog.snapshots.file import Progress, SnapshotHeader
@@ -37,10 +38,6 @@ WAIT: Final = 1.0  # seconds between checks for snapshots to create or remove
 
 # make.make_snapshot() for one database.
 MakeSnapshot = Callable[[Path, Describe, Progress], SnapshotHeader]
-
-
-class NoSuchSnapshot(RaftlogError):
-    """The snapshot that a puller reads was removed. The puller opens another one."""
 
 
 class Snapshot:
@@ -143,11 +140,11 @@ class SnapshotServer:
 
     @request("snapshot_read")
     def _read(self, arguments: dict[str, Any]) -> bytes:
-        """Return up to "bytes" of "snapshot" from "offset", or nothing at the end. Raises NoSuchSnapshot."""
+        """Return up to "bytes" of "snapshot" from "offset", or nothing at the end. Raises SnapshotError."""
         with self._lock:
             snapshot = self._snapshots.get(str(arguments["snapshot"]))
             if snapshot is None:
-                raise NoSuchSnapshot(f"snapshot {arguments['snapshot']} was removed or never existed: open another")
+                raise SnapshotError(f"snapshot {arguments['snapshot']} was removed or never existed: open another")
             snapshot.read_at = clock.monotonic()
             snapshot.readers.add(str(arguments["by"]))
         with snapshot.path.open("rb") as file:
@@ -240,7 +237,7 @@ class SnapshotServer:
                 self._remove(snapshot)
 
     def _remove(self, snapshot: Snapshot) -> None:
-        """Called with _lock held. A puller that still reads it gets NoSuchSnapshot."""
+        """Called with _lock held. A puller that still reads it gets SnapshotError."""
         del self._snapshots[snapshot.id]
         snapshot.path.unlink(missing_ok=True)
         fields = log_fields("snapshot_removed", index=snapshot.index)

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 
 # Bytes that stay free for small writes and for compaction. On a small disk, a tenth of it stays free instead.
 RESERVE: Final = 64 << 20

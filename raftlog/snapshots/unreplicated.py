@@ -17,7 +17,8 @@ from django.db import connections
 from raftlog.apply.administration import administration_of
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.conf import Settings
-from raftlog.exceptions import DatabaseNotAdopted, StorageError
+from raftlog.exceptions.apply import DatabaseNotAdopted
+from raftlog.exceptions.storage import StorageError
 from raftlog.raft.log import open_for_reading
 
 _POSITION: Final = "SELECT cluster_id, applied_index, applied_term FROM {}.raftlog_appliedindex"

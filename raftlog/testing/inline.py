@@ -26,7 +26,7 @@ from raftlog.apply.port import port_of
 from raftlog.apply.transactions.write_set import CallRecord
 from raftlog.client import effects
 from raftlog.client.node_log import log_for, log_replaced
-from raftlog.client.propose import format_proposal_id, limits, proposing_to
+from raftlog.client.propose import limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
 from raftlog.commands import schedule_table
 from raftlog.commands.context import CommandContext
@@ -36,10 +36,11 @@ from raftlog.commands.named import plain
 from raftlog.commands.registry import decode_result, registry
 from raftlog.commands.runner import find_command, run_call
 from raftlog.conf.platforms import require_unix
-from raftlog.exceptions import CommandNotSupported, HistoryUnavailable, NotProposed, OutcomeUnknown
+from raftlog.exceptions import CommandNotSupported, HistoryUnavailable, NotProposed, OutcomeUnknown, SessionExpired
+from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.operations.inspection.history import LoggedCall
-from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, OPEN_SESSION
+from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, OPEN_SESSION, format_proposal_id
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.raft.server.calls import Call
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
@@ -144,9 +145,9 @@ class Inline:
         """Make the next proposals or commits fail.
 
         Args:
-            failure: An exception or exception class. `NotProposed` (NoLeader, Overloaded, …) and `OutcomeUnknown` fail
-                the next propose(). A database error (TransactionConflict, UniqueConflict, TransactionOutcomeUnknown, …)
-                fails the next commit of an outermost atomic().
+            failure: An exception or exception class. `NotProposed`, `Overloaded` and `OutcomeUnknown` fail the next
+                propose(). A database error fails the next commit of an outermost atomic(): `TransactionConflict`, for
+                example, or your own subclass of both `OutcomeUnknown` and `OperationalError`.
             applied: With OutcomeUnknown, whether the command is applied anyway, so that only the response is lost.
             times: The number of proposals or commits that fail.
 
@@ -156,9 +157,10 @@ class Inline:
         """
         made = failure if isinstance(failure, Exception) else make_failure(failure)
         is_commit = isinstance(made, DatabaseError)
-        if not is_commit and not isinstance(made, NotProposed | OutcomeUnknown):
+        is_proposal = isinstance(made, NotInLog | OutcomeUnknown) and not isinstance(made, SessionExpired)
+        if not is_commit and not is_proposal:
             raise TypeError(
-                f"fail_next({failure!r}): a proposal fails with NotProposed (NoLeader, Overloaded, …) or "
+                f"fail_next({failure!r}): a proposal fails with NotProposed, Overloaded or "
                 "OutcomeUnknown, a commit with TransactionConflict or another database error"
             )
         if applied and (is_commit or not isinstance(made, OutcomeUnknown)):
@@ -204,7 +206,7 @@ class Inline:
         if key in self._results:  # proposed again under the same id
             return self._results[key]
         failure, is_applied = self._failures.pop(0) if self._failures else (None, True)
-        if isinstance(failure, NotProposed):
+        if isinstance(failure, NotInLog):
             raise failure
         if is_applied:
             self._results[key] = self.worker.run(lambda: self._run(payload, hooks))

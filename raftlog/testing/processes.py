@@ -26,7 +26,8 @@ from typing import Any
 
 from raftlog import conf
 from raftlog.conf.platforms import require_unix
-from raftlog.exceptions import NodeUnavailable, RaftlogError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.ask import connect
 from raftlog.raft.transport.client import NodeClient
 from raftlog.raft.transport.client_messages import RequestFailed

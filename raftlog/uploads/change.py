@@ -7,7 +7,7 @@ from typing import Final, Literal, get_args
 import msgspec
 
 from raftlog.apply.undecodable import DECODE_ERRORS, undecodable
-from raftlog.exceptions import MalformedEntry
+from raftlog.exceptions.consensus import MalformedEntry
 
 CHUNK_BYTES: Final = 1 << 20  # the most that one entry carries
 # These are constants, because a host's own limits must not decide a result.

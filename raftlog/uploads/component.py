@@ -17,7 +17,8 @@ from django.conf import settings as django_settings
 
 from raftlog.apply.batch import entries
 from raftlog.conf import Settings
-from raftlog.exceptions import InvalidEntry, LogCompacted, SnapshotError, StorageError
+from raftlog.exceptions.consensus import InvalidEntry
+from raftlog.exceptions.storage import LogCompacted, SnapshotError, StorageError
 from raftlog.raft.consensus.entries import FILE
 from raftlog.raft.server.apply import MAX_APPLY_BYTES
 from raftlog.raft.server.component import STEP_TIMEOUT, Component, request

@@ -15,26 +15,17 @@ from msgspec.structs import replace
 from raftlog.apply.failures import proposal_failure, refusal_of
 from raftlog.client import effects, propose
 from raftlog.client.waits import Wait, WaitEvent
-from raftlog.exceptions import NotProposed, OutcomeUnknown, ProposalError
+from raftlog.exceptions import NotProposed, OutcomeUnknown
+from raftlog.exceptions.base import NotInLog
 from raftlog.raft.consensus.entries import FILE
 from raftlog.raft.server.ports import APPLIED, UNKNOWN, Outcome, RequiredSpace
 from raftlog.uploads.change import CHUNK_BYTES, FileChange, encode_change
 from raftlog.utils import forks
 
 
-class FileOutcomeUnknown(OutcomeUnknown):
-    """A file may have been saved or deleted, or may still be. raftlog.outcome() does not know about files."""
-
-    def __init__(self, message: str, proposal_id: str = "") -> None:
-        super().__init__(message, proposal_id)
-
-    def _message(self) -> str:
-        return str(self.args[0])
-
-
 @forks.using_node
 def _propose(change: FileChange) -> Outcome:
-    """Block until this host has applied the change. Raises NotProposed, FileOutcomeUnknown."""
+    """Block until this host has applied the change. Raises NotProposed, OutcomeUnknown."""
     try:
         # The client session is not opened, which would wait for the database. The catalog tracks the session's sequence
         # numbers.
@@ -56,8 +47,9 @@ def _propose(change: FileChange) -> Outcome:
         name, reason = os.fsdecode(change.name), refusal_of(outcome)[1]
         if change.action == "write":
             raise NotProposed(f"the file was not saved: {reason}. Try again")
-        raise FileOutcomeUnknown(f"{reason}; the {change.action} of {name!r} may still take effect. Try again")
-    except ProposalError as error:
+        # There is no proposal ID, because raftlog.outcome() does not know about files.
+        raise OutcomeUnknown(f"{reason}; the {change.action} of {name!r} may still take effect. Try again", "")
+    except (NotInLog, OutcomeUnknown) as error:
         effects.note_failure(error)
         raise
 
@@ -69,7 +61,7 @@ def raise_for(result: str, path: str) -> None:
 
 
 def delete(name: bytes, path: str) -> None:
-    """Raises OSError about `path`, NotProposed, FileOutcomeUnknown."""
+    """Raises OSError about `path`, NotProposed, OutcomeUnknown."""
     raise_for(_propose(FileChange("delete", name)).result.decode(), path)
 
 
@@ -91,8 +83,8 @@ class Upload:
             return
         is_over = self._is_saved
         # If the cluster is unavailable, waiting again would only delay the error, so the node takes over.
-        if not is_over and not isinstance(error, ProposalError):
-            with contextlib.suppress(ProposalError):
+        if not is_over and not isinstance(error, NotInLog | OutcomeUnknown):
+            with contextlib.suppress(NotInLog, OutcomeUnknown):
                 _propose(FileChange("discard", upload=self._next.upload))
                 is_over = True
         self._tell_node("ended" if is_over else "abandoned")
@@ -124,7 +116,7 @@ class Upload:
         try:
             if reason := propose.missing_space(RequiredSpace(log=unsent, upload=unsent, file=size)):
                 raise OSError(errno.ENOSPC, f"No space left on device: {reason}", path)
-        except ProposalError as error:
+        except (NotInLog, OutcomeUnknown) as error:
             effects.note_failure(error)
             raise
         outcome = _propose(change)

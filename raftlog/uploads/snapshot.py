@@ -24,7 +24,7 @@ from typing import IO, Any, Final, NamedTuple
 import msgspec
 from django.conf import settings
 
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.uploads.catalog import has_catalog, locked, open_catalog
 from raftlog.uploads.change import CHUNK_BYTES, MAX_NAME_BYTES, TEMPORARY, name_error
 from raftlog.uploads.media import Media, is_configured, is_placeholder, local_storages

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from raftlog.apply.batch import Entry
 from raftlog.apply.metadata.sessions import MAX_SEQUENCE
-from raftlog.exceptions import MalformedEntry
+from raftlog.exceptions.consensus import MalformedEntry
 from raftlog.raft.consensus.entries import HEADER_BYTES, KEY, client_header
 from raftlog.raft.server.ports import APPLIED, Outcome
 from raftlog.uploads.catalog import has_catalog, locked, open_catalog

@@ -10,7 +10,7 @@ from django.urls import clear_script_prefix, set_script_prefix
 from msgspec.structs import replace
 
 from raftlog.commands import codec
-from raftlog.exceptions import ConfigurationChangeRefused
+from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.management.raft.status import size
 from raftlog.operations.inspection import read_log
 from raftlog.operations.inspection.entries import ALL_VALUES

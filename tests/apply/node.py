@@ -16,7 +16,7 @@ from raftlog.commands.group import run_group
 from raftlog.commands.hooks import hook_threads
 from raftlog.commands.registry import registry
 from raftlog.conf import load_settings
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import COMMAND, KEY
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus
 from raftlog.raft.server.call_queue import CallQueue

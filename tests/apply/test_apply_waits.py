@@ -9,7 +9,7 @@ from django.db import connection, connections
 from raftlog.apply import batch as run_module
 from raftlog.apply import state_machine as apply_module
 from raftlog.backends.sqlite3 import base
-from raftlog.exceptions import ApplyStopped
+from raftlog.exceptions.apply import ApplyStopped
 from raftlog.raft.server.ports import APPLIED
 from tests.apply.faults import unavailable
 from tests.apply.log import apply_all, dump, opened

@@ -6,7 +6,7 @@ from django.db import connection
 from raftlog.apply import features
 from raftlog.apply.dispatch import Dispatcher
 from raftlog.apply.metadata.applied import read_applied
-from raftlog.exceptions import ApplyStopped, UnknownEntry
+from raftlog.exceptions.apply import ApplyStopped, UnknownEntry
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from tests.apply.log import apply_all, configuration
 from tests.apply.machines import new_machine

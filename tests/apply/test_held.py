@@ -8,7 +8,7 @@ from django.db import connection
 from raftlog.apply.metadata.tables import read_diverged
 from raftlog.apply.transactions.results import ApplyStatus, decode_apply_result
 from raftlog.apply.transactions.write_set import Inserts, Updates
-from raftlog.exceptions import ApplyStopped
+from raftlog.exceptions.apply import ApplyStopped
 from tests.apply.log import apply_all, batch
 from tests.apply.machines import new_machine
 from tests.apply.metadata.item_log import ITEM, OLD, Log, raw

@@ -13,7 +13,8 @@ from django.db import connection
 from raftlog.apply.transactions import fragments
 from raftlog.apply.transactions import write_set as steps
 from raftlog.apply.transactions.write_set import FORMAT, WriteSet
-from raftlog.exceptions import InvalidEntry, MalformedEntry, UnknownEntry
+from raftlog.exceptions.apply import UnknownEntry
+from raftlog.exceptions.consensus import InvalidEntry, MalformedEntry
 from raftlog.node.validation import check_entry
 from raftlog.raft.consensus.entries import (
     CLIENT_KINDS,

@@ -6,7 +6,7 @@ import pytest
 from django.db import connection
 
 from raftlog.apply.metadata.sessions import read_sessions
-from raftlog.exceptions import ApplyStopped, NodeCannotApply
+from raftlog.exceptions.apply import ApplyStopped
 from raftlog.raft.consensus.entries import HEADER_BYTES, NO_OP_PAYLOAD, TRANSACTION, client_payload, proposal_key
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN
 from tests.apply.log import CLUSTER, SESSION, apply_all, batch, configuration, dump, opened, value_or_failure
@@ -84,8 +84,8 @@ def test_a_node_that_meets_an_unknown_entry_applies_nothing_until_it_is_stopped(
     was_reported = threading.Event()
     reports = []
 
-    def on_unknown_entry(text, error):
-        reports.append((text, error))
+    def on_unknown_entry(text):
+        reports.append(text)
         was_reported.set()
 
     machine.on_unknown_entry = on_unknown_entry
@@ -104,13 +104,12 @@ def test_a_node_that_meets_an_unknown_entry_applies_nothing_until_it_is_stopped(
     thread = threading.Thread(target=body)
     thread.start()
     assert was_reported.wait(60)
-    assert "entry 4: " in reports[0][0]
-    assert reports[0][1] is NodeCannotApply
-    assert machine.last_error == reports[0][0]
+    assert "entry 4: " in reports[0]
+    assert machine.last_error == reports[0]
     assert not raised
     machine.stop()
     thread.join(60)
-    assert [str(stopped) for stopped in raised] == [reports[0][0]]
+    assert [str(stopped) for stopped in raised] == [reports[0]]
     assert machine.last_applied == 3
 
 

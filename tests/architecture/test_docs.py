@@ -1,4 +1,4 @@
-"""The reference lists every error that an application can meet, as the code words it, and every `raft` subcommand.
+"""The reference lists every public exception, as the code words it, and every `raft` subcommand.
 
 The generated pages are current, and the index links every page.
 """
@@ -7,39 +7,17 @@ import re
 from pathlib import Path
 
 import pytest
-from django.db import OperationalError
 
 from raftlog import exceptions
-from raftlog.exceptions import base, database
 from tests import api_reference
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
 
 
-# These stop a node, or keep it from starting. A transaction can raise one only if it is an OperationalError, too.
-NODES_OWN = (
-    exceptions.ApplyStopped,
-    exceptions.InvalidEntry,
-    exceptions.ProtocolViolation,
-    exceptions.SnapshotError,
-    exceptions.StorageError,
-    exceptions.TransportError,
-)
-
-
-def errors():
-    for module in (base, database):
-        for name, error in vars(module).items():
-            if not isinstance(error, type) or error.__module__ != module.__name__ or name == "RaftlogError":
-                continue
-            if issubclass(error, OperationalError) or not issubclass(error, NODES_OWN):
-                yield f"raftlog.exceptions.{name}"
-
-
 def test_each_error_is_in_the_reference():
     documented = api_reference.documented_paths(DOCS / "reference/exceptions.md")
-    assert [path for path in errors() if path not in documented] == []
+    assert sorted(documented) == [f"raftlog.exceptions.{name}" for name in exceptions.__all__]
 
 
 @pytest.mark.parametrize("page", api_reference.PAGES, ids=lambda page: page.name)

@@ -43,10 +43,21 @@ def test_the_lower_layers_load_without_django(part):
 
 # The modules of raftlog that contrib may import, beside its own. Every project may import them.
 PUBLIC = {"exceptions", "utils.log_fields", "utils.program", "signals", "models", "middleware", "utils.clock"}
+# Locks wait only after some of the reasons for NotProposed and CommandFailed, and `raft lock` creates missing tables.
+INTERNAL_EXCEPTIONS = {
+    "exceptions.commands",
+    "exceptions.commands.CommandCrashed",
+    "exceptions.commands.NotMigrated",
+    "exceptions.proposals",
+    "exceptions.proposals.NoLeader",
+    "exceptions.proposals.NodeUnavailable",
+    "exceptions.proposals.NotLeader",
+}
 
 
 def test_contrib_apps_use_the_public_api_only():
     allowed = PUBLIC | set(raftlog.__all__) | {"utils"}  # the package itself, for `from raftlog.utils import clock`
+    allowed |= INTERNAL_EXCEPTIONS
     assert [
         f"{path.relative_to(PACKAGE)}: {name}"
         for path in sorted((PACKAGE / "contrib").rglob("*.py"))

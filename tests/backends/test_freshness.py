@@ -18,7 +18,7 @@ from django.urls import path
 import raftlog
 from raftlog.admin.site import despite_outage
 from raftlog.client.effects import Effects
-from raftlog.exceptions import TransactionNotProposed
+from raftlog.exceptions.database import TransactionNotProposed
 from raftlog.raft.server.lease_page import Lease
 from raftlog.raft.server.table_marks import ANY_ROWS
 from raftlog.utils import clock

@@ -8,8 +8,8 @@ import pytest
 
 from raftlog.client import read_rounds
 from raftlog.client.read_rounds import ReadRounds
-from raftlog.exceptions import NodeUnavailable
 from raftlog.exceptions.database import ReadNotConfirmed
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.utils import clock
 
 

@@ -11,7 +11,7 @@ from django.urls.converters import StringConverter
 from raftlog.apply.metadata.sessions import this_program
 from raftlog.client import in_flight, waits
 from raftlog.client.request_name import request_name
-from raftlog.exceptions import NoLeader
+from raftlog.exceptions.proposals import NoLeader
 
 
 class Querying(StringConverter):

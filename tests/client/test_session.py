@@ -6,7 +6,8 @@ import pytest
 from raftlog.client import propose
 from raftlog.commands import codec
 from raftlog.commands.decorator import Command
-from raftlog.exceptions import NodeUnavailable, OutcomeUnknown, SessionExpired
+from raftlog.exceptions import OutcomeUnknown, SessionExpired
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import client_header
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, REFUSED
 from tests.client.silent_node import node

@@ -17,7 +17,8 @@ from raftlog.client.session import ClientSession
 from raftlog.commands import codec, idempotency_table
 from raftlog.commands.decorator import Command
 from raftlog.commands.idempotency_key import IdempotencyName, numbered_keys
-from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, NotMigrated, OutcomeUnknown
+from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, OutcomeUnknown
+from raftlog.exceptions.commands import NotMigrated
 from raftlog.models import IdempotencyKey
 from raftlog.operations.inspection.entries import ALL_VALUES, describe
 from tests.apply.log import batch

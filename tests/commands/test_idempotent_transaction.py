@@ -13,8 +13,8 @@ import raftlog
 from raftlog.client import propose
 from raftlog.client.effects import Effects
 from raftlog.commands import idempotency_table, idempotent_transaction
-from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, WriteLockLost
-from raftlog.exceptions.database import TransactionConflict, TransactionOutcomeUnknown
+from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments
+from raftlog.exceptions.database import TransactionConflict, TransactionOutcomeUnknown, WriteLockLost
 from raftlog.models import IdempotencyKey
 from raftlog.utils import clock
 from tests.backends import cluster as sqlite_cluster

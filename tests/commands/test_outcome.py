@@ -1,6 +1,9 @@
 """`raftlog.outcome()` says how a transaction ended whose answer came after its caller had given up."""
 
+from unittest.mock import Mock
+
 import pytest
+from asgiref.sync import async_to_sync
 from django.db import IntegrityError, OperationalError
 
 import raftlog
@@ -8,6 +11,7 @@ from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_
 from raftlog.apply.transactions.write_set import FORMAT, WriteSet
 from raftlog.client.node_log import TRANSACTION_SUFFIX, NodeLog
 from raftlog.commands import codec
+from raftlog.exceptions.database import UniqueConflict
 from raftlog.raft.server.ports import APPLIED, FAILED, NOT_PROPOSED, Outcome
 from tests.client.silent_node import node  # noqa: F401  (a fixture)
 
@@ -15,7 +19,7 @@ EMPTY_WRITE_SET = WriteSet(format=FORMAT, base=0, flags=0, tables=[], steps=[], 
 
 REJECTIONS = [
     (ApplyStatus.CONFLICT, raftlog.TransactionConflict),
-    (ApplyStatus.UNIQUE_CONFLICT, raftlog.exceptions.UniqueConflict),
+    (ApplyStatus.UNIQUE_CONFLICT, UniqueConflict),
     (ApplyStatus.INTEGRITY, IntegrityError),
 ]
 
@@ -73,3 +77,11 @@ def test_an_answer_that_comes_just_as_its_caller_gives_up_is_not_lost(node, log,
 
     monkeypatch.setattr(raftlog.client.session.ClientSession, "give_up", give_up_late)
     assert log.commit(EMPTY_WRITE_SET, b"", None, None).kind is ApplyStatus.APPLIED
+
+
+@pytest.mark.parametrize("look_up", [raftlog.outcome, async_to_sync(raftlog.aoutcome)], ids=["sync", "async"])
+def test_a_lookup_does_not_wait_for_a_result_that_is_no_longer_stored(look_up, monkeypatch):
+    answers = [raftlog.SessionExpired("no longer stored", "id"), AssertionError("asked again")]
+    monkeypatch.setattr("raftlog.commands.outcome._outcome", Mock(side_effect=answers))
+    with pytest.raises(raftlog.SessionExpired):
+        look_up("id", timeout=60)

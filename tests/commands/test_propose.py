@@ -16,14 +16,13 @@ from raftlog.exceptions import (
     CommandFailed,
     InsideTransaction,
     InvalidArguments,
-    NodeUnavailable,
-    NoLeader,
     NotProposed,
     OutcomeUnknown,
     Overloaded,
     PayloadTooLarge,
     SessionExpired,
 )
+from raftlog.exceptions.proposals import NodeUnavailable, NoLeader
 from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, client_header, client_payload
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item
@@ -130,6 +129,7 @@ def test_without_a_node_nothing_is_proposed(node):
         ("NoLeader", NoLeader),
         ("Overloaded", Overloaded),
         ("NodeUnavailable", NodeUnavailable),
+        ("PayloadTooLarge", PayloadTooLarge),
         ("NotLeader", NotProposed),
         ("Unheard", NotProposed),
         ("CommandFailed", NotProposed),
@@ -235,10 +235,12 @@ def test_the_oldest_proposal_in_doubt_is_given_up_at_a_limit(nails, monkeypatch,
     nails.answer_unknown = lambda payloads: False
     for _ in range(3):
         commands.take.propose(name="nail", quantity=1)
-    with pytest.raises(SessionExpired, match=r"is no longer stored: it was acknowledged"):
+    with pytest.raises(SessionExpired, match=r"is no longer stored: it was acknowledged") as looked_up:
         raftlog.outcome(ids[0])
-    with pytest.raises(SessionExpired, match="no longer known"):
+    with pytest.raises(SessionExpired, match="no longer known") as repeated:
         commands.take.using(proposal_id=ids[0]).propose(name="nail", quantity=1)
+    # A handler of OutcomeUnknown retries with this ID. Without it, the retry would be a second call.
+    assert looked_up.value.proposal_id == repeated.value.proposal_id == ids[0]
     assert stock() == 97
 
 

@@ -15,7 +15,8 @@ from django.utils import timezone, translation
 
 from raftlog.apply.failures import lacks_schema
 from raftlog.commands.decorator import Command
-from raftlog.exceptions import CommandFailed, CommandNotSupported, NotMigrated
+from raftlog.exceptions import CommandFailed, CommandNotSupported
+from raftlog.exceptions.commands import NotMigrated
 from raftlog.raft.consensus.entries import COMMAND
 from tests.apply.log import START
 from tests.apply.warehouse import commands

@@ -14,7 +14,8 @@ from raftlog.apply.failures import read_failure
 from raftlog.commands import codec, schedule_table
 from raftlog.commands.context import EPOCH
 from raftlog.commands.scheduled_states import ORDERING, count_states, in_state
-from raftlog.exceptions import CommandCrashed, CommandNotSupported, InsideTransaction, InvalidArguments
+from raftlog.exceptions import CommandNotSupported, InsideTransaction, InvalidArguments
+from raftlog.exceptions.commands import CommandCrashed
 from raftlog.models import ScheduledCall
 from tests.apply.warehouse.commands import add_item, take
 from tests.apply.warehouse.models import Item

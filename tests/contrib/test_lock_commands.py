@@ -8,9 +8,9 @@ from hypothesis.stateful import RuleBasedStateMachine, precondition, rule, run_s
 
 from raftlog.commands.context import CommandContext
 from raftlog.contrib.locks import commands
-from raftlog.contrib.locks.exceptions import LockLost
 from raftlog.contrib.locks.lease import SURE
 from raftlog.contrib.locks.models import Claim, Done, LockClock
+from raftlog.exceptions import LockLost
 from raftlog.raft.consensus.log_time import MAX_STEERING
 from tests.contrib.locks import MODELS, lock_tables
 from tests.marks import VENDORS

@@ -18,7 +18,7 @@ from raftlog.contrib.locks import acquire as attempt
 from raftlog.contrib.locks import api, commands, supervisor
 from raftlog.contrib.locks import run_command as running
 from raftlog.contrib.locks.models import Claim, Done
-from raftlog.exceptions import NoLeader
+from raftlog.exceptions.proposals import NoLeader
 from raftlog.management.raft import singleton
 from raftlog.utils import clock
 from raftlog.utils.staleness import local_reads

@@ -18,14 +18,9 @@ from raftlog.contrib.locks import acquire as attempt
 from raftlog.contrib.locks import api, renew, tables
 from raftlog.contrib.locks.lease import Lease
 from raftlog.contrib.locks.models import Claim, NewestToken
-from raftlog.exceptions import (
-    CommandCrashed,
-    CommandTimedOut,
-    InsideTransaction,
-    NodeDiverged,
-    NodeUnavailable,
-    NotMigrated,
-)
+from raftlog.exceptions import CommandTimedOut, InsideTransaction, NotProposed
+from raftlog.exceptions.commands import CommandCrashed, NotMigrated
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.models import IdempotencyKey
 from raftlog.utils import clock
 from raftlog.utils.staleness import local_reads
@@ -55,7 +50,7 @@ class Contender(threading.Thread):
             with raftlog.lock(**self.options) as self.lease:
                 self.entered.set()
                 assert self.may_leave.wait(60)
-        except locks.LockError as error:
+        except (raftlog.LockNotAcquired, raftlog.LockLost) as error:
             self.error = error
         finally:
             connection.close()
@@ -159,9 +154,11 @@ def test_a_waiter_proposes_nothing_while_it_waits(lock_node, monkeypatch):
 
 def test_the_error_after_a_wait_names_the_holder(lock_node):
     first = Contender(label="shop-1: nightly").enters()
-    with pytest.raises(locks.LockNotAcquired, match=r"'x' could not be acquired within 0.2 s, held by shop-1: nightly"):
+    with pytest.raises(
+        raftlog.LockNotAcquired, match=r"'x' could not be acquired within 0.2 s, held by shop-1: nightly"
+    ):
         hold(timeout=0.2)
-    with pytest.raises(locks.LockNotAcquired, match="within 0 s"):
+    with pytest.raises(raftlog.LockNotAcquired, match="within 0 s"):
         hold(timeout=0)
     wait_until(lambda: not waiting())
     first.leaves()
@@ -199,10 +196,10 @@ def test_a_holder_that_cannot_renew_stops_before_the_lock_expires(lock_node):
         wait_until(lambda: lost)
         lock_node.unavailable = False
         clock.sleep(0.3)
-        with pytest.raises(locks.LockLost):  # for good
+        with pytest.raises(raftlog.LockLost):  # for good
             lease.check()
 
-    with pytest.raises(locks.LockLost, match=r"'x' \(token \d+\) is no longer held: it was not renewed in time"):
+    with pytest.raises(raftlog.LockLost, match=r"'x' \(token \d+\) is no longer held: it was not renewed in time"):
         hold(lose, ttl=1, on_lost=lost.append)
     assert [lease.name for lease in lost] == ["x"]
 
@@ -214,7 +211,7 @@ def take_away(lease):
 
 def test_a_lock_that_was_taken_away_is_noticed_at_the_next_renewal(lock_node):
     lost = []
-    with pytest.raises(locks.LockLost, match="had expired or been revoked"):
+    with pytest.raises(raftlog.LockLost, match="had expired or been revoked"):
         hold(take_away, ttl=1, on_lost=lost.append)
     assert len(lost) == 1
 
@@ -230,7 +227,7 @@ def test_an_exception_of_the_block_hides_the_loss_of_the_lock(lock_node):
 
 def test_other_locks_are_renewed_after_a_callback_has_failed(lock_node, caplog):
     with raftlog.lock("y", ttl=3) as kept:
-        with pytest.raises(locks.LockLost):
+        with pytest.raises(raftlog.LockLost):
             hold(take_away, ttl=1, on_lost=lambda lease: 1 / 0)
         clock.sleep(1.2)
         kept.check()
@@ -273,7 +270,7 @@ def test_a_request_with_an_idempotency_key_may_take_locks(lock_node):
 
 def test_a_lock_without_a_node_fails_when_its_wait_is_over(lock_node):
     lock_node.unavailable = True
-    with pytest.raises(locks.LockNotAcquired, match=r"within 0\.3 s: the node is not there"):
+    with pytest.raises(raftlog.LockNotAcquired, match=r"within 0\.3 s: the node is not there"):
         hold(timeout=0.3)
     with pytest.raises(NodeUnavailable):
         hold(timeout=0)
@@ -299,13 +296,13 @@ def test_a_lock_is_requested_again_after_a_fault_of_the_worker(lock_node, monkey
 
 
 def test_an_error_that_waiting_cannot_fix_is_raised_at_once(lock_node):
-    lock_node.refuse = lambda payloads: "NodeDiverged"
-    with pytest.raises(NodeDiverged):
+    lock_node.refuse = lambda payloads: "NotProposed"
+    with pytest.raises(NotProposed):
         hold(timeout=5)
 
 
 def test_a_thread_that_asks_twice_for_a_lock_gets_an_error(lock_node):
-    with raftlog.lock("x"), raftlog.lock("y"), pytest.raises(locks.LockError, match=r"already holds .* 'x'"):
+    with raftlog.lock("x"), raftlog.lock("y"), pytest.raises(raftlog.PermanentError, match=r"already holds .* 'x'"):
         hold(timeout=5)
 
 
@@ -335,7 +332,7 @@ def test_a_semaphore_lets_in_as_many_as_its_limit(lock_node):
     with raftlog.semaphore("s", 2) as one:
         assert len(tables.claims_of("s")) == 1
         second = api.take(attempt.Wanted("s", limit=2, timeout=1))
-        with pytest.raises(locks.LockNotAcquired):
+        with pytest.raises(raftlog.LockNotAcquired):
             api.take(attempt.Wanted("s", limit=2, timeout=0))
         api.release(second)
         assert second.token > one.token
@@ -347,7 +344,7 @@ def test_async_blocks_wait_in_the_same_queue(lock_node):
             log.append(name)
             lease.check()
             await asyncio.sleep(0.05)
-            with pytest.raises(locks.LockError, match="not reentrant"):
+            with pytest.raises(raftlog.PermanentError, match="not reentrant"):
                 async with raftlog.lock("x"):
                     pass
             log.append(name)
@@ -390,7 +387,7 @@ def test_a_forked_child_does_not_hold_the_locks_of_its_parent(lock_node):
         if not pid:
             try:
                 lease.check()
-            except locks.LockLost as error:
+            except raftlog.LockLost as error:
                 os.write(write_end, str(error).encode())
             os.write(write_end, str((len(renew.renewer._kept), len(api._held))).encode())
             os._exit(0)
@@ -422,7 +419,7 @@ def test_async_code_in_a_forked_child_releases_no_lock(lock_node):
             leases.append(lease)
             lease._pid = 0  # as after a fork, which asyncio does not support
 
-    with pytest.raises(locks.LockLost, match="this one was forked"):
+    with pytest.raises(raftlog.LockLost, match="this one was forked"):
         asyncio.run(main())
     assert HELD.count() == 1
     api.release(leases[0])
@@ -448,11 +445,11 @@ def test_a_guard_refuses_a_token_that_is_older_than_the_newest(lock_node):
         with transaction.atomic():
             locks.guard("stock", token)
     assert NewestToken.objects.get().token == 7
-    with pytest.raises(locks.StaleToken, match="token 6 is older than token 7"), transaction.atomic():
+    with pytest.raises(raftlog.StaleToken, match="token 6 is older than token 7"), transaction.atomic():
         locks.guard("stock", 6)
     with transaction.atomic():
         locks.guard("other", 1)
-    with pytest.raises(locks.LockError, match="called outside a transaction"):
+    with pytest.raises(raftlog.PermanentError, match="called outside a transaction"):
         locks.guard("stock", 8)
 
 
@@ -462,10 +459,10 @@ def test_a_lease_guards_in_the_transaction_that_changes_the_resource(lock_node):
             lease.guard("stock")
         assert NewestToken.objects.get().token == lease.token
         lease.lost("for the test")
-        with transaction.atomic(), pytest.raises(locks.LockLost):
+        with transaction.atomic(), pytest.raises(raftlog.LockLost):
             lease.guard("stock")
 
-    with pytest.raises(locks.LockLost, match="for the test"):
+    with pytest.raises(raftlog.LockLost, match="for the test"):
         hold(inside)
 
 

@@ -6,7 +6,7 @@ import pytest
 from asgiref.sync import markcoroutinefunction
 
 import raftlog
-from raftlog.contrib import locks, singleton
+from raftlog.contrib import singleton
 from raftlog.contrib.locks import acquire as attempt
 from raftlog.contrib.locks import api, tables
 from raftlog.contrib.locks.models import Claim
@@ -42,7 +42,7 @@ def test_the_first_process_that_calls_wins_and_remains_the_winner(standing):
     assert ran == ["a", "bc"]
     assert (work.__name__, work.__doc__) == ("work", "Its words.")
     assert Claim.objects.get().name == "singleton:default"
-    with pytest.raises(locks.LockNotAcquired):
+    with pytest.raises(raftlog.LockNotAcquired):
         another_wins()
 
 

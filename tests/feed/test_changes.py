@@ -11,7 +11,8 @@ from raftlog.apply.metadata import changes as stored
 from raftlog.client.waits import Reporter
 from raftlog.commands import group
 from raftlog.commands.decorator import command
-from raftlog.exceptions import ChangeFeedOff, InsideTransaction
+from raftlog.exceptions import InsideTransaction
+from raftlog.exceptions.apply import ChangeFeedOff
 from tests.commands.caller import Caller
 from tests.feed.commands import ARTICLE, publish
 from tests.feed.models import Article, Page, Vote

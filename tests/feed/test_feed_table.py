@@ -10,6 +10,7 @@ import raftlog
 from raftlog import Change, FeedReset
 from raftlog.apply.metadata import changes as stored
 from raftlog.apply.metadata.applied import read_applied
+from raftlog.exceptions.apply import ChangeFeedOff
 from raftlog.feed import changes as reading
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.snapshots import make as snapshots
@@ -90,7 +91,7 @@ def test_a_reader_gets_a_reset_after_a_time_without_the_feed(any_node, settings)
     Article.objects.create(title="ale")
     saved = changes_after(0)[-1].index
     restarted(any_node, settings, 0)
-    with pytest.raises(raftlog.exceptions.ChangeFeedOff, match="has no change feed"):
+    with pytest.raises(ChangeFeedOff, match="has no change feed"):
         changes_after(saved)
     Article.objects.create(title="beer")
     restarted(any_node, settings, 100)
@@ -129,7 +130,7 @@ def test_a_reader_waits_for_the_feed_of_a_database_that_was_just_installed(node,
     assert not lacking
     monkeypatch.setattr(reading, "FEED_TIMEOUT", 0.03)
     lacking += [True] * 1000
-    with pytest.raises(raftlog.exceptions.ChangeFeedOff):
+    with pytest.raises(ChangeFeedOff):
         next(raftlog.changes(saved, timeout=5))
 
 

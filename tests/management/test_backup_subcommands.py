@@ -7,7 +7,7 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.test import override_settings
 
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.management import confirm
 from raftlog.management.raft import backup, recover
 from raftlog.operations.status.report import NodeStatus

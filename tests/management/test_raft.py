@@ -15,15 +15,9 @@ from django.db import DatabaseError, OperationalError
 from django.test import override_settings
 
 from raftlog import conf
-from raftlog.exceptions import (
-    AddressInUse,
-    DatabaseExchanged,
-    DirectoryInUse,
-    HandshakeRefused,
-    IdentityMismatch,
-    LogLost,
-    NodeUnavailable,
-)
+from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.storage import DatabaseExchanged, DirectoryInUse, IdentityMismatch, LogLost
+from raftlog.exceptions.transport import AddressInUse, HandshakeRefused
 from raftlog.management.commands.raft import Command, find_subcommands, help_of
 from raftlog.management.raft import add, check_host, run, status
 from raftlog.operations.status.report import NodeStatus

@@ -20,8 +20,8 @@ from raftlog.client.transaction_log import InlineLog
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.propose import refuse_inside_transaction
 from raftlog.contrib.locks.models import Claim
-from raftlog.exceptions import NoLeader
 from raftlog.exceptions.database import TransactionOutcomeUnknown
+from raftlog.exceptions.proposals import NoLeader
 from raftlog.middleware import IdempotencyMiddleware
 from raftlog.middleware import idempotency as module
 from raftlog.models import IdempotencyKey

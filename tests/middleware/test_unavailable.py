@@ -17,7 +17,8 @@ from django.utils.translation import trans_real
 
 from raftlog.client.node_log import log_for
 from raftlog.commands.decorator import command
-from raftlog.exceptions import CommandNotSupported, DatabaseMissing, NotProposed, OutcomeUnknown
+from raftlog.exceptions import CommandNotSupported, NotProposed, OutcomeUnknown
+from raftlog.exceptions.database import DatabaseMissing
 from tests.client.one_node import one_node, sqlite_settings
 
 

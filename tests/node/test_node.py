@@ -4,7 +4,7 @@ import pytest
 
 from benchmarks.log_only.state_machine import LogOnlyStateMachine
 from raftlog import conf, signals
-from raftlog.exceptions import DirectoryInUse, IdentityMismatch, LogLost
+from raftlog.exceptions.storage import DirectoryInUse, IdentityMismatch, LogLost
 from raftlog.node.history import leader_after
 from raftlog.node.node import Node, check_position
 from raftlog.operations.divergence.diagnosis import Divergence

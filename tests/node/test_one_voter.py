@@ -9,7 +9,8 @@ import pytest
 from benchmarks.log_only.state_machine import LogOnlyStateMachine
 from raftlog import conf
 from raftlog.client.answer import PendingAnswer
-from raftlog.exceptions import DirectoryInUse, NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.storage import DirectoryInUse
 from raftlog.node import one_voter as host
 from raftlog.node.node import Node
 from raftlog.node.one_voter import HostProposer

@@ -4,7 +4,7 @@ import pytest
 
 from benchmarks.log_only.state_machine import LogOnlyStateMachine
 from raftlog import conf
-from raftlog.exceptions import ConfigurationChangeRefused
+from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.node.node import Node
 from raftlog.node.requests import NodeRequests
 from raftlog.raft.server.component import requests_of

@@ -6,7 +6,7 @@ from django.core.exceptions import ImproperlyConfigured
 from raftlog.checks import check_caches
 from raftlog.conf import SettingsError, load_settings
 from raftlog.conf.temporary import FILE_NAME
-from raftlog.exceptions import IdentityMismatch
+from raftlog.exceptions.storage import IdentityMismatch
 from raftlog.node import temporary_identity
 from raftlog.node.temporary_identity import become_temporary
 from raftlog.operations.ask import made_certificates

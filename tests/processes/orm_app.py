@@ -9,6 +9,7 @@ import sys
 
 import django
 
+from raftlog.exceptions.base import NotInLog
 from raftlog.utils import clock
 
 
@@ -47,7 +48,7 @@ def answer(what, argument):
         result = {
             "error": type(error).__name__,
             "is_unknown": isinstance(error, raftlog.OutcomeUnknown),
-            "is_nothing": isinstance(error, raftlog.NotProposed),
+            "is_nothing": isinstance(error, NotInLog),
             "proposal_id": getattr(error, "proposal_id", ""),
             "text": str(error),
         }

@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.exceptions import HandshakeRefused, NodeUnavailable, RaftlogError, TransportError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.transport import HandshakeRefused, TransportError
 from raftlog.raft.consensus.entries import CONFIGURATION, NO_OP_PAYLOAD, EntryBatch, Run
 from raftlog.raft.consensus.messages import TimeoutNow
 from raftlog.raft.transport.client import NodeClient

@@ -23,7 +23,7 @@ class Invoice(ReplicatedModel):
 ISSUER = """
 import itertools, os, time
 from django.db import IntegrityError, OperationalError, close_old_connections
-from raftlog.exceptions import ProposalError
+from raftlog.exceptions import NotProposed, OutcomeUnknown
 from shop import commands, invoices
 
 for attempt in itertools.count():
@@ -35,7 +35,7 @@ for attempt in itertools.count():
         print("issued", kind, reference, issue(reference), flush=True)
     except IntegrityError:
         print("rolled back", kind, flush=True)
-    except (ProposalError, OperationalError):
+    except (NotProposed, OutcomeUnknown, OperationalError):
         close_old_connections()
     time.sleep(0.02)
 """

@@ -100,7 +100,7 @@ def test_a_command_before_its_migration_fails_identically_and_holds_nobody_up(cl
     node = cluster["b"]
     propose = "from demo_site.bank.commands import open_account; print(open_account.propose(name='early', balance=1))"
     report = f"""
-from raftlog.exceptions import NotMigrated
+from raftlog.exceptions.commands import NotMigrated
 try:
     {propose}
 except NotMigrated as error:

@@ -23,7 +23,7 @@ MANAGE = [sys.executable, str(Path(__file__).parents[2] / "manage.py")]
 IMPORTS = """
 from demo_site.bank.commands import open_account
 from demo_site.bank.models import Account
-from raftlog.exceptions import ProposalError
+from raftlog.exceptions import NotProposed, OutcomeUnknown
 """
 
 
@@ -116,7 +116,7 @@ def test_without_a_majority_a_proposal_ends_in_time_and_says_so_and_continues_af
     code = """
 try:
     open_account.using(timeout=2).propose(name='eve')
-except ProposalError as error:
+except (NotProposed, OutcomeUnknown) as error:
     print(type(error).__name__, error)
 """
     started_at = clock.monotonic()

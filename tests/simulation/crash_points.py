@@ -29,7 +29,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TextIO
 
-from raftlog.exceptions import DiskFull, LogDamaged, StorageError
+from raftlog.exceptions.storage import DiskFull, LogDamaged, StorageError
 from raftlog.raft.consensus.configuration import Configuration, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, PLAIN, EntryBatch, Run
 from raftlog.raft.consensus.log_base import NO_BASE, LogBase

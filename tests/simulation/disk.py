@@ -27,7 +27,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from raftlog.exceptions import DirectoryInUse
+from raftlog.exceptions.storage import DirectoryInUse
 from raftlog.raft.log.filesystem import SECTOR_BYTES
 
 UNLIMITED: Final = 1 << 62

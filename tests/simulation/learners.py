@@ -13,7 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from raftlog.exceptions import ConfigurationChangeRefused, LeaderBusy, NotLeader
+from raftlog.exceptions.proposals import ConfigurationChangeRefused, LeaderBusy, NotLeader
 from raftlog.raft.consensus.configuration import Server
 from raftlog.raft.server.ports import PeerMessage
 from tests.simulation.faults import operation, transfer

@@ -19,7 +19,7 @@ from zlib import crc32
 
 import msgspec
 
-from raftlog.exceptions import DiskFull, StorageFailed
+from raftlog.exceptions.storage import DiskFull, StorageFailed
 from raftlog.raft.consensus.log_base import LogBase, Transfer
 from raftlog.raft.consensus.messages import Message
 from raftlog.raft.consensus.state import Role

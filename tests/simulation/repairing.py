@@ -6,7 +6,7 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING, Final
 
-from raftlog.exceptions import LogDamaged
+from raftlog.exceptions.storage import LogDamaged
 from raftlog.raft.log.repair import execute_plan, plan_repair
 from tests.simulation.disk import Crashed
 from tests.simulation.faults import may_lose_disk, operation

@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast
 
-from raftlog.exceptions import ConfigurationChangeRefused, NotLeader
+from raftlog.exceptions.proposals import ConfigurationChangeRefused, NotLeader
 from raftlog.raft.consensus.configuration import Configuration
 from raftlog.raft.consensus.membership import ConcurrentChange
 from raftlog.raft.consensus.messages import AppendEntries, InstallSnapshot, ReadIndexRequest, RequestVote, TimeoutNow

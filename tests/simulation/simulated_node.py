@@ -23,7 +23,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from raftlog.exceptions import DiskFull, LogCompacted, LogDamaged, LogTruncated, StorageError, StorageFailed
+from raftlog.exceptions.storage import DiskFull, LogCompacted, LogDamaged, LogTruncated, StorageError, StorageFailed
 from raftlog.raft.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
 from raftlog.raft.consensus.log import FetchEntries, UnstableEntries
 from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, InstallSnapshotResponse

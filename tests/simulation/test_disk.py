@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from raftlog.exceptions import DirectoryInUse
+from raftlog.exceptions.storage import DirectoryInUse
 from tests.simulation.disk import Crashed, SimulatedDisk
 
 

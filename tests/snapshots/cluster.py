@@ -5,7 +5,9 @@ from types import SimpleNamespace
 
 import msgspec
 
-from raftlog.exceptions import DatabaseReplaced, NodeUnavailable, RaftlogError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.apply import DatabaseReplaced
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.component import requests_of
 from raftlog.raft.transport.client_messages import RequestFailed

@@ -7,7 +7,8 @@ from unittest.mock import MagicMock, Mock, patch
 import pytest
 
 from raftlog.conf import load_settings
-from raftlog.exceptions import ApplyStopped, DiskFull, SnapshotError
+from raftlog.exceptions.apply import ApplyStopped
+from raftlog.exceptions.storage import DiskFull, SnapshotError
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.settings import RaftSettings

@@ -6,7 +6,7 @@ import pytest
 from django.db import connections
 
 from raftlog import conf
-from raftlog.exceptions import ApplyStopped, DatabaseReplaced
+from raftlog.exceptions.apply import ApplyStopped, DatabaseReplaced
 from raftlog.node.node import Node
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.log_base import LogBase

@@ -9,7 +9,7 @@ from django.db import connection
 from raftlog.backends.sqlite3 import snapshot
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots.file import TAIL, read_header, verify_snapshot
 from tests.apply.conftest import migrated_sqlite

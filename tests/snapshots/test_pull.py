@@ -5,7 +5,8 @@ import threading
 
 import pytest
 
-from raftlog.exceptions import NodeUnavailable, NotLeader, TransportError
+from raftlog.exceptions.proposals import NodeUnavailable, NotLeader
+from raftlog.exceptions.transport import TransportError
 from raftlog.snapshots import pull as pulling
 from raftlog.snapshots import serve as serving
 from raftlog.snapshots.incoming import About, Incoming

@@ -4,11 +4,11 @@ import threading
 
 import pytest
 
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.server.component import requests_of
 from raftlog.snapshots import serve as serving
-from raftlog.snapshots.serve import NoSuchSnapshot, SnapshotServer
+from raftlog.snapshots.serve import SnapshotServer
 from raftlog.snapshots.space import Size
 from raftlog.snapshots.tally import Tally
 from raftlog.utils import clock
@@ -115,7 +115,7 @@ def test_a_snapshot_is_removed_once_all_pullers_have_closed_it(host, monkeypatch
     assert host.server.status()["snapshots"][0]["to"] == ["c"]
     host.ask("snapshot_close", snapshot=snapshot, by="c")
     wait_until(lambda: not host.server.status()["snapshots"])
-    with pytest.raises(NoSuchSnapshot):
+    with pytest.raises(SnapshotError, match="was removed or never existed"):
         host.ask("snapshot_read", snapshot=snapshot, offset=0)
 
 
@@ -126,7 +126,7 @@ def test_a_snapshot_is_kept_for_a_puller_whose_connection_broke(host, monkeypatc
     assert host.ask("snapshot_read", snapshot=snapshot, offset=0)
     monkeypatch.setattr(serving, "KEEP", 0.0)
     wait_until(lambda: not host.server.status()["snapshots"])
-    with pytest.raises(NoSuchSnapshot):
+    with pytest.raises(SnapshotError, match="was removed or never existed"):
         host.ask("snapshot_read", snapshot=snapshot, offset=0)
 
 

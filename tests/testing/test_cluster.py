@@ -13,6 +13,7 @@ import raftlog
 from raftlog.apply.failures import proposal_failure
 from raftlog.client.propose import current_session
 from raftlog.client.session import ClientSession
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import CLIENT_KINDS, COMMAND, OPEN_SESSION, client_payload
 from raftlog.raft.server.ports import NOT_PROPOSED
 from tests.apply.warehouse.commands import OutOfStock, add_item, take
@@ -50,7 +51,7 @@ def test_a_killed_leader_is_replaced_and_catches_up_when_it_is_restarted(raft_cl
     assert cluster.leader() != killed
     add_item.propose(name="milk")
     Item.objects.create(name="salt")
-    with cluster.on(killed), pytest.raises(raftlog.exceptions.NodeUnavailable, match=f"node {killed} is down"):
+    with cluster.on(killed), pytest.raises(NodeUnavailable, match=f"node {killed} is down"):
         add_item.propose(name="pepper")
     cluster.restart(killed)
     cluster.assert_equal()
@@ -143,7 +144,7 @@ def test_a_single_node_keeps_acknowledged_writes_when_it_is_killed(raft_cluster)
     for number in range(5):
         add_item.propose(name=f"item {number}")
     cluster.kill("a")
-    with pytest.raises(raftlog.exceptions.NodeUnavailable):
+    with pytest.raises(NodeUnavailable):
         add_item.propose(name="tea")
     cluster.restart("a")
     add_item.propose(name="tea")

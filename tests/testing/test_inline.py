@@ -18,6 +18,8 @@ from raftlog.client import propose
 from raftlog.client.node_log import log_replaced
 from raftlog.client.transaction_log import InlineLog
 from raftlog.commands.registry import registry
+from raftlog.exceptions.database import UniqueConflict
+from raftlog.exceptions.proposals import NoLeader
 from raftlog.models import ScheduledCall
 from raftlog.testing.django import RaftInlineMixin, RaftInlineTestCase
 from raftlog.testing.inline import Inline
@@ -275,16 +277,16 @@ def test_an_unknown_outcome_may_be_asked_for_and_repeated(inline):
 
 
 def test_a_proposal_that_is_refused_did_nothing(inline):
-    inline.fail_next(raftlog.exceptions.NoLeader, times=2)
+    inline.fail_next(NoLeader, times=2)
     for _ in range(2):
-        with pytest.raises(raftlog.exceptions.NoLeader):
+        with pytest.raises(NoLeader):
             add_item.propose(name="tea")
     add_item.propose(name="tea")
     assert Item.objects.count() == 1
     with pytest.raises(TypeError, match="a proposal fails with NotProposed"):
         inline.fail_next(ValueError)
     with pytest.raises(ValueError, match="nothing was done"):
-        inline.fail_next(raftlog.exceptions.NoLeader, applied=True)
+        inline.fail_next(NoLeader, applied=True)
 
 
 def test_a_conflict_meets_the_next_commit_and_the_projects_retry(replicated_inline):
@@ -301,7 +303,7 @@ def test_a_conflict_meets_the_next_commit_and_the_projects_retry(replicated_inli
     assert len(attempts) == 3
     assert [item.name for item in Item.objects.all()] == ["attempt 3"]
 
-    replicated_inline.fail_next(raftlog.exceptions.UniqueConflict)
+    replicated_inline.fail_next(UniqueConflict)
     with pytest.raises(IntegrityError), transaction.atomic():
         Item.objects.create(name="other")
     assert Item.objects.count() == 1

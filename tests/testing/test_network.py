@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from raftlog.exceptions import FrameRefused, TransportError
+from raftlog.exceptions.transport import FrameRefused, TransportError
 from raftlog.raft.server.ports import PeerMessage
 from raftlog.testing.cluster.network import MemoryNetwork
 from tests.raft.transport.conftest import Answers, read, vote

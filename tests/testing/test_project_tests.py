@@ -68,7 +68,7 @@ from django.test import LiveServerTestCase, TestCase, TransactionTestCase
 from raftlog.operations.ask import fetch_status
 from raftlog.conf import load_settings
 from raftlog.contrib import locks, singleton
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from shop.commands import rename
 from shop.models import Item
 
@@ -114,7 +114,7 @@ connection.cursor().execute("SELECT 1")
 """,
     "without_database.py": """
 from django.test import SimpleTestCase
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from shop.commands import rename
 
 class NoDatabase(SimpleTestCase):

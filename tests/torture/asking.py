@@ -18,14 +18,9 @@ import msgspec
 
 from raftlog.apply.failures import refusal_of
 from raftlog.commands import codec
-from raftlog.exceptions import (
-    CommandFailed,
-    NodeUnavailable,
-    NotProposed,
-    OutcomeUnknown,
-    Overloaded,
-    SessionExpired,
-)
+from raftlog.exceptions import CommandFailed, OutcomeUnknown, Overloaded, SessionExpired
+from raftlog.exceptions.base import NotInLog
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, client_payload
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, KeyRequest, WriteLockClaim
 from raftlog.raft.server import ports
@@ -303,12 +298,12 @@ class PublicAsker:
             bound = command.using(timeout=timeout, proposal_id=proposal_id)
             try:
                 output = bound.propose(**arguments)
-            except NotProposed:
+            except NotInLog:
                 pass  # an earlier attempt may have been proposed
-            except OutcomeUnknown as error:
-                proposal_id = error.proposal_id
             except SessionExpired as error:
                 return Answer(records.UNANSWERED, None, 0, node, attempts, f"{action}: {error!r}")
+            except OutcomeUnknown as error:
+                proposal_id = error.proposal_id
             except CommandFailed as error:
                 end, problem = end_of_failure(action, error.type_name, error.text)
                 return Answer(end, None, 0, node, attempts, problem)

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import COMMAND, SCHEMA, TRANSACTION, EntryBatch
 from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock

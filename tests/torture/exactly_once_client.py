@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from raftlog.exceptions.base import NotInLog
 from raftlog.utils import clock
 from tests.torture.worker_threads import client_main, note_acknowledged, run_threads
 
@@ -89,7 +90,7 @@ def work_on(jobs: list[str], work: OnceWork, journal: Journal, rng: random.Rando
             journal.write("?", job)
             try:
                 number = run(job, job if work.keyed else "")
-            except (raftlog.exceptions.ProposalError, OperationalError) as error:
+            except (NotInLog, raftlog.OutcomeUnknown, OperationalError) as error:
                 journal.write("!", job, type(error).__name__)
                 clock.sleep(PAUSE * rng.uniform(0.2, 1.8))
             else:

@@ -76,7 +76,6 @@ class Contender:
 
     def attempt(self) -> None:
         import raftlog
-        from raftlog.contrib import locks
         from raftlog.exceptions import RaftlogError
 
         self.say("A")
@@ -86,9 +85,9 @@ class Contender:
                 self.holder.write_text(self.work.name)
                 note_acknowledged(self.work.directory)
                 self.hold(lease)
-        except locks.LockNotAcquired:
+        except raftlog.LockNotAcquired:
             self.say("T")
-        except locks.LockLost:
+        except raftlog.LockLost:
             self.say("X")
         except RaftlogError as error:
             self.say("F")

@@ -14,6 +14,7 @@ from typing import Final
 from django.db import Error, close_old_connections, connection, transaction
 
 import raftlog
+from raftlog.exceptions.base import NotInLog
 from raftlog.utils import clock
 from tests.torture.exactly_once_client import Journal
 from tests.torture.random_commands_client import RandomWork
@@ -50,7 +51,7 @@ def attempt_again_and_again(work: RandomWork, journal: Journal, thread: int, sto
         way, reference = random.choices(list(WAYS), list(WAYS.values()))[0], f"{work.name}-{thread}-{count}"
         try:
             number = _attempt(way, reference)
-        except (raftlog.CommandFailed, raftlog.NotProposed) as error:
+        except (raftlog.CommandFailed, NotInLog) as error:
             # Releasing a lock can fail after the work has committed.
             journal.write("?" if way == "lock" else "!", way, reference, type(error).__name__)
         except (Error, raftlog.RaftlogError) as error:

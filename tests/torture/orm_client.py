@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raftlog.exceptions.base import NotInLog
 from raftlog.utils import clock
 from tests.torture import orm_rows, records
 from tests.torture.orm_rows import DEFERRED, IMMEDIATE, OPTIMISTIC
@@ -177,8 +178,8 @@ class Worker:
         """Call the function, and record its outcome. Raises TransactionConflict."""
         from django.db.utils import OperationalError
 
-        from raftlog import NotProposed, OutcomeUnknown, ReadNotConfirmed, TransactionConflict
-        from raftlog.exceptions import DatabaseLocked
+        from raftlog import OutcomeUnknown, ReadNotConfirmed, TransactionConflict
+        from raftlog.exceptions.database import DatabaseLocked
 
         try:
             output = function()
@@ -187,7 +188,7 @@ class Worker:
             raise
         except OutcomeUnknown as error:
             self._ended(called, *self._asked(error.proposal_id), error=error)
-        except (NotProposed, DatabaseLocked, ReadNotConfirmed) as error:
+        except (NotInLog, DatabaseLocked, ReadNotConfirmed) as error:
             self._ended(called, records.NOTHING, error=error)
             clock.sleep(self.work.pause * self.rng.uniform(1.0, 3.0))
         except OperationalError as error:
@@ -202,11 +203,11 @@ class Worker:
 
         try:
             raftlog.outcome(proposal_id, timeout=ASK_TIMEOUT)
-        except (raftlog.OutcomeUnknown, raftlog.exceptions.SessionExpired):
+        except raftlog.OutcomeUnknown:
             return records.UNANSWERED, None
         except raftlog.TransactionConflict:
             return records.NOTHING, CONFLICT
-        except raftlog.NotProposed:
+        except NotInLog:
             return records.NOTHING, None
         return records.APPLIED, None
 

@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from raftlog.exceptions.base import NotInLog
 from raftlog.utils import clock
 from tests.torture.exactly_once_client import Journal
 from tests.torture.worker_threads import client_main, note_acknowledged, run_threads
@@ -32,9 +33,11 @@ def call_again_and_again(work: RandomWork, journal: Journal, thread: int, stoppi
         journal.write("?", reference := f"{work.name}-{thread}-{number}")
         try:
             value = improvise.propose(reference)
+        except raftlog.SessionExpired:  # no fault explains this
+            raise
         except raftlog.OutcomeUnknown:
             pass
-        except (raftlog.CommandFailed, raftlog.NotProposed) as error:
+        except (raftlog.CommandFailed, NotInLog) as error:
             journal.write("!", reference, type(error).__name__)
         else:
             journal.write("=", reference, value)

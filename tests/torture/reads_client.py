@@ -14,6 +14,7 @@ from typing import Any
 
 import msgspec
 
+from raftlog.exceptions.base import NotInLog
 from raftlog.utils import clock
 from tests.checkers.history import History
 from tests.torture.worker_threads import client_main, note_acknowledged, run_threads
@@ -70,7 +71,7 @@ class Worker:
         operation = self.history.invoke(self.name, "write", value, key=register, at=clock.monotonic())
         try:
             Pair.objects.filter(pk=register).update(value=str(value))
-        except (raftlog.NotProposed, raftlog.TransactionConflict):
+        except (NotInLog, raftlog.TransactionConflict):
             self.history.forget(operation)
         except raftlog.OutcomeUnknown:
             pass  # the operation has no answer, and may take effect at any time or never

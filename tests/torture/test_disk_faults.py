@@ -9,7 +9,7 @@ import threading
 import pytest
 
 import raftlog.raft.log
-from raftlog.exceptions import DiskFull, StorageFailed
+from raftlog.exceptions.storage import DiskFull, StorageFailed
 from raftlog.raft.consensus.state import HardState
 from raftlog.raft.log.filesystem import RealFileSystem
 from tests.raft.log.helpers import batch, opened

@@ -11,7 +11,7 @@ import threading
 import msgspec
 import pytest
 
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import KEY, client_header
 from raftlog.raft.server.ports import APPLIED, FAILED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome
 from raftlog.raft.transport.handshake import Hello

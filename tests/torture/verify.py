@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftlog.apply.transactions.table_schema import NODE_LOCAL_TABLES
-from raftlog.exceptions import StorageError
+from raftlog.exceptions.storage import StorageError
 from raftlog.raft.log import open_storage
 from raftlog.utils import clock
 from tests.checkers.history import Operation

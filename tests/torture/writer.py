@@ -13,7 +13,7 @@ from pathlib import Path
 
 from raftlog.client.session import ClientSession
 from raftlog.commands import codec
-from raftlog.exceptions import NotProposed
+from raftlog.exceptions.base import NotInLog
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, Proposer
 from raftlog.utils import clock
 
@@ -57,7 +57,7 @@ class Writer(threading.Thread):
         body = codec.encode_command("bench.write_row", {"value": value})
         try:
             pending = self._session.submit(body, TIMEOUT)
-        except NotProposed:
+        except NotInLog:
             self.refused.append(value)
             clock.sleep(0.05)  # the node may be down: avoid a busy loop
             return False

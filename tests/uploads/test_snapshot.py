@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.uploads.media import Media
 from raftlog.uploads.snapshot import FilesSection, adopt_files, check_root, contents_kept, pack_files, unpack_files
 from tests.uploads.hosts import Host, Log, tree

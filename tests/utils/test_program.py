@@ -13,10 +13,11 @@ SCRIPT = f"#!{sys.executable}\nfrom django.core.management import execute_from_c
 PROBE = """
 import json, logging
 from django.core.management import call_command
-from raftlog import checks, exceptions
+from raftlog import checks
+from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.utils import program
 print(json.dumps(program.argv()))
-print(exceptions.DatabaseNotAdopted("rows"))
+print(DatabaseNotAdopted("rows"))
 print(checks.error("E021", "rows", "Run `manage.py raft init`."))
 logging.getLogger("raftlog.node").error("%s", "see `manage.py raft status`")
 call_command("raft")

@@ -66,7 +66,7 @@ def offer(command, rate, seconds):
     """Start `rate` calls each second, however many are waiting, while holding a lock. Returns a count of each end."""
     import raftlog
     from benchmarks.commands.shop import commands
-    from raftlog.contrib.locks import LockLost
+    from raftlog.contrib.locks.lease import LockLost  # older builds lack raftlog.LockLost
 
     ends = Counter()
 

@@ -18,7 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.apply.features import FIRST
-from raftlog.exceptions import ApplyStopped
+from raftlog.exceptions.apply import ApplyStopped
 
 SCHEMA_VERSION: Final = 5
 OTHER_APPLIER_ADVICE: Final = (

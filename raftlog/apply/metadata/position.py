@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.exceptions import DatabaseExchanged, IdentityMismatch, LogLost
+from raftlog.exceptions.storage import DatabaseExchanged, IdentityMismatch, LogLost
 from raftlog.raft.consensus.log import RaftLog
 
 # A database only applies committed entries, so the log must be at fault, and a node with an outdated log would break

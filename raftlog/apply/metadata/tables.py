@@ -18,7 +18,7 @@ from raftlog.apply.metadata.applied import ROW, SCHEMA_VERSION
 from raftlog.apply.metadata.former_clusters import FORMER_CLUSTER_TABLE
 from raftlog.apply.metadata.rejections import REJECTION_TABLE
 from raftlog.apply.metadata.sessions import SESSION_TABLES
-from raftlog.exceptions import ApplyStopped
+from raftlog.exceptions.apply import ApplyStopped
 
 
 class NoRows(models.Manager[Any]):

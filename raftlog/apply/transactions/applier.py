@@ -31,7 +31,7 @@ from raftlog.apply.transactions.write_set import (
     WriteSet,
     decode_write_set,
 )
-from raftlog.exceptions import InvalidEntry, MalformedEntry
+from raftlog.exceptions.consensus import InvalidEntry, MalformedEntry
 
 # What Python raises for a value of the wrong shape, but also for a bug in this release.
 _UNEXPECTED: Final = (

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from raftlog.apply.metadata.changes import Group
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Unexplained
 from raftlog.apply.transactions.write_set import HAS_REPLAYS, WriteSet
-from raftlog.exceptions import MalformedEntry
+from raftlog.exceptions.consensus import MalformedEntry
 
 
 @dataclass(slots=True)

@@ -13,7 +13,7 @@ from raftlog.apply.transactions import write_set as steps
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, Origin, Step, Value, WriteSet
 from raftlog.apply.undecodable import DECODE_ERRORS
-from raftlog.exceptions import MalformedEntry
+from raftlog.exceptions.consensus import MalformedEntry
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY
 from raftlog.raft.server.ports import APPLIED, FAILED
 

@@ -23,7 +23,7 @@ from raftlog.backends.postgresql.interceptor import ApplyingInterceptor, Stateme
 from raftlog.backends.postgresql.schema.concurrent_index import retry_without_unfinished_indexes
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.conf import load_settings
-from raftlog.exceptions import ApplyStopped
+from raftlog.exceptions.apply import ApplyStopped
 
 
 class ApplyPort(TransactionPort):

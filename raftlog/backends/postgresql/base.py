@@ -40,7 +40,7 @@ from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.backends.postgresql.transaction.replication import replication_for
 from raftlog.client import effects
 from raftlog.client.node_log import log_for
-from raftlog.exceptions import ApplyStopped
+from raftlog.exceptions.apply import ApplyStopped
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.utils import staleness
 

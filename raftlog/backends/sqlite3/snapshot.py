@@ -33,7 +33,7 @@ from raftlog.apply.transactions.table_schema import TableSchema, quoted
 from raftlog.backends.sqlite3.connection.side import connect, file_uri
 from raftlog.backends.sqlite3.schema.computed import has_computed_keys
 from raftlog.backends.sqlite3.schema.table_schema import Schema
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.log.access import create_private, make_database
 from raftlog.snapshots.file import (
     Contents,

@@ -6,13 +6,12 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from raftlog.contrib import require_app
-from raftlog.contrib.locks.exceptions import LockError, LockLost, LockNotAcquired, StaleToken
 from raftlog.contrib.locks.lease import Lease, guard
 
 if TYPE_CHECKING:
     from raftlog.contrib.locks.api import Holding
 
-__all__ = ["Lease", "LockError", "LockLost", "LockNotAcquired", "StaleToken", "guard", "lock", "semaphore"]
+__all__ = ["Lease", "guard", "lock", "semaphore"]
 
 
 def lock(
@@ -39,8 +38,9 @@ def lock(
     Raises:
         LockNotAcquired: The lock did not become free in time.
         LockLost: The lock was lost. Raised at the end of the block, unless the block raised something else.
-        LockError: This thread or task already holds the lock. Locks are not reentrant.
-        ProposalError: The request failed. Temporary failures are raised only with `timeout=0`, and otherwise retried.
+        PermanentError: This thread or task already holds the lock. Locks are not reentrant.
+        NotProposed: The request failed. Temporary failures are raised only with `timeout=0`, and otherwise retried.
+        OutcomeUnknown: The request got no answer. It is retried in the same way.
         InsideTransaction: Used inside `atomic()` or inside a command.
         ImproperlyConfigured: `raftlog.contrib.locks` is not in `INSTALLED_APPS`.
         ValueError: An argument is out of range.

@@ -18,18 +18,11 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from raftlog.contrib.locks.exceptions import LockNotAcquired
 from raftlog.contrib.locks.lease import SURE, Lease, microseconds
 from raftlog.contrib.locks.models import NAME_LENGTH, Claim
-from raftlog.exceptions import (
-    CommandCrashed,
-    CommandTimedOut,
-    NodeUnavailable,
-    NoLeader,
-    NotLeader,
-    OutcomeUnknown,
-    Overloaded,
-)
+from raftlog.exceptions import CommandTimedOut, LockNotAcquired, OutcomeUnknown, Overloaded
+from raftlog.exceptions.commands import CommandCrashed
+from raftlog.exceptions.proposals import NodeUnavailable, NoLeader, NotLeader
 from raftlog.utils import clock
 
 # Seconds after which a silent waiter loses its place. The first FRONT waiters get less time, because a free lock waits

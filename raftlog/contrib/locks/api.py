@@ -12,12 +12,11 @@ import raftlog
 from raftlog.contrib import require_tables
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.acquire import RETRYABLE, Attempt, Wanted
-from raftlog.contrib.locks.exceptions import LockError
 from raftlog.contrib.locks.lease import Lease
 from raftlog.contrib.locks.renew import renewer
 from raftlog.contrib.locks.steps import Blocking, EventLoop, Steps, at_once
 from raftlog.contrib.locks.tables import LABEL, claims_of
-from raftlog.exceptions import RaftlogError
+from raftlog.exceptions import PermanentError, RaftlogError, SessionExpired
 from raftlog.utils import clock
 
 RELEASE_TIMEOUT: Final = 2.0  # seconds, after which the renewer releases the lock in the background
@@ -58,7 +57,7 @@ class Holding:
         name = self._wanted.name
         self._key = (threading.get_ident(), _task_id(), name)
         if self._key in _held:
-            raise LockError(f"this thread already holds or is waiting for {name!r}, and locks are not reentrant")
+            raise PermanentError(f"this thread already holds or is waiting for {name!r}, and locks are not reentrant")
         _held.add(self._key)
         try:
             self._lease = await _acquire(steps, self._wanted)
@@ -110,6 +109,8 @@ async def _acquire(steps: Steps, wanted: Wanted) -> Lease:
             acquire = commands.acquire.using(timeout=attempt.timeout())
             try:
                 lease = attempt.answered(await steps.propose(acquire, **attempt.arguments()), sent_at)
+            except SessionExpired:  # unlike other unknown outcomes, this is not an outage
+                raise
             except RETRYABLE as error:
                 attempt.failed(error)
             while lease is None:

@@ -7,8 +7,8 @@ request does not create a second claim. Commands run one at a time, in the leade
 from __future__ import annotations
 
 from raftlog import CommandContext, command
-from raftlog.contrib.locks.exceptions import LockLost
 from raftlog.contrib.locks.models import Claim, Done, LockClock
+from raftlog.exceptions import LockLost
 
 KEPT_DONE = 100  # `--once` keys to remember per lock
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 from django.db import router, transaction
 
 from raftlog.contrib import require_app
-from raftlog.contrib.locks.exceptions import LockError, LockLost, StaleToken
+from raftlog.exceptions import LockLost, PermanentError, StaleToken
 from raftlog.utils import clock
 
 # The fraction of the ttl that the holder relies on. Log time may run 10% faster than real time (MAX_STEERING in
@@ -122,7 +122,7 @@ def guard(resource: str, token: int) -> None:
 
     Raises:
         StaleToken: A newer token has been recorded. Let the exception roll back the transaction.
-        LockError: Called outside both `atomic()` and a command, where nothing could be rolled back.
+        PermanentError: Called outside both `atomic()` and a command, where nothing could be rolled back.
         ValueError: The name is too long.
     """
     require_app("raftlog.contrib.locks")
@@ -132,7 +132,7 @@ def guard(resource: str, token: int) -> None:
         raise ValueError(f"resource has {len(resource)} characters; the limit is {NAME_LENGTH}: shorten it")
     alias = router.db_for_write(NewestToken)
     if not transaction.get_connection(alias).in_atomic_block:
-        raise LockError(
+        raise PermanentError(
             f"guard({resource!r}, …) was called outside a transaction. Move it into the atomic() block on "
             f"DATABASES[{alias!r}] that changes the resource"
         )

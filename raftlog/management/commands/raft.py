@@ -24,7 +24,8 @@ from django.db.utils import Error as DatabaseError
 
 from raftlog.conf.platforms import IS_WINDOWS, USE_WSL, require_unix
 from raftlog.contrib import require_app
-from raftlog.exceptions import DirectoryInUse, RaftlogError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.storage import DirectoryInUse
 from raftlog.management import raft
 from raftlog.management.output import Output, table
 from raftlog.utils.program import reword

@@ -37,7 +37,8 @@ from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
 from raftlog.checks import TAG
 from raftlog.checks.commands import check_waiting_calls
 from raftlog.conf import Settings, SettingsError, load_settings
-from raftlog.exceptions import DatabaseNotAdopted, RaftlogError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.management.output import Output, table
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.backup.elsewhere import find_member

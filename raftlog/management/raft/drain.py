@@ -33,7 +33,8 @@ from django.core.management.base import CommandError, CommandParser
 from raftlog.client.in_flight import has_requests
 from raftlog.client.open_requests import OpenRequest, collect_open_requests
 from raftlog.conf import Settings, load_settings
-from raftlog.exceptions import NodeUnavailable, RaftlogError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.management.output import Output
 from raftlog.operations.ask import ask, fetch_status
 from raftlog.operations.membership.members import poll

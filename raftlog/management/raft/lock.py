@@ -40,8 +40,8 @@ from django.db import Error as DatabaseError
 from raftlog.client.open_work import delay_shutdown
 from raftlog.conf import load_settings
 from raftlog.contrib import require_tables
-from raftlog.contrib.locks.exceptions import LockNotAcquired
-from raftlog.exceptions import NotMigrated, RaftlogError
+from raftlog.exceptions import LockNotAcquired, RaftlogError
+from raftlog.exceptions.commands import NotMigrated
 from raftlog.management.output import Output
 from raftlog.utils import clock
 

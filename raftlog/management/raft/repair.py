@@ -38,7 +38,8 @@ from django.core.management.base import CommandError, CommandParser
 from django.db import DatabaseError, connections
 
 from raftlog.conf import Settings, load_settings
-from raftlog.exceptions import DirectoryInUse, RaftlogError, StorageError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.storage import DirectoryInUse, StorageError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss
 from raftlog.management.output import Output
 from raftlog.management.raft.check_integrity import finding_as_data, verify_data_directory

@@ -53,16 +53,10 @@ from raftlog.apply.failures import is_damage
 from raftlog.client.this_process import current_node
 from raftlog.conf import load_settings
 from raftlog.contrib.locks.supervisor import NOT_STARTED
-from raftlog.exceptions import (
-    AddressInUse,
-    DatabaseExchanged,
-    DatabaseNotAdopted,
-    DirectoryInUse,
-    IdentityMismatch,
-    LogDamaged,
-    LogLost,
-    RaftlogError,
-)
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.apply import DatabaseNotAdopted
+from raftlog.exceptions.storage import DatabaseExchanged, DirectoryInUse, IdentityMismatch, LogDamaged, LogLost
+from raftlog.exceptions.transport import AddressInUse
 from raftlog.management.node_and_program import run_with_program
 from raftlog.management.output import Output, in_plain_text, render_condition
 from raftlog.node.node import Node

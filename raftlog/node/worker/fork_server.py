@@ -24,7 +24,7 @@ from typing import Final, NoReturn
 
 from django.db import connections
 
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.utils import forks
 
 _NUMBER: Final = struct.Struct("=q")  # each request and each response is one

@@ -20,7 +20,8 @@ from msgspec.structs import replace
 from raftlog.commands import codec, runner
 from raftlog.commands.failures import report_stopped
 from raftlog.conf import Settings
-from raftlog.exceptions import CommandCrashed, CommandFailed, CommandTimedOut
+from raftlog.exceptions import CommandFailed, CommandTimedOut
+from raftlog.exceptions.commands import CommandCrashed
 from raftlog.node.worker import child
 from raftlog.node.worker.fork_server import ForkServer
 from raftlog.node.worker.interface import Worker

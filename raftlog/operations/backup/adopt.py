@@ -28,7 +28,7 @@ from raftlog.apply.administration import administration_of
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.table_schema import OWN_TABLES
 from raftlog.conf import Settings
-from raftlog.exceptions import StorageError
+from raftlog.exceptions.storage import StorageError
 from raftlog.operations.backup.empty import move_directory
 from raftlog.operations.backup.new_cluster import open_directory
 from raftlog.operations.backup.store import BackupError

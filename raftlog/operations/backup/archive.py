@@ -15,7 +15,7 @@ from zlib import crc32
 
 import msgspec
 
-from raftlog.exceptions import InvalidEntry
+from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.operations.backup.store import BackupError, BackupStore, StoredPiece
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature

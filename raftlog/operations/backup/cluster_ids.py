@@ -13,7 +13,7 @@ from typing import Final
 from django.db import DatabaseError
 
 from raftlog.conf import Settings
-from raftlog.exceptions import StorageError
+from raftlog.exceptions.storage import StorageError
 from raftlog.raft.log.data_directory import Metadata, load_metadata
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.snapshots.unreplicated import inspect_database

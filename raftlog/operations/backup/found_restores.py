@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from raftlog.exceptions import StorageFailed
+from raftlog.exceptions.storage import StorageFailed
 from raftlog.raft.log import Storage
 from raftlog.raft.log.data_directory import RESTORES, replace_file
 

@@ -17,7 +17,8 @@ from django.db.migrations.recorder import MigrationRecorder
 from raftlog.apply.failures import is_damage
 from raftlog.apply.metadata.position import check_position
 from raftlog.conf import Settings
-from raftlog.exceptions import IdentityMismatch, RaftlogError, StorageError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.storage import IdentityMismatch, StorageError
 from raftlog.operations.backup.elsewhere import Member, changed_by_others, count_missing, find_member
 from raftlog.operations.backup.store import BackupError
 from raftlog.operations.backup.survivors import SurvivorError, read_directory

@@ -13,7 +13,9 @@ import msgspec
 from django.core.files.storage import Storage
 
 from raftlog.conf import Settings
-from raftlog.exceptions import DirectoryInUse, NodeUnavailable, RaftlogError, StorageError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.storage import DirectoryInUse, StorageError
 from raftlog.operations.ask import ask
 from raftlog.operations.backup.restore import Goal, archived_entries, choose_pieces, choose_snapshot, fetch_snapshot
 from raftlog.operations.backup.store import BackupError, BackupStore, snapshot_name

@@ -10,7 +10,8 @@ from collections.abc import Mapping
 from contextlib import closing
 
 from raftlog.conf import Settings
-from raftlog.exceptions import RaftlogError, SnapshotError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.ask import connect
 from raftlog.operations.backup.store import BackupError
 from raftlog.snapshots.file import Progress

@@ -9,7 +9,8 @@ from pathlib import Path
 import msgspec
 
 from raftlog.conf import Settings
-from raftlog.exceptions import RaftlogError, StorageError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.storage import StorageError
 from raftlog.raft.consensus.configuration import Configuration
 from raftlog.raft.log import open_for_reading
 from raftlog.raft.log.data_directory import HARD_STATE, load_metadata

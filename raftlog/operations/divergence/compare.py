@@ -25,7 +25,8 @@ from raftlog.apply.held import EntryPrimary, Held
 from raftlog.apply.metadata.running_hash import History
 from raftlog.apply.port import port_of
 from raftlog.apply.state_machine import DatabaseStateMachine
-from raftlog.exceptions import RaftlogError, SnapshotError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.divergence.definitions import Definitions
 from raftlog.operations.divergence.diagnosis import Diagnoser, Divergence
 from raftlog.operations.divergence.lost_writes import RESULTS, SaveLostWrites, answer_results, find_lost_writes

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from raftlog.apply.metadata.running_hash import History
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.divergence.row_requests import Ask
 
 RESULTS: Final = "fingerprint_results"  # name of the request that answer_results() answers

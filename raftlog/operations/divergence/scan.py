@@ -21,7 +21,8 @@ from raftlog.apply.held import Watch
 from raftlog.apply.transactions.fingerprint import Remainder
 from raftlog.apply.transactions.write_set import Checksum, reservation
 from raftlog.client.session import ClientSession
-from raftlog.exceptions import RaftlogError, SnapshotError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.divergence.compare import REPAIR_ADVICE, AskPeer, Comparison
 from raftlog.operations.divergence.diagnosis import BY_HAND, LIKELY_CAUSE
 from raftlog.operations.divergence.table_sums import ScanEnded, pausing, remainders

@@ -45,7 +45,7 @@ from raftlog.apply.transactions.write_set import (
     decode_write_set,
 )
 from raftlog.commands import codec, named
-from raftlog.exceptions import InvalidEntry
+from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.raft.consensus import entries as kinds
 from raftlog.raft.consensus.configuration import decode_configuration
 from raftlog.raft.consensus.entries import CLIENT_KINDS, HEADER_BYTES, WRITE_SET_KINDS, EntryBatch, client_header

@@ -126,6 +126,7 @@ def history(since: Since = 0, *, commands: Iterable[str | CommandFunction] = ())
     Raises:
         HistoryUnavailable: The entries from `since` on are no longer all kept, or `since` is beyond the end of the log.
             Iterating raises this error too, if entries are missing further on.
+        PermanentError: The log or the archive cannot be read, for example because it is damaged.
         ReadNotConfirmed: This host cannot confirm that its database is up to date.
         InsideTransaction: Called inside `atomic()`. You may open transactions while you iterate.
         TypeError: `since` has another type, or `commands` is a string.

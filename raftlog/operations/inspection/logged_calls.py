@@ -13,12 +13,18 @@ from raftlog.apply.batch import entries
 from raftlog.apply.metadata.rejections import Rejections
 from raftlog.apply.transactions.write_set import CallRecord, Fragment, Fragments, decode_outline, decode_write_set
 from raftlog.conf import Settings
-from raftlog.exceptions import HistoryUnavailable, InvalidEntry
+from raftlog.exceptions import HistoryUnavailable, PermanentError
+from raftlog.exceptions.consensus import InvalidEntry
+from raftlog.exceptions.storage import StorageError
+from raftlog.exceptions.transport import TransportError
 from raftlog.operations.ask import is_listening
+from raftlog.operations.backup.store import BackupError
 from raftlog.operations.inspection.kept_entries import FIRST_WRITE, KeptEntries
 from raftlog.operations.inspection.read_log import DirectorySource, LogSource, NodeSource
 from raftlog.operations.membership.members import Cluster
 from raftlog.raft.consensus.entries import FRAGMENT, HEADER_BYTES, WRITE_SET_KINDS
+from raftlog.raft.transport.client_messages import RequestFailed
+from raftlog.snapshots.signing import WrongSignature
 
 FRAGMENT_WINDOW: Final = 8  # entries that are read at a time, backwards, to find a transaction's last fragments
 
@@ -57,15 +63,24 @@ def _open_leaders_log(settings: Settings, cluster_id: str) -> LogSource:
     return NodeSource(settings, leader.address)
 
 
+@contextlib.contextmanager
+def _as_public_errors() -> Iterator[None]:
+    """These do not become HistoryUnavailable, after which a caller may skip entries that in fact still exist."""
+    try:
+        yield
+    except (BackupError, InvalidEntry, RequestFailed, StorageError, TransportError, WrongSignature) as error:
+        raise PermanentError(f"the history cannot be read: {error}") from error
+
+
 def logged_calls(
     settings: Settings, rejections: Rejections, former_clusters: dict[str, int], start: Start, is_wanted: IsWanted
 ) -> Iterator[tuple[tuple[int, int], int, CallRecord] | None]:
     """Yield None once the start has been found, and then the position, log time and record of each call.
 
-    A large call has its arguments only if it `is_wanted`. Raises the errors of KeptEntries, and InvalidEntry.
+    A large call has its arguments only if it `is_wanted`. Raises the errors of history().
     """
     last = rejections.applied_index
-    with contextlib.closing(_open_log(settings, rejections.cluster_id)) as source:
+    with _as_public_errors(), contextlib.closing(_open_log(settings, rejections.cluster_id)) as source:
         archives = former_clusters | {rejections.cluster_id: sys.maxsize}
         kept = KeptEntries(settings, source, archives, last, rejections.applied_term)
         first = _first_index(kept, start)

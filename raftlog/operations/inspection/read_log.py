@@ -23,7 +23,8 @@ from raftlog.apply.batch import entries as batch_entries
 from raftlog.apply.metadata.rejections import Rejections, read_rejections
 from raftlog.apply.port import port_of
 from raftlog.conf import Settings
-from raftlog.exceptions import NodeUnavailable, RaftlogError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.ask import connect, fetch_status
 from raftlog.operations.divergence.table_reader import Snapshot
 from raftlog.operations.inspection.entries import (

@@ -8,7 +8,8 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from raftlog.conf import Settings, parse_address
-from raftlog.exceptions import ConfigurationChangeRefused, NodeUnavailable, NotLeader, RaftlogError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.proposals import ConfigurationChangeRefused, NodeUnavailable, NotLeader
 from raftlog.operations.ask import ask, fetch_status
 from raftlog.operations.status.catching_up import CatchingUp, OnProgress
 from raftlog.operations.status.report import MemberStatus, NodeStatus

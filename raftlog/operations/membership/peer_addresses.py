@@ -22,7 +22,7 @@ from collections.abc import Callable
 from typing import Final
 
 from raftlog.conf import Settings
-from raftlog.exceptions import HandshakeRefused, TransportError
+from raftlog.exceptions.transport import HandshakeRefused, TransportError
 from raftlog.raft.consensus.configuration import Configuration
 from raftlog.raft.transport.close_codes import RUNS_TWICE, TIMEOUT
 from raftlog.raft.transport.handshake import RemoteHello

@@ -14,7 +14,9 @@ from math import inf
 
 import msgspec
 
-from raftlog.exceptions import InvalidEntry, LeaderBusy, Overloaded, ProtocolViolation
+from raftlog.exceptions import Overloaded
+from raftlog.exceptions.consensus import InvalidEntry, ProtocolViolation
+from raftlog.exceptions.proposals import LeaderBusy
 from raftlog.raft.consensus import (
     clocks,
     cluster_time,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftlog.exceptions import ProtocolViolation
+from raftlog.exceptions.consensus import ProtocolViolation
 from raftlog.raft.consensus import membership, primary, read_leases, reads, slow_followers
 from raftlog.raft.consensus.progress import ProgressState
 from raftlog.raft.consensus.quorum import majority_value

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.exceptions import InvalidEntry
+from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.raft.consensus.entries import CONFIGURATION
 
 _MEMBER_LISTS: Final = ("voters", "outgoing", "learners", "goal_voters", "goal_members", "newcomers")

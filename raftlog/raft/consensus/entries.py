@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from raftlog.exceptions import InvalidEntry, MalformedEntry
+from raftlog.exceptions.consensus import InvalidEntry, MalformedEntry
 
 NO_OP: Final = 0
 CONFIGURATION: Final = 1
@@ -94,6 +94,11 @@ def is_scheduled(payload: bytes) -> bool:
 def proposal_key(session: bytes, sequence: int) -> bytes:
     """The 24 bytes at `payload[KEY]`."""
     return session + sequence.to_bytes(8, "big")
+
+
+def format_proposal_id(key: bytes) -> str:
+    """Format the key of a payload or an outcome as a proposal ID."""
+    return f"{key[:16].hex()}:{int.from_bytes(key[16:24], 'big')}"
 
 
 class EntryId(NamedTuple):

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from math import inf
 
-from raftlog.exceptions import ProtocolViolation
+from raftlog.exceptions.consensus import ProtocolViolation
 from raftlog.raft.consensus import clocks, primary, read_leases, reads, recovery, roles, timeout_now
 from raftlog.raft.consensus.configuration import Server
 from raftlog.raft.consensus.events import IncarnationMismatch

@@ -23,7 +23,7 @@ from math import inf
 
 import msgspec
 
-from raftlog.exceptions import ConfigurationChangeRefused
+from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.raft.consensus import read_leases, roles
 from raftlog.raft.consensus.configuration import Configuration, encode_configuration
 from raftlog.raft.consensus.entries import EntryId

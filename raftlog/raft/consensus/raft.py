@@ -17,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.exceptions import ProtocolViolation
+from raftlog.exceptions.consensus import ProtocolViolation
 from raftlog.raft.consensus import (
     append_entries,
     clocks,

@@ -13,7 +13,7 @@ from dataclasses import InitVar, dataclass, field
 from math import inf
 from typing import NamedTuple
 
-from raftlog.exceptions import NotLeader
+from raftlog.exceptions.proposals import NotLeader
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.events import Event
 from raftlog.raft.consensus.log import RaftLog

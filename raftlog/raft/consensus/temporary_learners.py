@@ -17,7 +17,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.exceptions import ConfigurationChangeRefused, LeaderBusy
+from raftlog.exceptions.proposals import ConfigurationChangeRefused, LeaderBusy
 from raftlog.raft.consensus import membership
 from raftlog.raft.consensus.configuration import Server
 from raftlog.raft.consensus.events import TemporaryLearnerJoined, TemporaryLearnerRemoved

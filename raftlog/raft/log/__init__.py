@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.exceptions import DiskFull, IdentityMismatch, LogDamaged, StorageError, StorageFailed
+from raftlog.exceptions.storage import DiskFull, IdentityMismatch, LogDamaged, StorageError, StorageFailed
 from raftlog.raft.consensus.state import HardState
 from raftlog.raft.log.data_directory import (
     BASE,

@@ -25,7 +25,7 @@ from zlib import crc32
 
 import msgspec
 
-from raftlog.exceptions import IdentityMismatch, LogDamaged
+from raftlog.exceptions.storage import IdentityMismatch, LogDamaged
 from raftlog.raft.log.filesystem import FileSystem
 
 FORMAT: Final = 1

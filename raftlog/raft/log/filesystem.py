@@ -21,7 +21,7 @@ import sys
 import weakref
 from typing import Final, Protocol, TypeAlias
 
-from raftlog.exceptions import DirectoryInUse
+from raftlog.exceptions.storage import DirectoryInUse
 from raftlog.raft.log.access import own_as_directory
 
 if sys.platform != "win32":  # see conf/platforms.py

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.exceptions import StorageFailed
+from raftlog.exceptions.storage import StorageFailed
 from raftlog.raft.consensus.state import HardState
 from raftlog.raft.log.data_directory import HARD_STATE, damaged
 from raftlog.raft.log.filesystem import File, FileSystem

@@ -30,7 +30,7 @@ from typing import Final
 
 import msgspec
 
-from raftlog.exceptions import LogDamaged
+from raftlog.exceptions.storage import LogDamaged
 from raftlog.raft.consensus.configuration import Configuration, decode_configuration
 from raftlog.raft.consensus.state import HardState
 from raftlog.raft.log.data_directory import HARD_STATE, METADATA, parse_segment_name, segment_name, segments_in

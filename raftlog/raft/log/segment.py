@@ -34,7 +34,7 @@ from bisect import bisect_left, bisect_right
 from dataclasses import dataclass, replace
 from typing import Final, NamedTuple
 
-from raftlog.exceptions import LogDamaged
+from raftlog.exceptions.storage import LogDamaged
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.consensus.state import TermRun
 from raftlog.raft.log.data_directory import FORMAT, TEMPORARY, damaged, segment_name

@@ -25,7 +25,7 @@ from functools import lru_cache
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from raftlog.exceptions import DiskFull, LogCompacted, LogDamaged, LogTruncated, StorageError, StorageFailed
+from raftlog.exceptions.storage import DiskFull, LogCompacted, LogDamaged, LogTruncated, StorageError, StorageFailed
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import TermRun

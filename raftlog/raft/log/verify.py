@@ -18,7 +18,8 @@ from collections.abc import Collection, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
-from raftlog.exceptions import InvalidEntry, LogDamaged, StorageError
+from raftlog.exceptions.consensus import InvalidEntry
+from raftlog.exceptions.storage import LogDamaged, StorageError
 from raftlog.raft.consensus.entries import CONFIGURATION
 from raftlog.raft.log.data_directory import METADATA, load_metadata, segment_name, segments_in
 from raftlog.raft.log.filesystem import SECTOR_BYTES, FileSystem

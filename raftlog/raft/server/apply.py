@@ -12,7 +12,8 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from raftlog.exceptions import ApplyStopped, DatabaseReplaced, LogCompacted, NeedsSnapshot
+from raftlog.exceptions.apply import ApplyStopped, DatabaseReplaced, NeedsSnapshot
+from raftlog.exceptions.storage import LogCompacted
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.consensus.log_base import NO_TRANSFER
 from raftlog.raft.server.consensus_state import ConsensusState

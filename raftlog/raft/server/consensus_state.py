@@ -30,7 +30,9 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from raftlog.exceptions import InvalidEntry, NodeDiverged, NodeUnavailable, NotProposed, ProtocolViolation
+from raftlog.exceptions import NotProposed
+from raftlog.exceptions.consensus import InvalidEntry, ProtocolViolation
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import KEY, client_header
 from raftlog.raft.consensus.events import Event
 from raftlog.raft.consensus.messages import RaftMessage
@@ -87,7 +89,6 @@ class ConsensusState(LogWriter):
         self.stopping = False  # set permanently by stop(), and also read without the monitor
         # Why this node neither serves reads and proposals nor leads, or "". Set permanently by stop_serving().
         self.not_serving = ""
-        self._not_serving_error: type[NotProposed] = NodeDiverged
         # The number of messages dropped as protocol violations. Changes: step().
         self.violations = 0
         # Every other member. Changes: RaftServer, inside the monitor.
@@ -206,9 +207,9 @@ class ConsensusState(LogWriter):
         with self.monitor:
             now = self.monitor.monotonic()
             if self.not_serving:
-                error, text = self._not_serving_error, self.not_serving
                 for payloads, _, done in proposals:
-                    deferred.append((done, [ports.not_proposed(payload[KEY], error, text) for payload in payloads]))
+                    refused = [ports.not_proposed(payload[KEY], NotProposed, self.not_serving) for payload in payloads]
+                    deferred.append((done, refused))
             else:
                 deferred += self.proposals.submit(proposals, now)
             deferred += self.process_ready(now)
@@ -482,17 +483,17 @@ class ConsensusState(LogWriter):
 
     # Stopping
 
-    def stop_serving(self, reason: str, error: type[NotProposed] = NodeDiverged) -> None:
+    def stop_serving(self, reason: str) -> None:
         """Refuse reads and proposals from now on, and do not stand for election. Monitor: takes it.
 
-        This is for a node whose database has diverged or is stuck. A waiting proposal fails with `error`, or with an
-        unknown outcome if the proposal may be in a log.
+        This is for a node whose database has diverged or is stuck. A waiting proposal fails with NotProposed, or with
+        an unknown outcome if the proposal may be in a log.
         """
         with self.monitor:
             now = self.monitor.monotonic()
-            self.not_serving, self._not_serving_error = reason, error
+            self.not_serving = reason
             self.raft.stop_serving(now)
-            deferred = self._end_callers(error, reason) + self.process_ready(now, wake=self.peers)
+            deferred = self._end_callers(NotProposed, reason) + self.process_ready(now, wake=self.peers)
         run(deferred)
 
     def prefer_other_leader(self, cause: Impairment, reason: str) -> None:

@@ -15,7 +15,7 @@ from collections.abc import Iterable
 from math import inf
 from typing import Literal, get_args
 
-from raftlog.exceptions import DiskFull, StorageFailed
+from raftlog.exceptions.storage import DiskFull, StorageFailed
 from raftlog.raft.consensus.log import UnstableEntries
 from raftlog.raft.consensus.messages import AppendEntries, Heartbeat
 from raftlog.raft.consensus.raft import Raft

@@ -14,7 +14,8 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from raftlog.exceptions import LogCompacted, LogTruncated, TransportError
+from raftlog.exceptions.storage import LogCompacted, LogTruncated
+from raftlog.exceptions.transport import TransportError
 from raftlog.raft.consensus.log import FetchEntries
 from raftlog.raft.consensus.messages import AppendEntries
 from raftlog.raft.server.consensus_state import ConsensusState

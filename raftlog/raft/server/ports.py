@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, Protocol
 
 import msgspec
 
-from raftlog.exceptions import DatabaseReplaced
+from raftlog.exceptions.apply import DatabaseReplaced
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.consensus.messages import Message, RaftMessage
 from raftlog.raft.coordinator.messages import (

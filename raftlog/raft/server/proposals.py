@@ -22,14 +22,8 @@ from typing import Final
 
 import msgspec
 
-from raftlog.exceptions import (
-    LeaderBusy,
-    NoLeader,
-    NotLeader,
-    NotProposed,
-    Overloaded,
-    WriteLockHeld,
-)
+from raftlog.exceptions import NotProposed, Overloaded
+from raftlog.exceptions.proposals import LeaderBusy, NoLeader, NotLeader, WriteLockHeld
 from raftlog.raft.consensus.entries import COMMAND, FILE, KEY, SCHEMA, TRANSACTION
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.state import Role

@@ -19,15 +19,10 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Final
 
-from raftlog.exceptions import (
-    InvalidEntry,
-    LogCompacted,
-    LogTruncated,
-    NodeDiverged,
-    NodeUnavailable,
-    NotProposed,
-    PayloadTooLarge,
-)
+from raftlog.exceptions import NotProposed, PayloadTooLarge
+from raftlog.exceptions.consensus import InvalidEntry
+from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.storage import LogCompacted, LogTruncated
 from raftlog.raft.consensus.entries import CLIENT_KINDS, HEADER_BYTES, KEY
 from raftlog.raft.consensus.events import ConfigurationChanged, Event, MemberLeft
 from raftlog.raft.consensus.raft import Raft
@@ -247,12 +242,12 @@ class RaftServer:
         connected = [node_id for node_id, peer in self.peers.items() if peer.connected]
         return self.state.raft.best_successor(self.state.monitor.monotonic(), connected)
 
-    def stop_serving(self, reason: str, error: type[NotProposed] = NodeDiverged) -> None:
+    def stop_serving(self, reason: str) -> None:
         """Stop serving reads and proposals, and transfer leadership or else resign.
 
         Monitor: must not be held. Blocks for up to two election timeouts.
         """
-        self.state.stop_serving(reason, error)
+        self.state.stop_serving(reason)
         self.hand_over()
         self.state.call_locked(lambda raft, now: raft.resign(now, reason))
 

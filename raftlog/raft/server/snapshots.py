@@ -12,7 +12,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from raftlog.exceptions import DiskFull, StorageFailed
+from raftlog.exceptions.storage import DiskFull, StorageFailed
 from raftlog.raft.consensus.log_base import LogBase, SnapshotWanted, Transfer
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.deferred import run

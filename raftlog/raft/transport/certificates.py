@@ -23,7 +23,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from raftlog.exceptions import HandshakeRefused
+from raftlog.exceptions.transport import HandshakeRefused
 from raftlog.raft.log.access import own_as_directory
 from raftlog.raft.transport.close_codes import WRONG_SECRET
 

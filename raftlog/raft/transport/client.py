@@ -29,7 +29,9 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.exceptions import FrameRefused, NodeUnavailable, Overloaded, PayloadTooLarge, TransportError
+from raftlog.exceptions import Overloaded, PayloadTooLarge
+from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.transport import FrameRefused, TransportError
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.raft.server.lease_page import Lease

@@ -8,7 +8,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from raftlog.exceptions import HandshakeRefused, NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.transport import HandshakeRefused
 from raftlog.raft.server.ports import UNKNOWN, Done, Outcome, not_proposed
 from raftlog.raft.transport.client_messages import Propose, Request, RequestAnswer
 from raftlog.raft.transport.close_codes import GOING_AWAY, TIMEOUT

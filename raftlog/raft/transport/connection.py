@@ -8,7 +8,7 @@ import ssl
 from collections.abc import Callable
 from typing import TypeAlias, TypeVar
 
-from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
+from raftlog.exceptions.transport import FrameRefused, HandshakeRefused, TransportError
 from raftlog.raft.server.lease_page import LeasePage
 from raftlog.raft.transport.client_process import open_own_threads
 from raftlog.raft.transport.framing import WebSocketClient

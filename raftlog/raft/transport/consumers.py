@@ -19,7 +19,7 @@ from typing import Any, ClassVar, Final
 
 from channels.generic.websocket import AsyncWebsocketConsumer
 
-from raftlog.exceptions import FrameRefused, HandshakeRefused
+from raftlog.exceptions.transport import FrameRefused, HandshakeRefused
 from raftlog.raft.server.ports import PeerMessage
 from raftlog.raft.server.threads import SetStatus
 from raftlog.raft.transport.client_messages import ClientMessage

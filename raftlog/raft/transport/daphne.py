@@ -17,7 +17,7 @@ from daphne.http_protocol import HTTPFactory
 from twisted.internet import defer, error, interfaces, reactor
 from zope.interface import implementer
 
-from raftlog.exceptions import AddressInUse, TransportError
+from raftlog.exceptions.transport import AddressInUse, TransportError
 from raftlog.raft.transport.certificates import HOW_TO_MAKE, TlsFiles
 from raftlog.raft.transport.consumers import (
     BODY_BYTES_EXTENSION,

@@ -27,7 +27,8 @@ from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
-from raftlog.exceptions import FrameRefused, InvalidEntry
+from raftlog.exceptions.consensus import InvalidEntry
+from raftlog.exceptions.transport import FrameRefused
 from raftlog.raft.consensus.messages import AppendEntries
 from raftlog.raft.server.ports import PeerMessage
 from raftlog.raft.transport.close_codes import BAD_FRAME, BAD_TAG, FRAME_TOO_LARGE, WRONG_NODE

@@ -16,7 +16,7 @@ from websockets.frames import Frame, Opcode
 from websockets.protocol import State
 from websockets.uri import parse_uri
 
-from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
+from raftlog.exceptions.transport import FrameRefused, HandshakeRefused, TransportError
 from raftlog.raft.transport.close_codes import BAD_FRAME, FRAME_TOO_LARGE, close_reason, with_hint
 from raftlog.raft.transport.frames import MAX_FRAME_BYTES
 from raftlog.raft.transport.streams import TlsWire

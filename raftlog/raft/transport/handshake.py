@@ -31,7 +31,7 @@ from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
-from raftlog.exceptions import FrameRefused, HandshakeRefused
+from raftlog.exceptions.transport import FrameRefused, HandshakeRefused
 from raftlog.raft.transport.close_codes import (
     BAD_FRAME,
     FRAME_TOO_LARGE,

@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
+from raftlog.exceptions.transport import FrameRefused, HandshakeRefused, TransportError
 from raftlog.raft.server.threads import SetStatus
 from raftlog.raft.transport.client_messages import ClientMessage
 from raftlog.raft.transport.client_process import ClientProcess

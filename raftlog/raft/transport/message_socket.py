@@ -13,7 +13,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, Generic, TypeVar
 
-from raftlog.exceptions import FrameRefused, HandshakeRefused, TransportError
+from raftlog.exceptions.transport import FrameRefused, HandshakeRefused, TransportError
 from raftlog.raft.transport.close_codes import NORMAL, TIMEOUT, close_reason
 from raftlog.raft.transport.framing import NOT_OPEN, LengthPrefix, WebSocketClient
 from raftlog.raft.transport.handshake import ClientHandshake, RemoteHello, ServerHandshake, Session

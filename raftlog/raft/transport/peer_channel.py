@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from raftlog.exceptions import FrameRefused, TransportError
+from raftlog.exceptions.transport import FrameRefused, TransportError
 from raftlog.raft.server.ports import PeerMessage
 from raftlog.raft.transport.connection import ClientTls, Connection
 from raftlog.raft.transport.frames import PEER_CODEC, check_ends

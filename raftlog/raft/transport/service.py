@@ -16,7 +16,9 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.exceptions import FrameRefused, HandshakeRefused, NodeUnavailable, Overloaded, RaftlogError
+from raftlog.exceptions import Overloaded, RaftlogError
+from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.transport import FrameRefused, HandshakeRefused
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.server.deferred import at_the_end
 from raftlog.raft.server.ports import APPLIED, FAILED, Outcome, Proposal, not_proposed

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
 
-from raftlog.exceptions import TransportError
+from raftlog.exceptions.transport import TransportError
 from raftlog.utils import clock
 
 RECEIVE_BYTES: Final = 64 * 1024

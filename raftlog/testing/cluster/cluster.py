@@ -29,7 +29,7 @@ from raftlog.client.propose import limits, proposing_to
 from raftlog.commands.hooks import hook_threads
 from raftlog.conf import Settings, absorb_environment, load_settings
 from raftlog.conf.platforms import require_unix
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.inspection.logged_calls import log_directory_replaced
 from raftlog.testing.cluster.databases import NodeDatabases, temporary_directory
 from raftlog.testing.cluster.network import MemoryNetwork

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from queue import SimpleQueue
 
-from raftlog.exceptions import TransportError
+from raftlog.exceptions.transport import TransportError
 from raftlog.raft.server.ports import ChannelFactory, PeerMessage
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus

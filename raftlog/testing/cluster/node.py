@@ -9,7 +9,7 @@ from typing import Any
 
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.conf import Settings
-from raftlog.exceptions import ApplyStopped
+from raftlog.exceptions.apply import ApplyStopped
 from raftlog.node.node import Node
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.consensus.state import Role

@@ -26,7 +26,7 @@ from raftlog.apply.transactions.write_set import (
 )
 from raftlog.backends.sqlite3.capture.changes import Changes
 from raftlog.backends.sqlite3.schema.table_schema import Schema
-from raftlog.exceptions import InvalidEntry
+from raftlog.exceptions.consensus import InvalidEntry
 from tests.apply.transactions.captured import as_captured
 
 # Snapshot -> BLAKE2b-128 of its msgpack array. They are part of the entry's format: a change here breaks clusters.

@@ -10,7 +10,7 @@ from django.db import OperationalError, transaction
 from raftlog.apply.metadata.tables import ensure_tables
 from raftlog.backends.postgresql.apply.unblocker import parameters_of
 from raftlog.backends.postgresql.apply_port import ApplyPort
-from raftlog.exceptions import ApplyStopped
+from raftlog.exceptions.apply import ApplyStopped
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.operations.divergence.table_sums import remainders
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, Running, connect, parameter_privileges_locked

@@ -12,8 +12,8 @@ from django.db import connections, transaction
 from raftlog.backends.sqlite3 import idle_pool
 from raftlog.backends.sqlite3 import snapshot as sqlite
 from raftlog.backends.sqlite3.apply.versions import Versions
-from raftlog.exceptions import SnapshotError
 from raftlog.exceptions.database import TransactionConflict
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots.file import BLOCK_BYTES

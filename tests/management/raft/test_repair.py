@@ -9,7 +9,8 @@ from django.core.management import CommandError
 from django.db import connections
 
 from raftlog import conf
-from raftlog.exceptions import DirectoryInUse, NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.storage import DirectoryInUse
 from raftlog.management.output import Output
 from raftlog.management.raft import repair as module
 from raftlog.management.raft.repair import repair_database

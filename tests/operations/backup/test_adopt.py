@@ -12,7 +12,8 @@ from raftlog import conf
 from raftlog.apply.metadata.position import check_position
 from raftlog.client.node_log import log_replaced
 from raftlog.client.transaction_log import InlineLog
-from raftlog.exceptions import DatabaseNotAdopted, IdentityMismatch
+from raftlog.exceptions.apply import DatabaseNotAdopted
+from raftlog.exceptions.storage import IdentityMismatch
 from raftlog.management.raft import init
 from raftlog.node.node import Node
 from raftlog.operations.backup import adopt as adopting

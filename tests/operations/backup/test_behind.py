@@ -9,7 +9,7 @@ from django.core.management import CommandError, call_command
 
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.conf import load_settings
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.backup import behind
 from raftlog.operations.backup.empty import move_directory
 from raftlog.operations.inspection.read_log import DirectorySource

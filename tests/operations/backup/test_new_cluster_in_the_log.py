@@ -6,7 +6,7 @@ import pytest
 from django.db import connection
 
 from raftlog import conf
-from raftlog.exceptions import ApplyStopped
+from raftlog.exceptions.apply import ApplyStopped
 from raftlog.operations.backup.empty import empty_database
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from tests.apply.log import CLUSTER, apply_all, opened

@@ -5,7 +5,7 @@ import pytest
 
 from raftlog import conf
 from raftlog.apply.metadata.position import check_position
-from raftlog.exceptions import DirectoryInUse, IdentityMismatch, StorageFailed
+from raftlog.exceptions.storage import DirectoryInUse, IdentityMismatch, StorageFailed
 from raftlog.operations.backup import survivors
 from raftlog.operations.backup.recover import execute_plan, make_plan
 from raftlog.operations.backup.survivors import Survivor, SurvivorError

@@ -6,7 +6,8 @@ from types import SimpleNamespace
 import pytest
 
 from raftlog import conf
-from raftlog.exceptions import NodeUnavailable, StorageFailed
+from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.storage import StorageFailed
 from raftlog.operations.backup import replaced
 from raftlog.operations.backup.found_restores import FoundRestore, save_restores
 from raftlog.operations.backup.replaced import RestoreCheck

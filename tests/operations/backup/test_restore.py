@@ -13,7 +13,7 @@ from django.test import override_settings
 
 from raftlog import conf
 from raftlog.apply.metadata.position import check_position
-from raftlog.exceptions import IdentityMismatch, SnapshotError
+from raftlog.exceptions.storage import IdentityMismatch, SnapshotError
 from raftlog.operations.backup.empty import empty_database
 from raftlog.operations.backup.make import back_up_to_file, back_up_to_storage, describe_from_directory, verify_file
 from raftlog.operations.backup.restore import refuse_data, restore

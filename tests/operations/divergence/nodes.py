@@ -5,7 +5,7 @@ from unittest.mock import MagicMock
 
 from raftlog.apply.held import Watch
 from raftlog.apply.metadata.running_hash import History, Link
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.divergence.compare import Comparison
 from raftlog.raft.consensus.configuration import Configuration, Server
 

@@ -6,7 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.exceptions import NodeUnavailable, RaftlogError
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.divergence.cluster_digest import (
     DIFFERENT,
     IDENTICAL,

@@ -7,7 +7,7 @@ import pytest
 from raftlog.apply.held import Held, Watch
 from raftlog.apply.metadata.running_hash import History, Link
 from raftlog.apply.transactions.results import Unexplained
-from raftlog.exceptions import NeedsSnapshot
+from raftlog.exceptions.apply import NeedsSnapshot
 from raftlog.operations.divergence.compare import Comparison
 from tests.operations.divergence.nodes import START, A, B, C, Service, made
 

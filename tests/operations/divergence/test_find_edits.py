@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 from django.db import connection
 
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.divergence.compare import Comparison
 from raftlog.operations.divergence.scan import Scanner
 from tests.apply.databases import replicated

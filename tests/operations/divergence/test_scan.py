@@ -13,7 +13,7 @@ from raftlog.apply.metadata.running_hash import History
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import Checksum, reservation
 from raftlog.backends.sqlite3.inspection.table_reader import TableReader
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.divergence import scan
 from raftlog.operations.divergence.digest import Digest, PinnedReader
 from raftlog.operations.divergence.scan import Scanner

@@ -17,7 +17,7 @@ from raftlog.apply.transactions import fragments
 from raftlog.apply.transactions.write_set import SKIPPED, actor_of, decode_outline
 from raftlog.commands.registry import registry
 from raftlog.conf import load_settings
-from raftlog.exceptions import HistoryUnavailable, InsideTransaction
+from raftlog.exceptions import HistoryUnavailable, InsideTransaction, PermanentError
 from raftlog.operations.backup.archive import Piece, write_piece
 from raftlog.operations.backup.store import BackupStore, open_storage_named, piece_name
 from raftlog.operations.inspection import kept_entries
@@ -26,7 +26,7 @@ from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log import open_storage
 from raftlog.raft.server.calls import Call
-from raftlog.snapshots.signing import WrongSignature, signing_keys
+from raftlog.snapshots.signing import signing_keys
 from tests.apply.log import CLUSTER, START, batch
 from tests.apply.warehouse.commands import OutOfStock, add_item, fail, take
 from tests.apply.warehouse.models import Item
@@ -288,7 +288,7 @@ def test_the_history_continues_across_restores_without_the_calls_that_they_undid
 def test_a_piece_that_somebody_else_has_written_is_refused(five_calls, files):
     files.archive(1, files.log.last_index, key=b"another")
     files.compact()
-    with pytest.raises(WrongSignature):
+    with pytest.raises(PermanentError, match="is not signed with a secret of this cluster"):
         raftlog.history()
 
 

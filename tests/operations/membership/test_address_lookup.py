@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.membership.address_lookup import REQUEST, AddressLookup
 from raftlog.operations.membership.peer_addresses import PeerAddresses
 from raftlog.raft.consensus.configuration import Configuration, Server

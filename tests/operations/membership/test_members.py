@@ -5,7 +5,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.exceptions import ConfigurationChangeRefused, NodeUnavailable
+from raftlog.exceptions.proposals import ConfigurationChangeRefused, NodeUnavailable
 from raftlog.operations.membership import members
 from raftlog.operations.membership.members import ChangeUnconfirmed, Cluster
 from raftlog.operations.status.report import MemberStatus, NodeStatus

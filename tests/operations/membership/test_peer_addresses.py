@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog.exceptions import HandshakeRefused, TransportError
+from raftlog.exceptions.transport import HandshakeRefused, TransportError
 from raftlog.operations.membership import peer_addresses as module
 from raftlog.operations.membership.peer_addresses import REMEMBERED, PeerAddresses
 from raftlog.raft.consensus.configuration import Configuration, Server

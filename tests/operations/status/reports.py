@@ -3,7 +3,7 @@
 import msgspec
 
 from raftlog import conf
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.status.report import NodeStatus
 from raftlog.operations.status.status import collect
 

@@ -9,7 +9,7 @@ from django.template import loader
 from rich.console import Console
 
 from raftlog import conf
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.management.output import Output
 from raftlog.management.raft import status as module
 from raftlog.node.metrics import of_cluster

@@ -95,7 +95,7 @@ try:
         Item.objects.create(name="held")
         print("holds it", flush=True)
         input()
-except raftlog.exceptions.WriteLockLost:
+except raftlog.exceptions.database.WriteLockLost:
     print("lost")
 """
     holder = subprocess.Popen(

@@ -12,7 +12,8 @@ import uuid
 
 import django
 
-from raftlog.exceptions import NotProposed, OutcomeUnknown
+from raftlog.exceptions import OutcomeUnknown, SessionExpired
+from raftlog.exceptions.base import NotInLog
 
 PACE = 0.05  # seconds between two writes of a thread, which leave the nodes time to start
 
@@ -26,8 +27,10 @@ def run(write, ends, stopped):
         try:
             write(reference)
             ends[reference] = "acknowledged"
-        except NotProposed:
+        except NotInLog:
             ends[reference] = "not proposed"
+        except SessionExpired as error:  # an upgrade must not end a session
+            ends[reference] = f"SessionExpired: {error}"
         except OutcomeUnknown:
             ends[reference] = "unknown"
         except Exception as error:  # noqa: BLE001  (the test judges it)

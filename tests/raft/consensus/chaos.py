@@ -9,7 +9,8 @@ from collections.abc import Callable
 
 import msgspec
 
-from raftlog.exceptions import ConfigurationChangeRefused, NotLeader, Overloaded
+from raftlog.exceptions import Overloaded
+from raftlog.exceptions.proposals import ConfigurationChangeRefused, NotLeader
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.log import FetchEntries, UnstableEntries
 from raftlog.raft.consensus.log_base import LogBase, SnapshotWanted, Transfer

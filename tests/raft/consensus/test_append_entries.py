@@ -2,7 +2,9 @@
 
 import pytest
 
-from raftlog.exceptions import InvalidEntry, NotLeader, Overloaded, ProtocolViolation
+from raftlog.exceptions import Overloaded
+from raftlog.exceptions.consensus import InvalidEntry, ProtocolViolation
+from raftlog.exceptions.proposals import NotLeader
 from raftlog.raft.consensus.entries import CONFIGURATION, NO_OP_PAYLOAD, EntryBatch, Run
 from raftlog.raft.consensus.events import LogTruncated
 from raftlog.raft.consensus.log import FetchEntries

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.exceptions import InvalidEntry
+from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.raft.consensus.entries import (
     COMMAND,
     NO_OP_PAYLOAD,

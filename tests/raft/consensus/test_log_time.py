@@ -2,7 +2,8 @@
 
 import pytest
 
-from raftlog.exceptions import NotLeader, NotProposed
+from raftlog.exceptions import NotProposed
+from raftlog.exceptions.proposals import NotLeader
 from tests.raft.consensus.clocks import DECADE, HOUR, SECOND, set_clock, true_time, with_clocks
 from tests.raft.consensus.cluster import ConsensusCluster
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.exceptions import ConfigurationChangeRefused, NotLeader
+from raftlog.exceptions.proposals import ConfigurationChangeRefused, NotLeader
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.events import ChangeAbandoned, RemovedFromCluster
 from raftlog.raft.consensus.log_base import Transfer

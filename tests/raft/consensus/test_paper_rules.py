@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.exceptions import NotLeader
+from raftlog.exceptions.proposals import NotLeader
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVote
 from raftlog.raft.consensus.state import HardState, Role

@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from raftlog.exceptions import LeaderBusy
+from raftlog.exceptions.proposals import LeaderBusy
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.events import TransferAbandoned, TransferStarted
 from raftlog.raft.consensus.messages import TimeoutNow

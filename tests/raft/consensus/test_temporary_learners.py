@@ -2,7 +2,8 @@
 
 import pytest
 
-from raftlog.exceptions import ConfigurationChangeRefused, InvalidEntry, LeaderBusy
+from raftlog.exceptions.consensus import InvalidEntry
+from raftlog.exceptions.proposals import ConfigurationChangeRefused, LeaderBusy
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.log_base import Transfer
 from raftlog.raft.consensus.membership import ConcurrentChange

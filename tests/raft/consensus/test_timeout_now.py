@@ -2,7 +2,8 @@
 
 import pytest
 
-from raftlog.exceptions import NotLeader, Overloaded
+from raftlog.exceptions import Overloaded
+from raftlog.exceptions.proposals import NotLeader
 from raftlog.raft.consensus.events import TransferAbandoned
 from raftlog.raft.consensus.messages import RequestVote, TimeoutNow
 from raftlog.raft.consensus.state import Role

@@ -5,7 +5,7 @@ They keep the promises of raftlog/raft/log/interface.py, and no others.
 
 from __future__ import annotations
 
-from raftlog.exceptions import DiskFull, LogCompacted, LogTruncated, StorageFailed
+from raftlog.exceptions.storage import DiskFull, LogCompacted, LogTruncated, StorageFailed
 from raftlog.raft.consensus.entries import CONFIGURATION, EntryBatch, Run
 from raftlog.raft.consensus.log_base import NO_BASE, LogBase
 from raftlog.raft.consensus.state import HardState, TermRun

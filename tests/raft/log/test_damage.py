@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from raftlog.exceptions import LogDamaged, StorageError
+from raftlog.exceptions.storage import LogDamaged, StorageError
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log import data_directory
 from raftlog.raft.log.filesystem import SECTOR_BYTES

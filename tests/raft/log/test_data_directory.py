@@ -7,7 +7,7 @@ import os
 
 import pytest
 
-from raftlog.exceptions import DirectoryInUse, DiskFull, IdentityMismatch, LogDamaged, StorageFailed
+from raftlog.exceptions.storage import DirectoryInUse, DiskFull, IdentityMismatch, LogDamaged, StorageFailed
 from raftlog.raft.consensus.state import HardState
 from raftlog.raft.log import open_storage
 from raftlog.raft.log.data_directory import check_identity, encode_metadata, parse_segment_name, segment_name

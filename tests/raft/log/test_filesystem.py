@@ -10,7 +10,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.exceptions import DirectoryInUse
+from raftlog.exceptions.storage import DirectoryInUse
 from raftlog.raft.log.filesystem import RealFileSystem
 
 filesystem = RealFileSystem()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftlog.exceptions import LogDamaged, StorageFailed
+from raftlog.exceptions.storage import LogDamaged, StorageFailed
 from raftlog.raft.consensus.state import HardState
 from raftlog.raft.log.filesystem import SECTOR_BYTES
 from raftlog.raft.log.hard_state import HARD_STATE_SLOTS, open_hard_state

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from raftlog.exceptions import DiskFull, LogCompacted, LogTruncated, StorageFailed
+from raftlog.exceptions.storage import DiskFull, LogCompacted, LogTruncated, StorageFailed
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.state import HardState, TermRun
 from tests.raft.log.helpers import batch, compact, configuration_batch

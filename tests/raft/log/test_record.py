@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftlog.exceptions import InvalidEntry
+from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.raft.consensus.entries import TIME_SET_BACK_PAYLOAD, EntryBatch, Run
 from raftlog.raft.log.record import (
     BadRecord,

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from raftlog.exceptions import LogDamaged
+from raftlog.exceptions.storage import LogDamaged
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import HardState
 from raftlog.raft.log import data_directory

@@ -10,7 +10,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from raftlog.exceptions import InvalidEntry, LogCompacted, LogTruncated, StorageFailed
+from raftlog.exceptions.consensus import InvalidEntry
+from raftlog.exceptions.storage import LogCompacted, LogTruncated, StorageFailed
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import TermRun

@@ -6,7 +6,7 @@ import errno
 
 import pytest
 
-from raftlog.exceptions import DiskFull, StorageFailed
+from raftlog.exceptions.storage import DiskFull, StorageFailed
 from tests.raft.log.helpers import batch, opened, powered_off
 from tests.simulation.crash_disk import CrashDisk
 

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from raftlog.exceptions import NotLeader
+from raftlog.exceptions.proposals import NotLeader
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.entries import EntryId
 from raftlog.raft.consensus.settings import RaftSettings

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.exceptions import DiskFull, LogCompacted, StorageFailed
+from raftlog.exceptions.storage import DiskFull, LogCompacted, StorageFailed
 from raftlog.node.status import node_status
 from raftlog.raft.consensus import roles
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from raftlog.exceptions import TransportError
+from raftlog.exceptions.transport import TransportError
 from raftlog.raft.consensus.log import FetchEntries
 from raftlog.raft.server.deferred import run
 from raftlog.raft.server.monitor import Monitor

@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from raftlog.exceptions import LeaderBusy, NodeUnavailable, Overloaded
+from raftlog.exceptions import Overloaded
+from raftlog.exceptions.proposals import LeaderBusy, NodeUnavailable
 from raftlog.raft.consensus.entries import COMMAND, KEY, PLAIN, TRANSACTION, client_payload
 from raftlog.raft.coordinator.lock_table import LockTable
 from raftlog.raft.coordinator.messages import WriteLockClaim

@@ -5,7 +5,9 @@ import threading
 import msgspec
 import pytest
 
-from raftlog.exceptions import DiskFull, InvalidEntry, NodeCannotApply, NodeUnavailable, StorageFailed
+from raftlog.exceptions.consensus import InvalidEntry
+from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.storage import DiskFull, StorageFailed
 from raftlog.node.status import node_status
 from raftlog.raft.consensus.entries import CLIENT_KINDS
 from raftlog.raft.consensus.state import Role
@@ -239,12 +241,12 @@ def test_a_leader_that_stops_serving_hands_leadership_over_and_refuses():
         leader = cluster.leader()
         server = cluster.servers[leader]
         cluster.propose(leader, cluster.payloads(3))
-        server.stop_serving(REASON, NodeCannotApply)
+        server.stop_serving(REASON)
         assert server.state.raft.role is not Role.LEADER
         assert cluster.read_index(leader, 10) == (0, REASON)
         [outcome] = cluster.propose(leader, cluster.payloads())
         assert outcome.status == NOT_PROPOSED
-        assert msgspec.msgpack.decode(outcome.result) == [NodeCannotApply.__name__, REASON]
+        assert msgspec.msgpack.decode(outcome.result) == ["NotProposed", REASON]
         others = [node_id for node_id in cluster.ids if node_id != leader]
         for other in others:
             assert [outcome.status for outcome in cluster.propose(other, cluster.payloads())] == [APPLIED]

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from raftlog.exceptions import TransportError
+from raftlog.exceptions.transport import TransportError
 from raftlog.raft.consensus.entries import PLAIN, client_payload
 from raftlog.raft.consensus.messages import RequestVote
 from raftlog.raft.server.ports import PeerChannel, PeerMessage

@@ -12,7 +12,8 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection
 from typing import Any
 
-from raftlog.exceptions import NoLeader, TransportError
+from raftlog.exceptions.proposals import NoLeader
+from raftlog.exceptions.transport import TransportError
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVote, RequestVoteResponse
 from raftlog.raft.server.deferred import run

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.exceptions import HandshakeRefused
+from raftlog.exceptions.transport import HandshakeRefused
 from raftlog.raft.transport import certificates
 from raftlog.raft.transport.certificates import Certificates, is_current, make_certificates, member_context, read_expiry
 from raftlog.raft.transport.streams import TlsWire

@@ -12,7 +12,8 @@ from unittest.mock import patch
 
 import pytest
 
-from raftlog.exceptions import NodeUnavailable, Overloaded, PayloadTooLarge
+from raftlog.exceptions import Overloaded, PayloadTooLarge
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.coordinator.messages import ClaimStatus, WriteLockClaim
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from raftlog.exceptions import TransportError
+from raftlog.exceptions.transport import TransportError
 from raftlog.raft.transport.client import NodeClient
 from raftlog.raft.transport.local import remove_stale_socket
 from tests.raft.transport.conftest import SECRET, WAIT, EchoNode

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from raftlog.exceptions import FrameRefused
+from raftlog.exceptions.transport import FrameRefused
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.messages import AppendEntries
 from raftlog.raft.server.ports import PeerMessage

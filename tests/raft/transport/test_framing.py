@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from websockets.frames import Frame, Opcode
 from websockets.server import ServerProtocol
 
-from raftlog.exceptions import FrameRefused, HandshakeRefused
+from raftlog.exceptions.transport import FrameRefused, HandshakeRefused
 from raftlog.raft.transport.close_codes import BAD_FRAME, FRAME_TOO_LARGE, WRONG_SECRET
 from raftlog.raft.transport.frames import MAX_FRAME_BYTES
 from raftlog.raft.transport.framing import LengthPrefix, WebSocketClient

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from raftlog.exceptions import HandshakeRefused
+from raftlog.exceptions.transport import HandshakeRefused
 from raftlog.raft.transport import handshake as module
 from raftlog.raft.transport.close_codes import (
     BAD_FRAME,

@@ -5,7 +5,7 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from raftlog.exceptions import FrameRefused
+from raftlog.exceptions.transport import FrameRefused
 from raftlog.raft.coordinator.messages import WriteLockClaim
 from raftlog.raft.transport.client_messages import Request
 from raftlog.raft.transport.leader_requests import LeaderRequests

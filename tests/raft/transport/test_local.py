@@ -10,7 +10,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.exceptions import TransportError
+from raftlog.exceptions.transport import TransportError
 from raftlog.raft.server.deferred import run
 from raftlog.raft.transport.client_messages import CLIENT_CODEC, Request, RequestAnswer
 from raftlog.raft.transport.close_codes import INTERNAL_ERROR

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from raftlog.exceptions import HandshakeRefused, TransportError
+from raftlog.exceptions.transport import HandshakeRefused, TransportError
 from raftlog.raft.consensus.messages import AppendEntriesResponse, RequestVoteResponse
 from raftlog.raft.transport.close_codes import TIMEOUT, WRONG_CLUSTER, WRONG_NODE, WRONG_SECRET
 from raftlog.raft.transport.handshake import RemoteHello

@@ -11,7 +11,7 @@ from django.db import connections
 from raftlog.client.effects import Effects
 from raftlog.client.propose import EntryProposal
 from raftlog.commands import codec
-from raftlog.exceptions import NotProposed
+from raftlog.exceptions.base import NotInLog
 from raftlog.raft.consensus.entries import COMMAND, KEY, SCHEMA, TRANSACTION
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN
 from tests.simulation.sql import steps
@@ -170,7 +170,7 @@ class SqlClient:
         attempt.began_at = self.simulation.moment()
         try:
             outcome = EntryProposal(body, self.process.timeout).propose()
-        except NotProposed:
+        except NotInLog:
             attempt.ending = Ending.NOT_PROPOSED
         else:
             attempt.ending = ENDINGS.get(outcome.status, Ending.NOT_PROPOSED)

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from raftlog.apply.metadata.sessions import SESSION_TTL
 from raftlog.client.session import NO_ANSWER
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.raft.coordinator.reads import ReadDone

@@ -15,7 +15,7 @@ from django.db import OperationalError
 from demo_site.bank.commands import NotEnoughMoney, transfer
 from demo_site.bank.payments import pay
 from raftlog import outcome
-from raftlog.exceptions import OutcomeUnknown, ProposalError
+from raftlog.exceptions import OutcomeUnknown, RetryableError
 from raftlog.utils import clock
 
 LOOKUP_TIMEOUT = 2.0  # seconds
@@ -50,7 +50,7 @@ def answer(kind: str, reference: str, **write: Any) -> str:
                 outcome(unknown.proposal_id, timeout=LOOKUP_TIMEOUT)
         except NotEnoughMoney:
             return f"refused{note}"
-        except (OperationalError, ProposalError):
+        except (OperationalError, RetryableError, OutcomeUnknown):
             clock.sleep(PAUSE)
         else:
             return f"paid{note}"

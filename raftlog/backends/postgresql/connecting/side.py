@@ -12,7 +12,7 @@ from psycopg.rows import tuple_row
 
 from raftlog.apply.port import port_of
 from raftlog.backends.postgresql.connecting.untraced import connect_untraced
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 
 # The project may have other defaults for its role, its database or its connections.
 _OWN_SETTINGS: Final = (

@@ -39,7 +39,7 @@ from raftlog.backends.postgresql.snapshot import extension_tables, table_locks
 from raftlog.backends.postgresql.snapshot.pg_dump import run_pg_dump
 from raftlog.backends.postgresql.snapshot.scratch import scratch_database
 from raftlog.backends.postgresql.snapshot.sql_dump import load, write_view_rows
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.log.access import create_private
 from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, read_position
 from raftlog.snapshots.space import Need, Size

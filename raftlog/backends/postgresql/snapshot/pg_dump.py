@@ -15,7 +15,7 @@ from psycopg.conninfo import make_conninfo
 from psycopg.pq import Conninfo
 
 from raftlog.backends.postgresql.connecting.side import connection_parameters
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 
 POLL: Final = 0.2  # seconds between calls of `meanwhile`
 

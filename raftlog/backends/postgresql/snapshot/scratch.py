@@ -11,7 +11,7 @@ from django.db import connections
 
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.backends.postgresql.connecting.side import fetch_value, snapshot_session
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 
 
 @contextlib.contextmanager

@@ -17,7 +17,7 @@ from raftlog.backends.postgresql.connecting.side import fetch_value
 from raftlog.backends.postgresql.gate.backup_lock import BEGIN_BACKUP
 from raftlog.backends.postgresql.gate.gate import begin_consistent
 from raftlog.backends.postgresql.snapshot.pg_dump import application_name
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.sql.files import load_sql
 from raftlog.utils import clock
 

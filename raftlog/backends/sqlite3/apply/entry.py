@@ -53,7 +53,7 @@ from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.sql.statement_pragmas import pragmas_set
 from raftlog.backends.sqlite3.tables.counters import LAST_KEY, counter_of, first_free_key, read_counters, set_counter
 from raftlog.backends.sqlite3.tables.references import References, related_tables
-from raftlog.exceptions import MalformedEntry
+from raftlog.exceptions.consensus import MalformedEntry
 from raftlog.utils.redaction import key_without_secrets
 
 KEYS_PER_QUERY: Final = 32  # with which old rows are read

@@ -24,8 +24,9 @@ from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.write_lock import locked
 from raftlog.conf import load_settings
-from raftlog.exceptions import RaftlogError, SnapshotError
+from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.database import NotReplicable
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.vacuum import vacuum_members
 from raftlog.sql.tokens import sqlite_tokens
 from raftlog.utils import clock, staleness

@@ -50,7 +50,7 @@ from raftlog.client.rejections import retry_error
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.write_lock import locked, lost
 from raftlog.conf import load_settings
-from raftlog.exceptions import RaftlogError, WriteLockHeld
+from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.database import (
     DatabaseLocked,
     NotReplicable,
@@ -59,6 +59,7 @@ from raftlog.exceptions.database import (
     TransactionNotProposed,
     WriteLockLost,
 )
+from raftlog.exceptions.proposals import WriteLockHeld
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.status.report import NodeStatus
 from raftlog.sql.statements import StatementKind

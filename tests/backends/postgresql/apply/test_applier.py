@@ -27,7 +27,7 @@ from raftlog.apply.transactions.write_set import (
 from raftlog.backends.postgresql.apply.applier import TransactionEntry
 from raftlog.backends.postgresql.gate import gate
 from raftlog.conf import load_settings
-from raftlog.exceptions import ApplyStopped
+from raftlog.exceptions.apply import ApplyStopped
 from raftlog.raft.consensus.entries import TRANSACTION, EntryBatch, client_payload
 from raftlog.raft.server.ports import ApplyProgress
 from tests.apply.log import SESSION, apply_all

@@ -14,7 +14,7 @@ from raftlog.client.in_command import in_command
 from raftlog.client.node_log import log_for
 from raftlog.client.transaction_log import InlineLog
 from raftlog.conf import load_settings
-from raftlog.exceptions import ApplyStopped
+from raftlog.exceptions.apply import ApplyStopped
 from raftlog.exceptions.database import NotReplicable
 from raftlog.management.raft.check_host import FAILED, OK, postgresql_rows
 from tests import services

@@ -13,8 +13,8 @@ from raftlog.backends.postgresql.apply import confinement
 from raftlog.backends.postgresql.schema import role_survey, roles
 from raftlog.backends.postgresql.schema.concurrent_index import ConcurrentIndex
 from raftlog.backends.postgresql.table_reader import TableReader
-from raftlog.exceptions import NodeUnavailable
 from raftlog.exceptions.database import NotReplicable
+from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.divergence.table_sums import remainders
 from raftlog.sql import large_statements
 from tests.backends import postgresql

@@ -10,8 +10,8 @@ from django.db import connections, transaction
 from raftlog.apply.administration import administration_of
 from raftlog.backends.postgresql.snapshot import database as module
 from raftlog.client.node_log import log_for
-from raftlog.exceptions import SnapshotError
 from raftlog.exceptions.database import TransactionConflict
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.backup import adopt
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.log_base import LogBase

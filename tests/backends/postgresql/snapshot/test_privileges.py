@@ -9,7 +9,7 @@ from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.backends.postgresql.connecting import connection_parameters
 from raftlog.backends.postgresql.schema.roles import problems_of_this_host
 from raftlog.backends.postgresql.snapshot.database import run_upkeep
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.backup.adopt import refuse_unreplicable
 from raftlog.operations.backup.store import BackupError
 from raftlog.snapshots import make as snapshots

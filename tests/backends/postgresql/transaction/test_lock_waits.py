@@ -8,7 +8,7 @@ from django.db import OperationalError, transaction
 from django.db.models import F
 
 from raftlog.commands.failures import decode_failure
-from raftlog.exceptions import CommandBlocked
+from raftlog.exceptions.commands import CommandBlocked
 from raftlog.raft.server.calls import Call
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item

@@ -12,6 +12,7 @@ from raftlog.commands.codec import Keyed
 from raftlog.commands.context import EPOCH
 from raftlog.contrib import locks
 from raftlog.contrib.locks.models import NewestToken
+from raftlog.exceptions import StaleToken
 from raftlog.exceptions.database import UniqueConflict
 from raftlog.models import IdempotencyKey, ScheduledCall
 from tests.apply.warehouse import commands
@@ -123,6 +124,6 @@ def test_expiry_keeps_a_key_that_is_being_recorded_again(renew_key):
 def test_the_first_tokens_of_a_resource_are_compared(leader):
     create_table(NewestToken)
     behind(lambda: locks.guard("a", 1), transaction.atomic(lambda: locks.guard("a", 2)))
-    with pytest.raises(locks.StaleToken):
+    with pytest.raises(StaleToken):
         behind(lambda: locks.guard("b", 2), transaction.atomic(lambda: locks.guard("b", 1)))
     assert list(NewestToken.objects.values_list("token", flat=True)) == [2, 2]

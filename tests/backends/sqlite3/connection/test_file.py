@@ -7,11 +7,12 @@ import sqlite3
 import pytest
 from django.db import OperationalError, connections, transaction
 
-from raftlog import checks, exceptions
+from raftlog import checks
 from raftlog.client import propose
 from raftlog.client.node_log import NodeLog, use_log
-from raftlog.exceptions import NodeUnavailable
+from raftlog.exceptions import apply as apply_errors
 from raftlog.exceptions.database import DatabaseMissing, DatabaseReplaced
+from raftlog.exceptions.proposals import NodeUnavailable
 from tests.apply.conftest import default_database
 from tests.apply.log import batch, configuration
 from tests.apply.machines import new_machine
@@ -163,7 +164,7 @@ def test_a_node_whose_file_was_set_back_continues_from_there(machine, path):
     machine.apply(batch([configuration()], 2))
     machine.close()
     os.replace(older, path)
-    with pytest.raises(exceptions.DatabaseReplaced, match=r"is at entry 1 .* this node had applied entry 2"):
+    with pytest.raises(apply_errors.DatabaseReplaced, match=r"is at entry 1 .* this node had applied entry 2"):
         machine.apply(batch([configuration()], 3))
     machine.reopen()
     machine.apply(batch([configuration()], 2))
@@ -175,7 +176,7 @@ def test_a_database_without_raftlog_s_tables_is_another_one(machine, path):
     machine.close()
     path.unlink()
     sqlite3.connect(path).close()
-    with pytest.raises(exceptions.DatabaseReplaced, match="no longer contains raftlog's tables"):
+    with pytest.raises(apply_errors.DatabaseReplaced, match="no longer contains raftlog's tables"):
         machine.apply(batch([configuration()], 2))
     machine.reopen()
     assert machine.last_applied == 0

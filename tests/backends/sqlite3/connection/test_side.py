@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 
 from raftlog.apply.administration import administration_of
-from raftlog.exceptions import SnapshotError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.divergence.scan import Scanner
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots.unreplicated import count_rows

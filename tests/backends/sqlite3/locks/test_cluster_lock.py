@@ -6,7 +6,7 @@ from unittest.mock import Mock
 import pytest
 
 from raftlog.apply.transactions.write_set import decode_write_set
-from raftlog.exceptions import WriteLockLost
+from raftlog.exceptions.database import WriteLockLost
 from tests.backends.cluster import SQLiteBackendCluster
 
 

@@ -1,0 +1,35 @@
+"""Internal: the errors of connections to a node."""
+
+from __future__ import annotations
+
+from raftlog.exceptions.base import RaftlogError
+
+
+class TransportError(RaftlogError):
+    """Base class of transport errors."""
+
+
+class HandshakeRefused(TransportError):
+    """The peer refused the connection. `code` and `reason` are the WebSocket close code and reason."""
+
+    def __init__(self, code: int, reason: str) -> None:
+        self.code = code
+        self.reason = reason
+        super().__init__(code, reason)
+
+    def _message(self) -> str:
+        return f"{self.reason} (close code {self.code})"
+
+
+class AddressInUse(TransportError):
+    """Another program is listening on this node's address."""
+
+
+class FrameRefused(TransportError):
+    """A frame was too large, failed authentication or could not be decoded.
+
+    `code` is the WebSocket close code to report to the sender."""
+
+    def __init__(self, message: str, code: int = 4400) -> None:
+        self.code = code
+        super().__init__(message)
