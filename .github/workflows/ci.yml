@@ -66,3 +66,8 @@ jobs:
       - if: matrix.command != '.ci/run'
         uses: mamba-org/setup-micromamba@v2
       - run: ${{ matrix.command }}
+      - if: matrix.command == '.ci/long coverage'
+        uses: actions/upload-artifact@v4
+        with:
+          name: coverage
+          path: htmlcov
