@@ -22,13 +22,21 @@ from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.commands.propose import value_of
 from raftlog.commands.registry import decode_result
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown, RaftlogError, SessionExpired
-from raftlog.exceptions.database import ReadNotConfirmed, TransactionOutcomeUnknown
+from raftlog.exceptions.database import (
+    DatabaseLocked,
+    DatabaseMissing,
+    DatabaseReplaced,
+    ReadNotConfirmed,
+    TransactionOutcomeUnknown,
+)
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import NOT_PROPOSED, Outcome
 from raftlog.utils import clock, forks, staleness
 
 POLL_INTERVAL: Final = 0.05  # seconds between database queries
 CATCH_UP_TIMEOUT: Final = 1.0  # seconds for a leader to confirm that this host is not missing a session
+# These are about the lookup. A caller would take such a RetryableError for the proposal's result, and write again.
+_UNREADABLE: Final = (DatabaseLocked, DatabaseMissing, DatabaseReplaced, ReadNotConfirmed)
 
 
 def outcome(
@@ -49,7 +57,7 @@ def outcome(
         The result of the command or the one recorded under the key, or None for a committed transaction.
 
     Raises:
-        OutcomeUnknown: This host has not applied the proposal, at least not yet.
+        OutcomeUnknown: This host has not applied the proposal, at least not yet, or cannot read its database.
         CommandFailed: The command failed. The other errors of `propose()` are raised in the same way.
         TransactionConflict: The transaction was rejected, which `IntegrityError` also means.
         NotProposed: The transaction never reached the log.
@@ -69,7 +77,7 @@ def outcome(
             if clock.monotonic() >= deadline:
                 raise
         except (OperationalError, InterfaceError) as error:
-            if isinstance(error, RaftlogError):
+            if isinstance(error, RaftlogError) and not isinstance(error, _UNREADABLE):
                 raise
             if not (connection := connections[propose.limits().alias]).in_atomic_block:
                 connection.close()

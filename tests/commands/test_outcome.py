@@ -1,6 +1,6 @@
 """`raftlog.outcome()` says how a transaction ended whose answer came after its caller had given up."""
 
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 from asgiref.sync import async_to_sync
@@ -11,7 +11,7 @@ from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_
 from raftlog.apply.transactions.write_set import FORMAT, WriteSet
 from raftlog.client.node_log import TRANSACTION_SUFFIX, NodeLog
 from raftlog.commands import codec
-from raftlog.exceptions.database import UniqueConflict
+from raftlog.exceptions.database import DatabaseLocked, DatabaseMissing, DatabaseReplaced, UniqueConflict
 from raftlog.raft.server.ports import APPLIED, FAILED, NOT_PROPOSED, Outcome
 from tests.client.silent_node import node  # noqa: F401  (a fixture)
 
@@ -85,3 +85,15 @@ def test_a_lookup_does_not_wait_for_a_result_that_is_no_longer_stored(look_up, m
     monkeypatch.setattr("raftlog.commands.outcome._outcome", Mock(side_effect=answers))
     with pytest.raises(raftlog.SessionExpired):
         look_up("id", timeout=60)
+
+
+@pytest.mark.parametrize("kind", [DatabaseLocked, DatabaseMissing, DatabaseReplaced, raftlog.ReadNotConfirmed])
+def test_a_failed_lookup_does_not_say_that_the_proposal_changed_nothing(node, log, kind, monkeypatch):  # noqa: F811
+    proposal_id = give_up(log)
+    applied = Outcome(b"", APPLIED, 9, encode_apply_result(ApplyResult(ApplyStatus.APPLIED)))
+    monkeypatch.setattr("raftlog.commands.outcome._stored", Mock(side_effect=[kind("first"), kind("second"), applied]))
+    monkeypatch.setattr("raftlog.commands.outcome.connections", MagicMock())
+    with pytest.raises(raftlog.OutcomeUnknown, match="cannot be read: first") as caught:
+        raftlog.outcome(proposal_id)
+    assert caught.value.proposal_id == proposal_id
+    assert raftlog.outcome(proposal_id, timeout=60) is None
