@@ -29,14 +29,16 @@ class RaftlogError(Exception):
 class RetryableError(RaftlogError):
     """The operation changed nothing, and it is safe to repeat. A later attempt may succeed.
 
-    In `atomic()`, repeat the whole block. Transactions and commands that had already committed stay committed."""
+    In `atomic()`, repeat the whole block, unless the exception came from an `on_commit()` hook, which runs after the
+    commit. Transactions and commands that had already committed stay committed."""
 
 
 class OutcomeUnknown(RaftlogError):
     """The operation may have been committed, or may still commit later. Usually, it has timed out.
 
     Pass this exception's `proposal_id` attribute to `raftlog.outcome()` to find out. It is safe to retry a command with
-    the same ID. For a change to a file, `proposal_id` is ""."""
+    the same ID. `proposal_id` is "" if the outcome cannot be looked up, as for a change to a file, or for a transaction
+    on PostgreSQL that this host could not apply."""
 
     def __init__(self, message: str, proposal_id: str) -> None:
         self.proposal_id = proposal_id
@@ -150,7 +152,9 @@ class LockNotAcquired(RetryableError):
 
 
 class LockLost(PermanentError):
-    """The lock may have expired, and another process may hold it. Stop the work that it protects."""
+    """The lock may have expired, and another process may hold it. Stop the work that it protects.
+
+    What that work has already committed stays committed."""
 
 
 class StaleToken(PermanentError):
