@@ -3,12 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from typing import Final
 
 from django.db import utils
 from django.db.utils import IntegrityError
 
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
-from raftlog.exceptions.database import TransactionConflict, TransactionTooLarge, UniqueConflict
+from raftlog.exceptions.database import (
+    TransactionConflict,
+    TransactionOutcomeUnknown,
+    TransactionTooLarge,
+    UniqueConflict,
+)
+
+# PostgreSQL: the only results with which all hosts reject a transaction, so that it has certainly not committed.
+REJECTED_EVERYWHERE: Final = (
+    ApplyStatus.OLD_EPOCH,
+    ApplyStatus.ABORTED,
+    ApplyStatus.STALE_GROUP,
+    ApplyStatus.FRAGMENTS_EXPIRED,
+)
 
 
 def too_large(size: int, max_bytes: int, tables: Iterable[str]) -> TransactionTooLarge:
@@ -22,6 +36,15 @@ def too_large(size: int, max_bytes: int, tables: Iterable[str]) -> TransactionTo
 
 def retry_error(reason: str) -> TransactionConflict:
     return TransactionConflict(f"{reason}; nothing was changed. Retry the transaction")
+
+
+def rejected_only_here(apply_result: ApplyResult, proposal_id: str = "") -> TransactionOutcomeUnknown:
+    """PostgreSQL: return the exception for a rejection that is not in REJECTED_EVERYWHERE."""
+    return TransactionOutcomeUnknown(
+        f"the primary has probably committed the transaction, but this host could not apply it: {apply_result.reason}. "
+        "Don't repeat it; run `manage.py raft status`",
+        proposal_id,
+    )
 
 
 def conflict(apply_result: ApplyResult) -> Exception:

@@ -12,12 +12,12 @@ from asgiref.sync import sync_to_async
 from django.db import InterfaceError, OperationalError, connections
 
 from raftlog.apply.metadata.sessions import read_sessions
-from raftlog.apply.transactions.results import ApplyStatus
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.client import propose
 from raftlog.client.node_log import TRANSACTION_SUFFIX, apply_result_of
 from raftlog.client.read_rounds import current_rounds
 from raftlog.client.reads import refuse_inside_transaction, see
-from raftlog.client.rejections import conflict
+from raftlog.client.rejections import REJECTED_EVERYWHERE, conflict, rejected_only_here
 from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.commands.propose import value_of
 from raftlog.commands.registry import decode_result
@@ -117,9 +117,16 @@ def _outcome(proposal_id: str) -> Any:
     if is_transaction:
         apply_result = apply_result_of(found)
         if apply_result.kind is not ApplyStatus.APPLIED:
-            raise conflict(apply_result)
+            raise _rejection(apply_result, proposal_id)
         return None
     return value_of(found)
+
+
+def _rejection(apply_result: ApplyResult, proposal_id: str) -> Exception:
+    has_primary = connections[propose.limits().alias].vendor == "postgresql"
+    if has_primary and apply_result.kind not in REJECTED_EVERYWHERE:
+        return rejected_only_here(apply_result, proposal_id)
+    return conflict(apply_result)
 
 
 def _stored(proposal_id: str, session_id: bytes, sequence: int, *, has_caught_up: bool = False) -> Outcome | None:

@@ -53,6 +53,18 @@ def test_outcome_raises_the_error_of_a_transaction_that_changed_nothing(node, lo
         raftlog.outcome(proposal_id)
 
 
+@pytest.mark.parametrize(
+    ("kind", "error"),
+    [(ApplyStatus.CONFLICT, raftlog.OutcomeUnknown), (ApplyStatus.OLD_EPOCH, raftlog.TransactionConflict)],
+)
+def test_with_a_primary_only_a_rejection_on_all_hosts_is_final(node, log, kind, error, monkeypatch):  # noqa: F811
+    proposal_id = give_up(log)
+    node.answer(0, FAILED, encode_apply_result(ApplyResult(kind, "the reason")))
+    monkeypatch.setattr("raftlog.commands.outcome.connections", {"default": Mock(vendor="postgresql")})
+    with pytest.raises(error, match="the reason"):
+        raftlog.outcome(proposal_id)
+
+
 def test_a_late_refusal_is_the_end_of_a_transaction(node, log):  # noqa: F811
     proposal_id = give_up(log)
     node.answer(0, NOT_PROPOSED, b"")

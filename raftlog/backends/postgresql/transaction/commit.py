@@ -45,7 +45,7 @@ from raftlog.backends.postgresql.transaction.current import CurrentTransaction
 from raftlog.backends.postgresql.transaction.write_set import FINAL_STATE, FinalState, build_write_set
 from raftlog.client import effects
 from raftlog.client.propose import limits
-from raftlog.client.rejections import retry_error
+from raftlog.client.rejections import REJECTED_EVERYWHERE, rejected_only_here, retry_error
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.exceptions.database import (
     NotReplicable,
@@ -64,15 +64,6 @@ _RUN_DEFERRED: Final = ("SET LOCAL statement_timeout = 0", "SET CONSTRAINTS ALL 
 _FINAL_STATEMENTS: Final = (*_RUN_DEFERRED, FINAL_STATE)
 _HELD_CURSORS: Final = "SELECT statement FROM pg_cursors WHERE is_holdable AND creation_time >= now()"
 
-# The only results with which all hosts reject the entry of a transaction, so that it has certainly not
-# committed.
-_REJECTED_EVERYWHERE: Final = (
-    ApplyStatus.OLD_EPOCH,
-    ApplyStatus.ABORTED,
-    ApplyStatus.STALE_GROUP,
-    ApplyStatus.FRAGMENTS_EXPIRED,
-)
-
 _HELD_CURSOR_WRITES: Final = (
     "the transaction was rolled back, because the query of a cursor WITH HOLD may write or use a sequence. Call "
     ".iterator() inside atomic(), declare the cursor without HOLD, or close it before the commit"
@@ -84,10 +75,6 @@ _CANNOT_PREPARE: Final = (
 _LOCKED_TWICE: Final = (
     "the transaction was rolled back, because it holds an advisory lock that its database session holds too, and "
     "PostgreSQL cannot prepare that. Take the lock at one of these levels only"
-)
-_REJECTED_HERE: Final = (
-    "the primary has probably committed the transaction, but this host could not apply it: {}. Don't repeat it; run "
-    "`manage.py raft status`"
 )
 _NOTIFIED: Final = (
     "the transaction was rolled back, because it has a NOTIFY or LISTEN in code that raftlog cannot rewrite, which "
@@ -371,8 +358,8 @@ class Commit:
     def _error_for(self, apply_result: ApplyResult) -> Exception:
         if apply_result.kind is ApplyStatus.OLD_EPOCH:
             return PrimaryLost(f"{apply_result.reason}; nothing was changed. Retry the transaction")
-        if self.is_proposed and apply_result.kind not in _REJECTED_EVERYWHERE:
-            unknown = TransactionOutcomeUnknown(_REJECTED_HERE.format(apply_result.reason), "")
+        if self.is_proposed and apply_result.kind not in REJECTED_EVERYWHERE:
+            unknown = rejected_only_here(apply_result)
             effects.note_failure(unknown)
             return unknown
         return self._sender.conflict_error(apply_result)
