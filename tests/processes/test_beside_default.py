@@ -14,7 +14,7 @@ from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long("scenarios")
 
-LOCKS, LEADER, CHANGES = (f"docs/howto/{name}.md" for name in ("locks", "leader", "changes"))
+LOCKS, SINGLETON, CHANGES = (f"docs/howto/{name}.md" for name in ("locks", "singleton", "changes"))
 RECIPES, OPERATIONS = "docs/howto/contrib.md", "docs/operations.md"
 MODELS = """
 class Item(ReplicatedModel):
@@ -115,7 +115,7 @@ def test_a_batch_commits_together_with_its_fencing_token(cluster):
 
 
 def test_a_cron_job_runs_on_one_host(cluster):
-    script = recipe(LEADER, "crontab").partition(" && ")[2].replace("\\%", "%")
+    script = recipe(SINGLETON, "crontab").partition(" && ")[2].replace("\\%", "%")
     codes = run_on_all_hosts(cluster, script)
     assert 0 in codes
     assert set(codes) <= {0, 75}, logs(cluster)  # 75: another host has the lock

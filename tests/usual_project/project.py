@@ -35,8 +35,9 @@ def install(directory: Path) -> Path:
         subprocess.run([sys.executable, "-m", "uv", "--quiet", *arguments], cwd=directory, check=True)
 
     shutil.copytree(ROOT / "raftlog", directory / "source/raftlog")  # a build leaves files beside its source
-    for name in ("pyproject.toml", "README.md", "LICENSE"):
-        shutil.copy(ROOT / name, directory / "source")
+    (directory / "source/docs").mkdir()
+    for name in ("pyproject.toml", "docs/pypi.md", "LICENSE"):
+        shutil.copy(ROOT / name, directory / "source" / name)
     uv("build", "--wheel", "--out-dir", ".", "source")
     uv("venv", "--python", sys.executable, "environment")
     python = directory / "environment/bin/python"
