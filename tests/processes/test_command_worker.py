@@ -12,7 +12,7 @@ from tests.hosts import TIMEOUT, HostCluster
 from tests.processes.shelf.holder import Application
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 SETTINGS = "tests.processes.errands.settings"
 KEYS = {"sqlite": "integer", "postgresql": "serial"}

@@ -18,7 +18,7 @@ from tests.services import missing
 from tests.torture.disk_faults import ENVIRONMENT_VARIABLE
 from tests.torture.writer import Writer
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 TIMEOUT = 60
 TMPFS_BYTES = 2 << 20

@@ -15,7 +15,7 @@ from raftlog.utils import clock
 from tests.hosts import HostCluster
 from tests.processes.orm_site import contents
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 SECONDS = 5.0  # in which it must be found and named, on a machine that has time
 BOUND = 60.0  # seconds for everything else

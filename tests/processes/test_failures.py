@@ -10,7 +10,7 @@ from tests.processes.failures.provoked import PROVOKED
 from tests.processes.failures.table import read_table
 from tests.torture.disk_faults import ENVIRONMENT_VARIABLE
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 FAILURES = read_table()
 

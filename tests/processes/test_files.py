@@ -11,7 +11,7 @@ from tests.processes.media import SETTINGS, Shell, media, running, same_media
 from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 LONG_TIMEOUT = {"PROPOSAL_TIMEOUT": 60}
 SHORT_LOG = {"SEGMENT_BYTES": 1 << 20, "COMPACT_LOG_BYTES": 8 << 20, "KEEP_LOG_BYTES": 7 << 20, "KEEP_LOG_ENTRIES": 1}

@@ -12,7 +12,7 @@ from tests.processes.shelf.holder import Application
 from tests.waiting import wait_until
 
 __all__ = ["running", "site"]
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 MANY_ROWS = "WITH RECURSIVE up (n) AS (SELECT 2 UNION ALL SELECT n + 1 FROM up WHERE n < 3000) SELECT n, '' FROM up"
 HELD_FOR = 0.1  # seconds in which a read that does not wait would have answered

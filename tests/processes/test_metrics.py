@@ -13,7 +13,7 @@ from raftlog.raft.transport.handshake import PEER_PATH
 from tests.hosts import HostCluster
 from tests.processes.http_requests import get
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 ROOT = Path(__file__).parents[2]
 TOKEN = "a token that only the scraper knows"

@@ -17,7 +17,7 @@ from tests.hosts import HostCluster
 from tests.processes.orm_site import contents, finish, start_load
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 WRITERS = 3  # of each app process
 

@@ -9,7 +9,7 @@ import pytest
 from raftlog.exceptions import RaftlogError
 from tests.hosts import HostCluster
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 WRITE = """
 from django.contrib.auth.models import Group, User

@@ -12,7 +12,7 @@ from tests import fork_server
 from tests.hosts import TIMEOUT
 from tests.processes.postgresql_hosts import PostgresqlCluster
 
-pytestmark = [pytest.mark.processes, pytest.mark.postgresql]
+pytestmark = [pytest.mark.processes, pytest.mark.postgresql, pytest.mark.long("clusters")]
 
 ADMIN_ONLY = "host all postgres 127.0.0.1/32 trust\n"
 

@@ -18,7 +18,7 @@ from tests.processes.postgresql_application import COUNT, INSERT, WAYS, Applicat
 from tests.processes.postgresql_hosts import DATABASE, PostgresqlCluster
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.processes, pytest.mark.timeout(600), pytest.mark.postgresql]
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(600), pytest.mark.postgresql, pytest.mark.long("clusters")]
 
 LONG = pytest.mark.long("scenarios")
 AWAITING_GATE = "SELECT pid FROM pg_locks WHERE NOT granted AND relation::regclass::text LIKE 'raftlog.gate%'"

@@ -11,7 +11,7 @@ from tests.hosts import TIMEOUT
 from tests.processes.postgresql_hosts import PostgresqlCluster, run_sql
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.processes, pytest.mark.postgresql]
+pytestmark = [pytest.mark.processes, pytest.mark.postgresql, pytest.mark.long("clusters")]
 
 SNAPSHOT = "replaced the database"
 

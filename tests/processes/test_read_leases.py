@@ -10,7 +10,7 @@ from tests.processes.media import Shell
 from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 APPLICATION = """
 from django.contrib.auth.models import Group

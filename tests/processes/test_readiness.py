@@ -14,7 +14,7 @@ from tests.processes.http_requests import get
 from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 DRAIN = ("raft", "drain", "--grace=0")
 BIG_ROWS = """

@@ -13,7 +13,7 @@ from tests.processes.rejecting_site import BOUND, running, site
 
 __all__ = ["running", "site"]  # fixtures
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 KINDS = ["transaction", "command", "schema", "session"]
 REJECTION = {"sqlite": "user-defined function raised exception", "postgresql": "the gate is shut"}

@@ -11,7 +11,7 @@ from tests.hosts import HostCluster
 from tests.processes.recipes import follow
 from tests.torture.writer import Writer, rows
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 TIMEOUT = 60  # seconds, on a machine that is busy
 

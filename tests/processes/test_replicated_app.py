@@ -5,7 +5,7 @@ import pytest
 from tests.marks import POSTGRESQL
 from tests.processes.tutorial import tutorial_followed
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 CLIENT = """
 from django.contrib.admin.models import LogEntry

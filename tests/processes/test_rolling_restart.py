@@ -11,7 +11,7 @@ from tests.marks import VENDORS
 from tests.processes.postgresql_databases import cluster_of, node_databases
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 # Each process notes its last acknowledged save in a file, which the others must then find in their own database.
 WORKER = """

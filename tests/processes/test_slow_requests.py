@@ -18,7 +18,7 @@ from tests.processes.shelf.holder import Application
 from tests.torture.disk_faults import ENVIRONMENT_VARIABLE
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 PAGE = recipes.PAGE.parent / "howto" / "slow-requests.md"
 # A cause in the page's table -> the words by which the reader recognizes it.

@@ -11,7 +11,7 @@ import pytest
 from raftlog.utils import clock
 from tests.hosts import HostCluster
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 TIMEOUT = 2.0  # RAFTLOG["PROPOSAL_TIMEOUT"], seconds
 BOUND = 30.0  # seconds, on a machine that is busy

@@ -15,7 +15,7 @@ from tests.processes.orm_site import contents, finish, start_load
 from tests.processes.shelf.holder import Application
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 THREADS = 8  # of each of the three app processes
 

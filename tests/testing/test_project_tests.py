@@ -11,7 +11,7 @@ import pytest
 from tests import services
 from tests.testing.project_runs import run, run_pytest
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 CLUSTER = {"NODE_ID": "a", "MEMBERS": {name: f"ws://127.0.0.1:{port}" for port, name in enumerate("abc", 1)}}
 FILES = {

@@ -6,7 +6,7 @@ import pytest
 
 from tests.testing.project_runs import ROOT, run, run_pytest
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 PAGE = ROOT / "docs" / "howto" / "testing.md"
 FILES = re.compile(r"<!-- file: (\S+) -->\n```python\n(.*?)```", re.DOTALL)
