@@ -2,15 +2,19 @@
 
 import enum
 import json
+import os
+import subprocess
 
 import msgspec
 import pytest
 
 from raftlog.raft.consensus.entries import KINDS
-from tests.formats import RELEASES, RENEW, UNRELEASED, advice, samples
+from tests.formats import CURRENT, RELEASES, RENEW, advice, samples
+from tests.formats.overwriting import refuse_to_overwrite
 
 
 def stored_in(release):
+    assert release.exists(), f"version {release.name} has no fixtures yet: run `python -m tests.formats`"
     return json.loads((release / "formats.json").read_text())
 
 
@@ -20,7 +24,7 @@ def test_every_kind_of_entry_has_a_sample():
 
 
 def test_every_type_has_a_fixture_that_is_what_this_code_writes():
-    stored = stored_in(UNRELEASED)
+    stored = stored_in(CURRENT)
     differing = [
         name
         for section, now in samples.fixtures().items()
@@ -28,7 +32,7 @@ def test_every_type_has_a_fixture_that_is_what_this_code_writes():
         if now.get(name) != stored[section].get(name)
     ]
     assert not differing, (
-        f"these have no fixture, or have changed: {sorted(differing)}. {advice(UNRELEASED)}. List a struct that is "
+        f"these have no fixture, or have changed: {sorted(differing)}. {advice(CURRENT)}. List a struct that is "
         "never sent or stored in IN_MEMORY in tests/formats/samples.py instead"
     )
 
@@ -45,6 +49,27 @@ def test_stored_bytes_are_read_as_they_were_written(release):
         found[name] = "" if samples.contains(read, each["value"]) else f"{each['value']} is read as {read}"
     found["constants"] = "" if samples.contains(samples.constants(), stored["constants"]) else "they have changed"
     assert not {name: text for name, text in found.items() if text}, advice(release)
+
+
+@pytest.mark.system
+def test_fixtures_are_overwritten_only_on_request_and_never_after_their_release(tmp_path):
+    def git(*arguments):
+        identity = ("-c", "user.name=Test", "-c", "user.email=test@example.com")
+        environment = {"PATH": os.environ["PATH"]}  # without the user's configuration
+        subprocess.run(["git", *identity, *arguments], cwd=tmp_path, env=environment, check=True, capture_output=True)
+
+    git("init")
+    git("commit", "--allow-empty", "--message=First")
+    git("tag", "v1.0.0")
+    directory = tmp_path / "1.1.0"
+    refuse_to_overwrite(directory, replace=False)
+    directory.mkdir()
+    with pytest.raises(SystemExit, match="pass --replace"):
+        refuse_to_overwrite(directory, replace=False)
+    refuse_to_overwrite(directory, replace=True)
+    git("tag", "v1.1.0")
+    with pytest.raises(SystemExit, match="has been released"):
+        refuse_to_overwrite(directory, replace=True)
 
 
 def struct(*fields, **options):

@@ -1,19 +1,31 @@
 """Stored bytes of everything that raftlog sends or keeps, which all later code must read (rule: stored formats).
 
-`stored/unreleased` is what this code writes, and `python -m tests.formats` renews it. Each other directory in `stored`
-is a release's copy, and never changes.
+`stored` has a directory for each version. `python -m tests.formats` writes that of `raftlog.__version__`, which never
+changes once the version is released.
 """
 
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import raftlog
+
+ROOT = Path(__file__).parents[2]
 STORED = Path(__file__).parent / "stored"
-UNRELEASED = STORED / "unreleased"
-RELEASES = sorted({UNRELEASED, *STORED.glob("*/")})
-RENEW = "python -m tests.formats"
+CURRENT = STORED / raftlog.__version__
+RELEASES = sorted({CURRENT, *STORED.glob("*/")})
+RENEW = "python -m tests.formats --replace"
+
+# A host's clock starts at one of these times. Otherwise today's date would decide which stored calls are due, and
+# whether keys and log entries have expired.
+WRITTEN_AT = datetime(2026, 3, 1, 12, tzinfo=UTC)
+READ_AT = WRITTEN_AT + timedelta(hours=2)
 
 
 def advice(release: Path) -> str:
     """What to do about a fixture that this code does not read as it was written."""
-    if release == UNRELEASED:
-        return f"If the change is intended, renew the fixtures with `{RENEW}` (see CONTRIBUTING.md)"
+    if release == CURRENT:
+        return (
+            f"If the change is intended, renew the fixtures with `{RENEW}`. If {release.name} has been released, raise "
+            "raftlog.__version__ first (see CONTRIBUTING.md)"
+        )
     return f"Release {release.name} wrote this. Only append fields, or add a feature version (see CONTRIBUTING.md)"

@@ -1,20 +1,26 @@
-"""Renew tests/formats/stored/unreleased with what this code writes. The directories of releases are left alone."""
+"""Write tests/formats/stored/VERSION for the present version of raftlog. This needs PostgreSQL."""
 
+import argparse
 import json
 import os
 import sys
 
 import django
 
-from tests.formats import UNRELEASED
+from tests.formats import CURRENT
+from tests.formats.overwriting import refuse_to_overwrite
+
+parser = argparse.ArgumentParser(prog="python -m tests.formats", description=__doc__)
+parser.add_argument("--replace", action="store_true", help="overwrite the fixtures of a version that is not released")
+refuse_to_overwrite(CURRENT, replace=parser.parse_args().replace)
 
 os.environ["DJANGO_SETTINGS_MODULE"] = "tests.settings"
 django.setup()
 
 from tests.formats import host, samples  # noqa: E402
 
-UNRELEASED.mkdir(parents=True, exist_ok=True)
-(UNRELEASED / "formats.json").write_text(json.dumps(samples.fixtures(), indent=1) + "\n")
+CURRENT.mkdir(exist_ok=True)
+(CURRENT / "formats.json").write_text(json.dumps(samples.fixtures(), indent=1) + "\n")
 for vendor in host.VENDORS:
-    host.store(vendor, UNRELEASED / f"{vendor}.zip")
-sys.stdout.write(f"Renewed {UNRELEASED}\n")
+    host.store(vendor, CURRENT / f"{vendor}.zip")
+sys.stdout.write(f"Wrote {CURRENT}\n")

@@ -3,12 +3,15 @@
 import contextlib
 import json
 import sqlite3
+import sys
 import tempfile
+import time
 import uuid
 import zipfile
 from pathlib import Path
 
 from tests import services
+from tests.formats import ROOT, WRITTEN_AT
 from tests.hosts import HostCluster
 
 VENDORS = ("sqlite", "postgresql")
@@ -19,7 +22,10 @@ OPTIONS = {
     "SEGMENT_BYTES": 64 << 10,  # so that some segments are sealed
     "BACKUP_STORAGE": "backups",
     "ARCHIVE_INTERVAL": 0.1,
+    "COMMAND_MIDDLEWARE": ["tests.formats.commands.Tenants"],
 }
+# Without the rows of commands.py, because scheduled calls add theirs as soon as the node starts.
+ROWS = "SELECT session_key, length(session_data) FROM django_session WHERE session_key NOT LIKE 'call %'"
 WRITE = """
 from django.contrib.sessions.models import Session
 from django.core.files.base import ContentFile
@@ -47,21 +53,27 @@ class Host:
     def write(self, keys):
         self.node.shell(WRITE.format(keys=keys))
 
+    def leave_pending_work(self, part):
+        self.node.shell(f"from tests.formats import pending_work; pending_work.leave({part!r})")
+
+    def finish_pending_work(self):
+        self.node.shell("from tests.formats import pending_work; pending_work.finish()")
+
     def contents(self, index):
         """The rows, the files, and the running hash, which covers the result and the changed rows of every entry.
 
         The hash is that after entry `index`, because a node that starts may add entries, such as a new primary's.
         """
         with contextlib.closing(self._connect()) as raw:
-            rows = raw.execute("SELECT session_key, length(session_data) FROM django_session").fetchall()
+            rows = raw.execute(ROWS).fetchall()
         running_hash = self.node.client().request("fingerprint", {"index": index}, timeout=BOUND)["at"]
         files = {path.name: path.read_text() for path in self.node.directory.glob("media/uploads/*")}
         return {"rows": dict(rows), "files": files, "index": index, "running hash": running_hash.hex()}
 
 
 @contextlib.contextmanager
-def host(vendor, directory):
-    """Yield a Host that is not running, and has no files and an empty database."""
+def host(vendor, directory, now):
+    """Yield a Host that is not running, and has no files and an empty database. Its clock starts at `now`."""
     with contextlib.ExitStack() as stack:
         database, connect = "", lambda: sqlite3.connect(f"file:{directory}/a/db.sqlite3?mode=ro", uri=True)
         if vendor == "postgresql":
@@ -76,7 +88,11 @@ def host(vendor, directory):
             admin.execute(f"CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8'")
             stack.callback(admin.execute, f"DROP DATABASE {name} WITH (FORCE)")
             database = json.dumps(server | {"ENGINE": "raftlog.backends.postgresql", "NAME": name, "OPTIONS": {}})
-        environment = {"TEST_POSTGRESQL": database, "TEST_BACKUPS": str(directory / "backups")}
+        environment = {
+            "TEST_POSTGRESQL": database,
+            "TEST_BACKUPS": str(directory / "backups"),
+            "TEST_CLOCK_SHIFT": str(round(now.timestamp() - time.time())),
+        }
         cluster = HostCluster(
             1, directory, settings_module="tests.formats.settings", options=OPTIONS, environment=environment
         )
@@ -85,20 +101,26 @@ def host(vendor, directory):
 
 def store(vendor, target):
     """Run a new cluster, and write its files and what its database contained to the archive `target`."""
-    with tempfile.TemporaryDirectory() as name, host(vendor, directory := Path(name)) as made:
+    with tempfile.TemporaryDirectory() as name, host(vendor, directory := Path(name), WRITTEN_AT) as made:
         made.start()
         made.cluster.migrate()
         made.write("abc")
+        made.leave_pending_work("backup")
         made.node.manage("raft", "backup", "--storage", "backups")
         made.write("def")
+        made.leave_pending_work("archive")
         last = made.cluster.wait_all_applied(BOUND)
         made.cluster.wait_for(lambda found: found["a"]["backup"]["archived_index"] >= last, BOUND, "all is archived")
         contents = made.contents(last)
         made.node.stop(BOUND)
         made.node.log_file.unlink()
+        files = sorted(filter(Path.is_file, directory.rglob("*")))
+        for path in files:
+            for local in (ROOT, directory, sys.prefix):
+                assert f"{local}/".encode() not in path.read_bytes(), f"{path.name} names {local}: see machine.py"
         with zipfile.ZipFile(target, "w", zipfile.ZIP_DEFLATED) as archive:
             archive.writestr("contents.json", json.dumps(contents))
-            for path in sorted(filter(Path.is_file, directory.rglob("*"))):
+            for path in files:
                 archive.write(path, path.relative_to(directory))
 
 

@@ -4,7 +4,12 @@ import json
 import os
 
 from raftlog.testing.node_settings import *  # noqa: F403
+from tests.formats import machine
 
+machine.shift_clock(int(os.environ["TEST_CLOCK_SHIFT"]))
+machine.anonymize()
+
+INSTALLED_APPS = ["raftlog", "raftlog.contrib.locks", "django.contrib.sessions", "tests.formats"]
 if os.environ["TEST_POSTGRESQL"]:
     DATABASES = {"default": json.loads(os.environ["TEST_POSTGRESQL"])}
 STORAGES = {

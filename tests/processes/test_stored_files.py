@@ -3,7 +3,7 @@
 import pytest
 
 from raftlog.exceptions import RaftlogError
-from tests.formats import RELEASES, advice
+from tests.formats import READ_AT, RELEASES, advice
 from tests.formats.host import BOUND, host, unpack
 
 pytestmark = pytest.mark.processes
@@ -20,9 +20,9 @@ CASES = {
 
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
-def test_the_rows_and_the_running_hash_are_the_same_and_writes_continue(release, case, tmp_path):
+def test_the_data_is_the_same_and_waiting_calls_run_and_writes_continue(release, case, tmp_path):
     vendor, files = CASES[case]
-    with host(vendor, tmp_path) as made:
+    with host(vendor, tmp_path, READ_AT) as made:
         expected = unpack(release / f"{vendor}.zip", tmp_path, files)
         assert expected["rows"]
         made.node.directory.mkdir(exist_ok=True)
@@ -33,6 +33,8 @@ def test_the_rows_and_the_running_hash_are_the_same_and_writes_continue(release,
         except RaftlogError as error:
             pytest.fail(f"{error}\n{advice(release)}")
         assert made.contents(expected["index"]) == expected, advice(release)
+        made.cluster.migrate()  # as after any upgrade
+        made.finish_pending_work()
         made.write("xyz")
         found = made.contents(expected["index"])
         assert found["files"] == expected["files"] | {"x": "x", "z": "z"}
