@@ -5,6 +5,8 @@ import pytest
 POSTGRESQL = pytest.param("postgresql", marks=pytest.mark.postgresql)
 VENDORS = ("sqlite", POSTGRESQL)  # as in connection.vendor
 ENGINES = ("sqlite3", POSTGRESQL)  # as in the name of a backend's module
+# For a fixture that takes seconds on PostgreSQL, and that many tests use.
+LONG_POSTGRESQL = pytest.param("postgresql", marks=[pytest.mark.postgresql, pytest.mark.long("integration")])
 
 
 def exhaustive(*variants):

@@ -140,6 +140,7 @@ def test_relations_between_the_two_databases_are_reported(monkeypatch):
 
 
 @pytest.mark.processes
+@pytest.mark.long("clusters")
 def test_a_project_with_both_kinds_migrates_both_aliases(tmp_path):
     (tmp_path / "shop").mkdir()
     (tmp_path / "settings.py").write_text(SETTINGS)

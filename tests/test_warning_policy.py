@@ -51,6 +51,7 @@ OF_DEPENDENCIES = {"dependency_warns", "dependency_deprecates", "dependency_leak
 
 
 @pytest.mark.processes
+@pytest.mark.long("clusters")
 @pytest.mark.parametrize(("ci", "failing"), [("", OWN), ("true", OWN | OF_DEPENDENCIES)])
 def test_only_the_gate_fails_on_the_warnings_of_dependencies(tmp_path, ci, failing):
     (tmp_path / "test_probes.py").write_text(PROBES)

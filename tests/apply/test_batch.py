@@ -12,6 +12,7 @@ from raftlog.raft.server.ports import APPLIED
 from tests.apply.log import apply_all, changing, dump, empty, opened
 from tests.apply.machines import new_machine
 from tests.apply.warehouse.models import Item, Order, Shelf
+from tests.marks import exhaustive
 from tests.seeds import seeds
 
 SEEDS = int(os.environ.get("RAFTLOG_BATCH_SEEDS", "30"))
@@ -103,7 +104,7 @@ def run(payloads, sizes=(), mode=None):
 
 
 @pytest.mark.seeds
-@pytest.mark.parametrize("seeds", [seeds(5, first) for first in range(0, SEEDS, 5)], ids=str)
+@pytest.mark.parametrize("seeds", [seeds(5), *exhaustive(*(seeds(5, first) for first in range(5, SEEDS, 5)))], ids=str)
 def test_all_ways_to_cut_a_log_give_the_same_outcomes_and_databases(sqlite, seeds):
     """The oracle runs each entry in a transaction of its own, whose COMMIT decides the result."""
     for seed in seeds:

@@ -19,7 +19,7 @@ from tests.backends import postgresql
 from tests.backends.conftest import Database
 from tests.backends.postgresql import roll_back_prepared
 from tests.backends.sizes import low_thresholds
-from tests.marks import VENDORS
+from tests.marks import LONG_POSTGRESQL
 
 ROWS = 12
 
@@ -55,7 +55,7 @@ class Thing(models.Model):
         return self.text
 
 
-@pytest.fixture(scope="module", params=VENDORS)
+@pytest.fixture(scope="module", params=["sqlite", LONG_POSTGRESQL])
 def hosts(request, django_db_blocker, tmp_path_factory):
     with django_db_blocker.unblock():
         is_sqlite = request.param == "sqlite"
@@ -471,7 +471,7 @@ def test_a_migration_checks_the_foreign_keys_that_it_may_have_broken(cluster):
 # A project's test database, which has no node
 
 
-@pytest.mark.parametrize("vendor", VENDORS)
+@pytest.mark.parametrize("vendor", ["sqlite", LONG_POSTGRESQL])
 def test_a_test_database_takes_the_same_paths(vendor, tmp_path, django_db_blocker):
     with django_db_blocker.unblock(), low_thresholds():
         database = Database(tmp_path / "db") if vendor == "sqlite" else postgresql.Database()

@@ -7,6 +7,7 @@ from django.db import DatabaseError, models, transaction
 
 from raftlog.apply.transactions.results import ApplyStatus
 from tests.backends.things import Thing, cluster, things
+from tests.marks import exhaustive
 from tests.seeds import seeds
 
 __all__ = ["cluster"]  # the fixture
@@ -71,7 +72,7 @@ def test_increments_from_all_hosts_add_up(cluster):
 
 
 @pytest.mark.seeds
-@pytest.mark.parametrize("seed", seeds(6))
+@pytest.mark.parametrize("seed", [*seeds(2), *exhaustive(*seeds(4, first=2))])
 def test_random_transactions_leave_equal_rows_on_all_hosts(cluster, seed):
     """A serial run gives the same rows: a third database applies each entry in the order of the log."""
     rng = random.Random(seed)

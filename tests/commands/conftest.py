@@ -14,7 +14,7 @@ from tests.backends import postgresql
 from tests.backends.conftest import make_database, no_pause_by_chance
 from tests.client.one_node import one_node, sqlite_settings
 from tests.commands.caller import Caller
-from tests.marks import VENDORS
+from tests.marks import LONG_POSTGRESQL
 
 __all__ = [
     "database",
@@ -28,7 +28,7 @@ __all__ = [
 ]
 
 
-@pytest.fixture(params=VENDORS)
+@pytest.fixture(params=["sqlite", LONG_POSTGRESQL])
 def leader(request, tmp_path, django_db_blocker, monkeypatch):
     """A OneNode on each engine. A slow machine does not end its groups early."""
     monkeypatch.setattr(group, "GROUP_TIME", 60)

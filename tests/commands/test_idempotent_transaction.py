@@ -20,7 +20,7 @@ from raftlog.utils import clock
 from tests.backends import cluster as sqlite_cluster
 from tests.backends import postgresql
 from tests.backends.things import Thing, things
-from tests.marks import VENDORS
+from tests.marks import LONG_POSTGRESQL
 
 
 class Hosts:
@@ -49,7 +49,7 @@ class Hosts:
         return sorted(IdempotencyKey.objects.using(self.here.name).values_list("key", flat=True))
 
 
-@pytest.fixture(params=VENDORS)
+@pytest.fixture(params=["sqlite", LONG_POSTGRESQL])
 def hosts(request, tmp_path, django_db_blocker, monkeypatch):
     with django_db_blocker.unblock():
         made = (

@@ -13,13 +13,13 @@ from raftlog.contrib.locks.models import Claim, Done, LockClock
 from raftlog.exceptions import LockLost
 from raftlog.raft.consensus.log_time import MAX_STEERING
 from tests.contrib.locks import MODELS, lock_tables
-from tests.marks import VENDORS
+from tests.marks import LONG_POSTGRESQL
 
 SECOND = 1_000_000
 START = 1_700_000_000 * SECOND
 
 
-@pytest.fixture(params=VENDORS)
+@pytest.fixture(params=["sqlite", LONG_POSTGRESQL])
 def database(request, tmp_path, django_db_blocker):
     with django_db_blocker.unblock(), lock_tables(request.param, tmp_path):
         yield request.param

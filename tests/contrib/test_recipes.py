@@ -47,6 +47,7 @@ def examples(name):
 
 
 @pytest.mark.processes
+@pytest.mark.long("clusters")
 def test_flags_and_counters_work_as_the_page_shows_them(tmp_path):
     shop = tmp_path / "shop"
     shop.mkdir()

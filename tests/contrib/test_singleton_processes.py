@@ -10,7 +10,7 @@ import pytest
 from raftlog.utils import clock
 from tests.hosts import HostCluster
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 WORK = """
 import os, sys, time

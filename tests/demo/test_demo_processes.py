@@ -23,27 +23,34 @@ def demo(*arguments):
     return [sys.executable, "manage.py", "demo", *arguments]
 
 
-def test_a_killed_leader_costs_no_acknowledged_command(tmp_path):
+@pytest.mark.parametrize(
+    ("options", "nodes", "killed"),
+    [
+        pytest.param([], 3, 1, id="default", marks=pytest.mark.long("clusters")),
+        pytest.param(["--nodes", "7", "--kill", "3"], 7, 3, id="seven"),
+    ],
+)
+def test_a_killed_leader_costs_no_acknowledged_command(tmp_path, options, nodes, killed):
     """The whole story: writes, kill -9, election, restart, catching up, comparison of all databases.
 
     The writes last until the leader is killed.
     """
     done = subprocess.run(
-        demo("--commands", "600", "--json", "--dir", str(tmp_path / "demo")),
+        demo(*options, "--commands", "600", "--json", "--dir", str(tmp_path / "demo")),
         cwd=ROOT, env=ENVIRONMENT, capture_output=True, text=True, timeout=240, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stderr
     result = json.loads(done.stdout.splitlines()[-1])
     assert result["ok"] is True
-    assert result["nodes"] == 3
-    assert result["killed"] == 1
+    assert result["nodes"] == nodes
+    assert result["killed"] == killed
     assert result["acknowledged"] == 600
     assert result["transactions"] == 60
     assert (result["lost"], result["doubled"], result["databases_equal"]) == (0, 0, True)
     assert result["failover_ms"] > 0
     assert result["write_gap_ms"] > 0
     assert result["catch_up_ms"] > 0
-    assert all(f"is up ({count} of 3)" in done.stderr for count in (1, 2, 3))
+    assert all(f"is up ({count} of {nodes})" in done.stderr for count in range(1, nodes + 1))
     assert "kill -9" in done.stderr
     assert processes_of(tmp_path) == []
 

@@ -214,6 +214,7 @@ def test_a_shell_reads_the_environment_file_back(render):
 
 
 @pytest.mark.processes
+@pytest.mark.long("clusters")
 def test_the_command_notices_a_variable_that_the_services_would_lack_and_keeps_edited_files(tmp_path):
     site = shutil.copytree(Path(__file__).with_name("project"), tmp_path / "shop")
     (site / "secret-keys").write_text("a key " * 10)

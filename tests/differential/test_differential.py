@@ -10,33 +10,39 @@ from tests.differential.faults import FAULTS, put_back
 from tests.differential.run import run_seed, run_steps
 from tests.differential.shrinking import Difference, shrink
 from tests.differential.steps import Step
-from tests.marks import ENGINES
+from tests.marks import ENGINES, exhaustive
 from tests.seeds import seeds
 
 pytestmark = pytest.mark.seeds
 
-SEEDS = {"sqlite3": 40, "postgresql": 15}  # with the usual thresholds, and again with low ones
+# Each runs with the usual thresholds, and again with low ones.
+SEEDS = [
+    ("sqlite3", seeds(4)),
+    pytest.param("postgresql", seeds(2), marks=pytest.mark.postgresql),
+    *exhaustive(("sqlite3", seeds(36, first=4)), ("postgresql", seeds(13, first=2))),
+]
 
 
 @pytest.mark.filterwarnings("ignore:CONCURRENTLY is ignored")  # these hosts have no node that could build an index
 @pytest.mark.parametrize("option", ["", " --large"])
-@pytest.mark.parametrize("engine", ENGINES)
-def test_generated_projects_do_the_same_with_raftlog(engine, option, django_db_blocker):
+@pytest.mark.parametrize(("engine", "chosen_seeds"), SEEDS, ids=str)
+def test_generated_projects_do_the_same_with_raftlog(engine, chosen_seeds, option, django_db_blocker):
     with django_db_blocker.unblock(), low_thresholds() if option else nullcontext():
-        for seed in seeds(SEEDS[engine]):
+        for seed in chosen_seeds:
             found = run_seed(engine, seed)
             assert found is None, f"python -m tests.differential --engine {engine} --seeds {seed}{option}\n{found}"
 
 
 @pytest.mark.postgresql
 @pytest.mark.filterwarnings("ignore:CONCURRENTLY is ignored")
-def test_migrations_beside_a_writer_on_each_host_do_the_same_with_raftlog(django_db_blocker):
+@pytest.mark.parametrize("seed", [*seeds(1), *exhaustive(*seeds(1, first=1))])
+def test_migrations_beside_a_writer_on_each_host_do_the_same_with_raftlog(seed, django_db_blocker):
     with django_db_blocker.unblock():
-        for seed in seeds(2):
-            found = beside_writers.run_seed(seed).difference
-            assert found is None, f"python -m tests.differential --beside-writers --seeds {seed}\n{found}"
+        found = beside_writers.run_seed(seed).difference
+    assert found is None, f"python -m tests.differential --beside-writers --seeds {seed}\n{found}"
 
 
+@pytest.mark.long("variants")
 @pytest.mark.postgresql
 @pytest.mark.filterwarnings("ignore:CONCURRENTLY is ignored")
 def test_generating_a_migration_leaves_the_models_of_the_stock_side_unchanged(django_db_blocker):

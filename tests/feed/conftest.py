@@ -6,7 +6,7 @@ from raftlog.feed import changes as reading
 from tests.backends import postgresql
 from tests.client.one_node import one_node, sqlite_settings
 from tests.feed.models import MODELS
-from tests.marks import VENDORS
+from tests.marks import LONG_POSTGRESQL
 
 
 @pytest.fixture(autouse=True)
@@ -20,7 +20,7 @@ def node(tmp_path, django_db_blocker):
         yield made
 
 
-@pytest.fixture(params=VENDORS)
+@pytest.fixture(params=["sqlite", LONG_POSTGRESQL])
 def any_node(request, tmp_path, django_db_blocker):
     settings = sqlite_settings(tmp_path) if request.param == "sqlite" else postgresql.settings(0)
     with django_db_blocker.unblock(), one_node(settings, *MODELS) as made:

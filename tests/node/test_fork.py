@@ -187,6 +187,7 @@ print("rows:", Sequence.objects.count())
 
 
 @pytest.mark.processes
+@pytest.mark.long("clusters")
 @pytest.mark.parametrize("in_the_last_moment", [False, True])
 def test_no_thread_loads_or_starts_the_node_during_a_fork(migrated, tmp_path, in_the_last_moment):
     shutil.copytree(migrated, tmp_path, dirs_exist_ok=True)
@@ -196,6 +197,7 @@ def test_no_thread_loads_or_starts_the_node_during_a_fork(migrated, tmp_path, in
 
 
 @pytest.mark.processes
+@pytest.mark.long("clusters")
 @pytest.mark.parametrize(
     ("script", "says"),
     [

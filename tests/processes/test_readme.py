@@ -99,6 +99,7 @@ def hosts(tmp_path):
             host.stop()
 
 
+@pytest.mark.long("clusters")
 @pytest.mark.parametrize("setup", ["new", "data"])
 def test_the_example_of_the_readme_works_on_three_hosts_with_either_setup(setup, hosts):
     a, b, _ = hosts.values()

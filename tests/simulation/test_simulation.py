@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.marks import exhaustive
 from tests.seeds import FIRST_SEED
 from tests.simulation.faults import OPERATIONS, Operation, PlannedFault
 from tests.simulation.mutations import MUTATIONS, mutated
@@ -32,13 +33,14 @@ def run(*arguments):
 
 
 @pytest.mark.seeds
-@pytest.mark.parametrize(("nodes", "seeds"), [(3, 20), (5, 50), (7, 10)])
+@pytest.mark.parametrize(("nodes", "seeds"), [(3, 4), (5, 4), (7, 2), *exhaustive((3, 20), (5, 50), (7, 10))])
 def test_seeds_find_no_violation(nodes, seeds):
     code, text = run("--seeds", f"{FIRST_SEED}-{FIRST_SEED + seeds - 1}", "--nodes", str(nodes))
     print(text)
     assert code == 0, text
 
 
+@pytest.mark.long("variants")
 @pytest.mark.seeds
 def test_hosts_read_by_their_leases_while_they_are_attacked():
     """A cluster in which nobody gets a lease would pass the checks of leases too. So this test counts the work."""
@@ -54,6 +56,7 @@ def test_hosts_read_by_their_leases_while_they_are_attacked():
     assert not missing
 
 
+@pytest.mark.long("variants")
 @pytest.mark.seeds
 def test_temporary_learners_serve_clients_while_they_come_and_go():
     """Learners that never join would pass most checks too, so this test counts the work."""
@@ -114,6 +117,7 @@ def test_the_same_seed_gives_the_same_run_event_by_event():
     assert one.trace_hash != other.trace_hash
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize("name", ["acknowledged-before-sync", "directory-not-synced"])
 @pytest.mark.seeds
 def test_a_run_that_loses_much_is_the_same_again_too(name):
@@ -124,6 +128,7 @@ def test_a_run_that_loses_much_is_the_same_again_too(name):
     assert len(runs) == 1
 
 
+@pytest.mark.long("variants")
 @pytest.mark.seeds
 def test_a_run_does_not_depend_on_the_order_of_sets():
     answers = {
@@ -140,6 +145,7 @@ def test_a_run_does_not_depend_on_the_order_of_sets():
     assert len(answers) == 1
 
 
+@pytest.mark.long("variants")
 @pytest.mark.seeds
 def test_clusters_work_while_they_are_attacked():
     """All invariants hold for an idle cluster, too. So this test counts the work."""

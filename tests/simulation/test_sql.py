@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.marks import exhaustive
 from tests.seeds import FIRST_SEED
 from tests.simulation.mutations import recorded
 from tests.simulation.simulate import main
@@ -27,11 +28,13 @@ def run(*arguments):
     return code, out.getvalue()
 
 
-def test_seeds_find_no_violation():
-    code, text = run("--seeds", f"{FIRST_SEED}-{FIRST_SEED + 14}")
+@pytest.mark.parametrize("count", [3, *exhaustive(15)])
+def test_seeds_find_no_violation(count):
+    code, text = run("--seeds", f"{FIRST_SEED}-{FIRST_SEED + count - 1}")
     assert code == 0, text
 
 
+@pytest.mark.long("variants")
 def test_the_same_seed_gives_the_same_run_whatever_the_order_of_sets():
     hashes = {simulate(Options(4, 3, workload="sql")).trace_hash}
     for seed in ("1", "2"):
@@ -43,6 +46,7 @@ def test_the_same_seed_gives_the_same_run_whatever_the_order_of_sets():
     assert len(hashes) == 1
 
 
+@pytest.mark.long("variants")
 def test_databases_work_while_they_are_attacked():
     """All invariants hold for an idle cluster, too. So this test counts the work."""
     endings = ("applied", "read", "rolled back", "conflict", "integrity", "locked", "lock lost", "paused")

@@ -85,6 +85,7 @@ def test_five_nodes_keep_their_promises_under_all_faults(directory):
     assert processes_of(directory) == []
 
 
+@pytest.mark.long("clusters")
 def test_plain_orm_code_loses_nothing_under_all_faults_with_proxies_for_a_network(directory):
     report = passed_with(100, directory, 0.3, "--workload orm --nodes 3 --clients 5 --network proxy")
     assert (report["serializable"], report["network"]) == (True, "proxy")

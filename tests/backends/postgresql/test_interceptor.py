@@ -373,6 +373,7 @@ def test_a_transaction_without_autocommit_is_one_entry(database):
     database.assert_equal()
 
 
+@pytest.mark.long("integration")
 def test_migrate_and_flush_reach_the_replica(database):
     call_command("migrate", database=ALIAS, verbosity=0)
     users = User.objects.using(ALIAS)

@@ -31,6 +31,7 @@ def assert_read_only(host):
     assert host.run("SELECT count(*) FROM worded FOR READ ONLY") == [(0,)]
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     "sql",
     [

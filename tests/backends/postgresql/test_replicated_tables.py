@@ -5,7 +5,7 @@ from django.db import transaction
 
 from raftlog.exceptions import NotReplicable
 
-pytestmark = pytest.mark.postgresql
+pytestmark = [pytest.mark.postgresql, pytest.mark.long("integration")]
 
 LOGGED = """
 CREATE TABLE event (n int) PARTITION BY LIST (n);

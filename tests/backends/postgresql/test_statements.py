@@ -164,6 +164,7 @@ def test_a_trigger_may_make_the_table_for_its_rows(database):
     assert database.run(found) == [(1, 10), (2, 20), (2, 30), (3, 30)]
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     "sql",
     [

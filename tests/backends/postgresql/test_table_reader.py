@@ -53,6 +53,7 @@ def two(monkeypatch):
         database.close()
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     ("table", "sql", "key", "here_value", "there_value"),
     [

@@ -9,7 +9,7 @@ from raftlog.exceptions.database import NotReplicable
 from raftlog.sql import large_statements
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect, settings
 
-pytestmark = pytest.mark.postgresql
+pytestmark = [pytest.mark.postgresql, pytest.mark.long("integration")]
 
 WRITE = "INSERT INTO plain (a) VALUES ('permanent')"
 STATE = """

@@ -134,6 +134,7 @@ def test_get_or_create_on_several_hosts(cluster):
     cluster.assert_equal()
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize("isolation", ["", "serializable", "snapshot"])
 @pytest.mark.parametrize("seed", range(2))
 def test_random_transactions_leave_equal_rows_on_all_hosts(django_db_blocker, seed, isolation):

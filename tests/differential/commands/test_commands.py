@@ -3,13 +3,13 @@
 import pytest
 
 from tests.differential.commands.programs import generate, make_round
-from tests.differential.commands.run import ENGINES, Project, compare
+from tests.differential.commands.run import Project, compare
 from tests.seeds import seeds
 
 pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]
 
 
-@pytest.mark.parametrize("engine", ENGINES)
+@pytest.mark.parametrize("engine", ["sqlite3", pytest.param("postgresql", marks=pytest.mark.long("clusters"))])
 def test_a_call_does_what_its_function_does_in_atomic(engine, tmp_path):
     rounds = [each for seed in seeds(2) for each in generate(seed, engine)]
     caught = [["hook", 1], ["insert", 0], ["catch", "bare", [["insert", 0]]]]

@@ -13,6 +13,7 @@ from tests.differential.concurrent.sqlite.engine import opened
 from tests.differential.concurrent.sqlite.hosts import Hosts, state_of
 from tests.differential.concurrent.sqlite.switches import SWITCHES
 from tests.differential.steps import Step
+from tests.marks import exhaustive
 from tests.seeds import seeds
 
 pytestmark = pytest.mark.seeds
@@ -26,7 +27,7 @@ def engine(django_db_blocker):
         yield engine
 
 
-@pytest.mark.parametrize("seed", seeds(6))
+@pytest.mark.parametrize("seed", [*seeds(2), *exhaustive(*seeds(4, first=2))])
 def test_three_hosts_behave_as_one_database(engine, seed):
     found = run_steps(engine, engine.program(seed))
     assert found is None, f"python -m tests.differential.concurrent --seeds {seed}\n{found}"
@@ -88,16 +89,19 @@ FOUND_ON_POSTGRESQL = [
 
 
 @pytest.mark.postgresql
-def test_three_postgresql_hosts_behave_as_one_database():
+@pytest.mark.parametrize(
+    ("programs", "chosen_seeds"), [([], seeds(2)), *exhaustive((FOUND_ON_POSTGRESQL, seeds(8, first=2)))]
+)
+def test_three_postgresql_hosts_behave_as_one_database(programs, chosen_seeds):
     with postgresql.opened() as engine:
-        for lines in FOUND_ON_POSTGRESQL:
+        for lines in programs:
             steps = [
                 Step(text.lower() if text in ("BEGIN", "COMMIT") else "code", text, host="ABCD".index(client))
                 for client, text in (line.split(" ", 1) for line in lines)
             ]
             found = engine.compare([Step("begin", "BEGIN", host=0), *steps])
             assert found is None, str(found)
-        for seed in seeds(10):
+        for seed in chosen_seeds:
             found = engine.compare(engine.program(seed))
             command = f"python -m tests.differential.concurrent --engine postgresql --seeds {seed}"
             assert found is None or found.kind == postgresql.DOCUMENTED, f"{command}\n{found}"

@@ -6,10 +6,10 @@ from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from tests.apply.conftest import default_database, make_tables, migrated_sqlite
 from tests.backends import postgresql
-from tests.marks import VENDORS
+from tests.marks import LONG_POSTGRESQL
 
 
-@pytest.fixture(params=VENDORS)
+@pytest.fixture(params=["sqlite", LONG_POSTGRESQL])
 def replicated(request, tmp_path, django_db_blocker):
     """A default database with raftlog's ENGINE and the warehouse's tables. Yields the vendor."""
     use_log("default", InlineLog())

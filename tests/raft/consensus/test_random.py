@@ -8,14 +8,15 @@ from __future__ import annotations
 import pytest
 
 from raftlog.raft.consensus.events import SnapshotNeeded, SnapshotOffered, SnapshotRestored
+from tests.marks import exhaustive
 from tests.raft.consensus.chaos import Damaged, GoneBack, Moving, Shrinking, check_recovery, run_chaos
 from tests.seeds import FIRST_SEED
 
 
 def seeds(first: int, count: int):
-    """This many seeds. The first tier tries one of them."""
-    marks = [[pytest.mark.seeds] if n else [] for n in range(count)]
-    return pytest.mark.parametrize("seed", [pytest.param(FIRST_SEED + first + n, marks=marks[n]) for n in range(count)])
+    """This many seeds. The first tier tries one of them, and the second tier another."""
+    one, another, *others = range(FIRST_SEED + first, FIRST_SEED + first + count)
+    return pytest.mark.parametrize("seed", [one, pytest.param(another, marks=pytest.mark.seeds), *exhaustive(*others)])
 
 
 @seeds(0, 24)
@@ -53,6 +54,7 @@ def test_logs_that_are_compacted_keep_every_promise_and_recover(seed):
     assert all(raft.wanted_snapshot is None for raft in cluster.rafts.values())
 
 
+@pytest.mark.long("variants")
 @pytest.mark.seeds
 def test_compacted_histories_contain_the_rare_events():
     clusters = []
@@ -100,6 +102,7 @@ def test_disks_of_a_minority_that_went_back_lose_nothing_that_was_committed(seed
     assert not any(disk.hard_state.recovery_id for disk in cluster.disks.values())
 
 
+@pytest.mark.long("variants")
 @pytest.mark.seeds
 def test_random_histories_contain_the_rare_events():
     """Commits, elections, truncations and confirmed reads happen. Else the tests above would prove little."""

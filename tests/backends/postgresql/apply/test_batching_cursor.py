@@ -143,6 +143,7 @@ def guesses(source):
         yield operation, table, image(table) + (image(table) if operation == UPDATE else ())
 
 
+@pytest.mark.long("integration")
 def test_results_and_rows_do_not_depend_on_the_mode():
     found = []
     for mode, sizes in ((Mode.GUARDED, []), (Mode.TOGETHER, [1] * 90), (Mode.TOGETHER, [3] * 30)):

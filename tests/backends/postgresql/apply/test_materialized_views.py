@@ -15,6 +15,7 @@ pytestmark = pytest.mark.postgresql
 __all__ = ["cluster"]  # the fixture
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     "refresh",
     [

@@ -188,6 +188,7 @@ def unblocked(django_db_blocker):
         yield
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize("name", CASES)
 def test_followers_accept_what_the_primary_has_accepted(name, monkeypatch):
     monkeypatch.setattr(large_statements, "LARGE_ROWS", 20)
@@ -247,6 +248,7 @@ def test_raftlogs_tables_are_found_after_an_entry_under_another_search_path():
         assert hosts.same_answer("TABLE tenant.orders") == [(1,)]
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize("key", ["", "PRIMARY KEY", "PRIMARY KEY DEFERRABLE INITIALLY DEFERRED"])
 def test_random_transactions_have_the_same_net_effect_wherever_their_parts_end(key, monkeypatch):
     monkeypatch.setattr(step_builder, "PART_BYTES", 1_000)

@@ -20,6 +20,7 @@ __all__ = ["cluster"]  # the fixture
 ALL_TABLES = "SELECT string_agg(tablename, ',') FROM pg_tables WHERE schemaname = 'public'"
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     "sql",
     [
@@ -83,6 +84,7 @@ def test_a_trigger_that_names_a_partition_after_a_new_key_is_refused(cluster):
     assert on_follower(cluster, "TABLE document_70") == [(70,)]
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     "sql",
     [
@@ -108,6 +110,7 @@ def test_the_body_of_a_function_may_name_a_temporary_table(cluster):
     assert on_follower(cluster, "SELECT to_regproc('total')::text") == [("total",)]
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     "sql",
     [
@@ -132,6 +135,7 @@ def test_an_owner_cannot_drop_all_that_it_owns(cluster):
         cluster.hosts[0].run("DROP OWNED BY CURRENT_USER CASCADE")
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     ("sql", "alarm"),
     [

@@ -20,7 +20,7 @@ from tests.backends.postgresql.logical_decoding import Change, Decoder
 from tests.postgresql_server import PostgresqlServer
 from tests.seeds import FIRST_SEED
 
-pytestmark = pytest.mark.postgresql
+pytestmark = [pytest.mark.postgresql, pytest.mark.long("integration")]
 
 TRANSACTIONS = int(os.environ.get("RAFTLOG_TRANSACTIONS", "400"))
 TABLES = ["item", "note", "part_1", "part_2", "slot"]

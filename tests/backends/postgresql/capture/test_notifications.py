@@ -101,6 +101,7 @@ def results(connection, script):
     return [outcome(run, sql) for sql in script]
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_every_host_sends_what_one_server_sends(cluster, name):
     databases = [settings(2, TABLES), *(host.connection.settings_dict for host in cluster.hosts)]

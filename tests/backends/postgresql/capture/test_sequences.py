@@ -134,6 +134,7 @@ def play(script, sessions):
     return found
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize("name", SCRIPTS)
 def test_hosts_give_the_values_of_one_server(cluster, name):
     def stock(connection):

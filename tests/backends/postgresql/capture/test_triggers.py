@@ -57,6 +57,7 @@ def test_a_row_that_a_trigger_writes_just_before_a_truncation_is_removed_on_ever
     assert host.run(WORDS) == []
 
 
+@pytest.mark.long("integration")
 def test_a_copy_that_exceeds_the_socket_buffers_is_captured_while_it_is_sent(host):
     with host.connection.cursor() as cursor, cursor.copy("COPY plain (a) FROM STDIN") as copy:
         for number in range(150):
@@ -126,6 +127,7 @@ def test_buffered_rows_that_are_never_sent_roll_the_transaction_back(host, monke
 # Ways to miss a row
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     "sql",
     [

@@ -138,6 +138,7 @@ def outcome(host, server, work, *, is_atomic):
         return errors, raw.closed, admin.execute(count).fetchone()[0] - before
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     ("name", "is_atomic"), [*((name, True) for name in STATEMENTS | PAUSES), *((name, False) for name in STATEMENTS)]
 )

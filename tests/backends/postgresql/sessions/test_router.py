@@ -204,6 +204,7 @@ def test_a_held_cursor_cannot_write_because_its_query_would_run_after_the_captur
         assert iterate(follower, f"SELECT {call}") == [(1,)]
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize("sql", ["SELECT add()", "SELECT nextval('parent_id_seq')", "TABLE adding"])
 def test_a_held_cursor_that_may_write_is_refused_before_the_other_changes_commit(cluster, follower, sql):
     follower.run("CREATE FUNCTION add() RETURNS int LANGUAGE sql AS $$INSERT INTO worded VALUES ('a', 1) RETURNING n$$")

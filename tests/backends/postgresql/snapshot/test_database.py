@@ -347,6 +347,7 @@ def test_a_reader_never_finds_the_tables_of_an_installed_snapshot_empty(database
             raw.execute("SELECT applied_index FROM raftlog_appliedindex")
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     "sql", ["TRUNCATE item", "ALTER TABLE item ALTER n TYPE bigint", "DROP TABLE item; CREATE TABLE item (n int)"]
 )

@@ -11,7 +11,7 @@ from tests import services
 from tests.architecture.source import ROOT
 from tests.backends import postgresql
 
-pytestmark = pytest.mark.postgresql
+pytestmark = [pytest.mark.postgresql, pytest.mark.long("integration")]
 
 PAGE = (ROOT / "docs" / "operations.md").read_text()
 SECTION = PAGE.partition("### Copy the database for staging")[2].partition("\n#")[0]

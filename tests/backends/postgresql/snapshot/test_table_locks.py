@@ -13,7 +13,7 @@ from tests.backends import postgresql
 from tests.client.one_node import one_node
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.postgresql
+pytestmark = [pytest.mark.postgresql, pytest.mark.long("integration")]
 
 
 def commit(*statements):

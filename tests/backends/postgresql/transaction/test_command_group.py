@@ -34,6 +34,7 @@ def test_a_command_under_another_role_gets_an_auto_increment_key_and_keeps_its_r
 ADVISORY_LOCKS = "SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND objid = 4711"
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     ("change", "look"),
     [

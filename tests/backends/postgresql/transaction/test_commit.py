@@ -83,6 +83,7 @@ def test_writers_on_two_followers_wait_for_each_others_row_lock(cluster):
     assert primary.run(COUNT) == [(2,)]
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     "where",
     [
@@ -107,6 +108,7 @@ def test_rolling_back_a_savepoint_wakes_the_session_that_waits_for_its_row(clust
     assert is_woken
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize("truncate", ["TRUNCATE worded", "DO 'BEGIN TRUNCATE worded; END'", "SELECT empty()"])
 def test_truncate_removes_the_rows_that_its_snapshot_does_not_show(cluster, truncate):
     _, one, other = cluster.hosts
@@ -331,6 +333,7 @@ def test_a_deposed_server_that_does_not_know_it_grants_no_advisory_lock_and_no_r
     follower.run("ROLLBACK")
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(
     "sql",
     [

@@ -146,6 +146,7 @@ def interrupt_each_step(cluster, host, kind, error, is_step):
         del host.commit
 
 
+@pytest.mark.long("variants")
 @pytest.mark.parametrize(("kind", "error"), [("rows", TimeLimit), ("rows", SystemExit), ("notification", Timeout)])
 def test_an_exception_around_any_wait_of_a_commit_leaves_no_lock(cluster, kind, error):
     interrupt_each_step(cluster, cluster.hosts[1], kind, error, is_around_a_wait)

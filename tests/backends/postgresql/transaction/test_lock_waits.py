@@ -18,7 +18,11 @@ from tests.commands.conftest import caller, declare, leader
 from tests.waiting import wait_until
 
 __all__ = ["caller", "declare", "leader"]
-pytestmark = [pytest.mark.parametrize("leader", ["postgresql"], indirect=True), pytest.mark.postgresql]
+pytestmark = [
+    pytest.mark.parametrize("leader", ["postgresql"], indirect=True),
+    pytest.mark.postgresql,
+    pytest.mark.long("integration"),
+]
 
 
 @pytest.fixture(autouse=True)

@@ -19,6 +19,7 @@ from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from raftlog.operations.divergence.digest import Digest, PinnedReader
 from tests.backends.cluster import SQLiteBackendCluster
 from tests.backends.conftest import contents
+from tests.marks import exhaustive
 from tests.seeds import seeds
 
 NOTES = """
@@ -165,7 +166,7 @@ class Writer:
 
 
 @pytest.mark.seeds
-@pytest.mark.parametrize("seed", seeds(40))
+@pytest.mark.parametrize("seed", [*seeds(4), *exhaustive(*seeds(36, first=4))])
 def test_each_index_equals_one_rebuilt_after_random_changes_on_two_hosts(cluster, seed):
     one, other = cluster.hosts
     for statements, _ in INDEXES.values():
