@@ -83,6 +83,7 @@ def test_mypy_reports_the_mistakes_in_a_project_and_nothing_else(tmp_path):
     assert re.findall(r"^(\S+): error: .*\[([\w-]+)\]$", ended.stdout, re.M) == expected, ended.stdout + ended.stderr
 
 
+@pytest.mark.slow
 def test_every_name_can_be_imported_before_django_is_set_up():
     code = "from raftlog import *; from raftlog.contrib.locks import *"
     environment = {name: value for name, value in os.environ.items() if name != "DJANGO_SETTINGS_MODULE"}

@@ -14,6 +14,7 @@ from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import FAILED
 from tests.admin.log_pages import ACCOUNT, KEY, RAW, RELATION, call, entry
 from tests.management.raft.log_output import SESSION
+from tests.marks import exhaustive
 
 STEPS = [
     Inserts(ACCOUNT, [[1, "an-insert"]]),
@@ -67,13 +68,15 @@ def values_shown(log, permissions):
     [
         ("raftlog.view_log", set()),
         ("raftlog.view_idempotencykey", set()),
-        ("bank.add_account", set()),
-        ("bank.view_account", ACCOUNTS),
-        ("bank.change_account", ACCOUNTS),
-        ("auth.view_group", {"a-relation"}),
-        ("raftlog.read_arguments", ARGUMENTS),
-        ("auth.view_user", set()),
-        ("raftlog.read_arguments auth.view_user", ARGUMENTS | {"a-username"}),
+        *exhaustive(
+            ("bank.add_account", set()),
+            ("bank.view_account", ACCOUNTS),
+            ("bank.change_account", ACCOUNTS),
+            ("auth.view_group", {"a-relation"}),
+            ("raftlog.read_arguments", ARGUMENTS),
+            ("auth.view_user", set()),
+            ("raftlog.read_arguments auth.view_user", ARGUMENTS | {"a-username"}),
+        ),
     ],
 )
 def test_the_log_pages_show_a_value_only_with_the_permission_for_it(log, permission, expected):

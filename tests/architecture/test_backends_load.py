@@ -17,6 +17,7 @@ django.setup()
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("vendor", ENGINES)
 def test_a_project_starts_with_the_backend(vendor):
     done = subprocess.run(

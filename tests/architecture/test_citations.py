@@ -3,6 +3,8 @@
 import re
 from functools import cache
 
+import pytest
+
 from tests.architecture.source import ROOT
 
 PATH = re.compile(r"(?<![\w/.*{}<>$-])[\w-]+(?:/[\w-]+)*\.(?:py|sql)\b(?![.(]\w)")
@@ -46,6 +48,7 @@ def suffixes(name: str) -> list[str]:
     return ["/".join(parts[start:]) for start in range(len(parts))]
 
 
+@pytest.mark.slow
 def test_each_cited_file_exists():
     known = OTHER_FILES | {suffix for name in source_files() for suffix in suffixes(name)}
     missing = {

@@ -12,6 +12,7 @@ def modules_with_tests(names: set[str]) -> list[str]:
     return sorted(name for name, path in paths.items() if path.match("test_*.py") and path.exists())
 
 
+@pytest.mark.slow
 def test_no_module_imports_a_test_module():
     paths = [path for directory in DIRECTORIES for path in (ROOT / directory).rglob("*.py")]
     importers = {path: found for path in paths if (found := modules_with_tests(imported_names(path)))}

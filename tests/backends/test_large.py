@@ -21,6 +21,8 @@ from tests.backends.postgresql import roll_back_prepared
 from tests.backends.sizes import low_thresholds
 from tests.marks import LONG_POSTGRESQL
 
+pytestmark = pytest.mark.slow
+
 ROWS = 12
 
 

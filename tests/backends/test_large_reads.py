@@ -27,6 +27,7 @@ def test_many_lookups_conflict_only_with_their_rows_up_to_a_limit(make_hosts, mo
         first.run("INSERT INTO booking VALUES ('me', 1)")
 
 
+@pytest.mark.slow
 def test_many_changed_rows_do_not_conflict_with_other_rows_or_tables(make_hosts):
     first, second = make_hosts()
     keys = range(100, 5_100)

@@ -13,6 +13,8 @@ from django.db.models import Count, Exists, Max, OuterRef, Q
 from raftlog.backends.sqlite3.optimistic.lookups import MAX_FOLLOWED
 from tests.backends.tickets import Doc, Link, Person, Seat, Tag, Team, Ticket, race, two_hosts
 
+pytestmark = pytest.mark.slow
+
 fresh = count(100)
 
 

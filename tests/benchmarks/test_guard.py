@@ -12,6 +12,8 @@ from benchmarks.guard import RATIOS, RECORDED, collapsed, iteration_seconds, sho
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.server.ports import APPLIED, Outcome
 
+pytestmark = pytest.mark.slow
+
 BEFORE = {"latency": 0.4, "clients": 2.0}  # the recorded ratios
 
 # Words, name -> the two parts of the ratio in each try, and the names of the ratios that have collapsed.

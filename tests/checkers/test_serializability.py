@@ -180,6 +180,7 @@ def test_the_checker_agrees_with_brute_force(transactions):
     assert (check(transactions).problems() == []) == is_serializable(transactions)
 
 
+@pytest.mark.slow
 @settings(max_examples=200, deadline=None)
 @given(st.randoms(use_true_random=True))  # as choices of Hypothesis, the thousands of steps take ten times as long
 def test_transactions_that_ran_one_after_the_other_pass(rng):

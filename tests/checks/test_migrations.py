@@ -70,6 +70,7 @@ def write(tmp_path, monkeypatch, django_db_blocker):
         del sys.modules[name]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("operations", "expected"),
     [

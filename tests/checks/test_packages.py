@@ -24,6 +24,7 @@ for ReplicatedRouter.app_labels in ([], ["sequences"], ["sequences", "django_tas
 """
 
 
+@pytest.mark.slow
 def test_tasks_and_sequences_outside_the_replicated_database_give_a_warning(tmp_path):
     done = run_alone(tmp_path, PROGRAM, apps=["django_tasks_db", "sequences"], settings=BESIDE_DEFAULT)
     tasks, sequences = ("raftlog.W019", "'django_tasks_database'"), ("raftlog.W019", "'sequences'")

@@ -97,6 +97,7 @@ def in_views():
     return {name: ".".join(file.relative_to(ROOT.parent).with_suffix("").parts) for name, file in found.items() if file}
 
 
+@pytest.mark.slow
 def test_each_exception_is_in_the_table_once(in_views):
     assert sorted(name for names in TABLE.values() for name in names) == sorted(in_views)
 

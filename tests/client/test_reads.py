@@ -133,6 +133,7 @@ def test_linearizable_is_refused_inside_a_command_and_allowed_in_its_hooks(node)
         count_linearizably.propose()
 
 
+@pytest.mark.slow
 def test_an_unfinished_query_makes_no_linearizable_read_stale(node, engine):
     for number in range(300):
         add_note.propose(text=str(number))

@@ -349,6 +349,7 @@ def post_to_asgi(url, data=None, **options):
     return response
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [10, 300_000])
 @pytest.mark.parametrize("name", CHANGES)
 def test_each_attempt_gets_the_form_that_the_client_sent(database, send, settings, name, size):

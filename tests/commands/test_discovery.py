@@ -7,6 +7,8 @@ import pytest
 
 from raftlog.commands.discovery import autodiscover
 
+pytestmark = pytest.mark.slow
+
 FAIL = "raise RuntimeError('imported')\n"
 DECORATOR = "from raftlog import command\n"
 

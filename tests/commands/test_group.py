@@ -138,6 +138,7 @@ ENDS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", ENDS)
 def test_a_call_that_ends_its_transaction_fails_alone(caller, declare, end):
     @declare
@@ -167,6 +168,7 @@ def test_a_call_that_raises_while_its_generator_is_inside_atomic_has_that_except
     assert names() == ["a", "z"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("blocks", [1, 3, -1])
 @pytest.mark.parametrize("raises", [False, True])
 def test_a_call_whose_atomic_blocks_are_unbalanced_fails_alone(leader, caller, declare, blocks, raises):

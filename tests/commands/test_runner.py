@@ -130,6 +130,7 @@ FAULTS = {
 }
 
 
+@pytest.mark.slow
 def test_no_error_counts_as_a_fault_of_the_host(caller, declare):
     @declare
     def add(name: str):

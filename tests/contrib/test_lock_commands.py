@@ -170,6 +170,7 @@ def test_force_release_takes_a_lock_from_its_holder(log):
     assert log.renew("a") == []
 
 
+@pytest.mark.slow
 def test_only_the_holder_notes_a_step_as_done_and_the_newest_hundred_are_kept(log):
     log.acquire("a", ttl=1000)
     with pytest.raises(LockLost, match="'x' was lost before 'v1' could be recorded"):

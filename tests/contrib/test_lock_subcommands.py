@@ -25,6 +25,8 @@ from raftlog.utils.staleness import local_reads
 from tests.process_state import state_of
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 
 def raft(*arguments):
     """Exit code, output, errors."""

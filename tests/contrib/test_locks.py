@@ -234,6 +234,7 @@ def test_other_locks_are_renewed_after_a_callback_has_failed(lock_node, caplog):
     assert "on_lost of the lock 'x' failed" in caplog.text
 
 
+@pytest.mark.slow
 def test_a_request_whose_answer_was_lost_gets_the_same_token_again(lock_node, monkeypatch):
     monkeypatch.setattr("raftlog.client.propose.ANSWER_GRACE", 0.0)
     struck = []

@@ -12,6 +12,7 @@ from raftlog.operations.membership import members
 from raftlog.operations.status.report import MemberStatus, NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, configuration_as_data, configuration_from_data
 from raftlog.raft.consensus.membership import _joint
+from tests.marks import exhaustive
 
 SERVERS = {name: Server(f"ws://{name}:1", name * 32, priority) for priority, name in enumerate("abc")}
 THREE = Configuration("c" * 32, SERVERS, tuple("abc"))
@@ -75,15 +76,18 @@ def raft(command):
     call_command("raft", *command.split(), "--noinput", stdout=io.StringIO())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "wanted"),
     [
         ("add", THREE.with_server("d", Server("ws://d:1", NEW), voter=True)),
         ("add d ws://d:1", THREE.with_server("d", Server("ws://d:1", NEW), voter=True)),
-        ("remove c", THREE.without("c")),
-        ("demote c", THREE.with_server("c", SERVERS["c"], voter=False)),
-        ("replace c ws://c:2", THREE.with_server("c", Server("ws://c:2", NEW, 2), voter=True)),
-        ("replace c ws://d:1 --by d", THREE.without("c").with_server("d", Server("ws://d:1", NEW, 2), voter=True)),
+        *exhaustive(
+            ("remove c", THREE.without("c")),
+            ("demote c", THREE.with_server("c", SERVERS["c"], voter=False)),
+            ("replace c ws://c:2", THREE.with_server("c", Server("ws://c:2", NEW, 2), voter=True)),
+            ("replace c ws://d:1 --by d", THREE.without("c").with_server("d", Server("ws://d:1", NEW, 2), voter=True)),
+        ),
     ],
 )
 def test_a_second_run_completes_the_change(leader_that_kills_at, command, wanted):

@@ -27,6 +27,7 @@ from tests.management.running import MEMBERS, raft
 ROOT = Path(__file__).parents[2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", find_subcommands())
 def test_each_subcommand_has_help_with_its_exit_codes(name):
     parser = Command().create_parser("manage.py", "raft")
@@ -64,6 +65,7 @@ NODE = {"raftlog.raft.server.server", "channels", "daphne", "twisted", "promethe
 READ_OR_WRITE_BACKUPS = {"backup", "check-host", "init", "leave", "recover", "repair", "restore"}
 
 
+@pytest.mark.slow
 def test_a_subcommand_imports_only_what_it_uses():
     """Only `run` loads a node. Those that send requests to one do not even load the consensus module."""
     names = sorted(find_subcommands().keys() - {"run"}, key=READ_OR_WRITE_BACKUPS.__contains__)

@@ -248,6 +248,7 @@ def test_a_process_that_only_reads_becomes_the_node_too(make, settings):
     wait_until(lambda: is_free(settings))
 
 
+@pytest.mark.slow
 def test_reads_and_proposals_of_several_threads_take_turns(make):
     first, second = make(), make()
     stale = []

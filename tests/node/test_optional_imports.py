@@ -5,6 +5,8 @@ import sys
 
 import pytest
 
+pytestmark = pytest.mark.slow
+
 PRELOAD = """
 import sys
 from raftlog.node.optional_imports import preload_for_daphne

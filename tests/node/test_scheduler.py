@@ -18,6 +18,8 @@ from tests.apply.warehouse.commands import add_item, take
 from tests.apply.warehouse.models import Item
 from tests.waiting import wait_until
 
+pytestmark = pytest.mark.slow
+
 SOON = datetime.timedelta(seconds=0.2)
 LATER = datetime.timedelta(days=1)
 

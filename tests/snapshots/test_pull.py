@@ -12,6 +12,8 @@ from raftlog.snapshots import serve as serving
 from raftlog.snapshots.incoming import About, Incoming
 from tests.snapshots.cluster import SnapshotCluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture(autouse=True)
 def small_and_fast(monkeypatch):

@@ -59,6 +59,7 @@ def test_a_killed_leader_is_replaced_and_catches_up_when_it_is_restarted(raft_cl
         assert names() == ["milk", "salt", "tea"]
 
 
+@pytest.mark.slow
 def test_a_minority_commits_nothing_and_catches_up_after_the_partition(raft_cluster):
     cluster = raft_cluster(nodes=3)
     add_item.propose(name="tea")
@@ -151,6 +152,7 @@ def test_a_single_node_keeps_acknowledged_writes_when_it_is_killed(raft_cluster)
     assert len(names()) == 6
 
 
+@pytest.mark.slow
 def test_a_cluster_starts_empty_and_leaves_no_thread_and_no_database(raft_cluster):
     from raftlog.testing.cluster.cluster import Cluster
 

@@ -341,6 +341,7 @@ def test_a_function_that_has_committed_something_is_not_retried(replicated_inlin
     assert len(attempts) == 1
 
 
+@pytest.mark.slow
 def test_async_code_proposes_through_the_connection_of_synchronous_code(raft_inline):
     async def view():
         key = await add_item.apropose(name="tea")

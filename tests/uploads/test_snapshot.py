@@ -39,6 +39,7 @@ def random_entry(log, rng):
     return log.entry("delete", name) if choice == 3 else log.entry("save", name, data=data, overwrite=choice == 4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 def test_a_snapshot_of_any_index_and_the_entries_after_it_give_the_same_files_and_results(tmp_path, seed):
     source, target, rng = Host(tmp_path / "a"), Host(tmp_path / "b"), random.Random(seed)

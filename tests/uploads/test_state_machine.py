@@ -80,6 +80,7 @@ def test_an_abandoned_upload_expires_and_its_space_is_freed(log, host):
     assert tree(host.media.contents) == tree(host.root) == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_links", [True, False], ids=["one file system", "two file systems"])
 def test_an_entry_that_fails_at_any_step_can_be_repeated(tmp_path, monkeypatch, has_links):
     steps, failing = itertools.count(), -1

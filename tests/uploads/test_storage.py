@@ -103,6 +103,7 @@ CALLS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("allow_overwrite", [False, True])
 def test_results_errors_and_files_are_those_of_the_stock_storage(log, tmp_path, monkeypatch, allow_overwrite):
     def results(storage):

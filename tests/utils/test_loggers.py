@@ -25,6 +25,7 @@ NULL = {"class": "logging.NullHandler"}
 ROOT = {"root": {"handlers": ["only"]}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("handler", "loggers", "is_logged"),
     [

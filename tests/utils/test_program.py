@@ -28,6 +28,7 @@ except Exception as error:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["shop-manage", "python -m django"])
 def test_messages_name_the_program_that_was_run(tmp_path, name):
     script = tmp_path / "shop-manage"

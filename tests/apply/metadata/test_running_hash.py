@@ -51,6 +51,7 @@ def mixed_log(seed: int) -> list[bytes]:
     return log.writer.payloads
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(6))
 def test_the_running_hash_does_not_depend_on_batches(replicated_sqlite, seed):
     found = []

@@ -162,6 +162,7 @@ def test_a_closed_connection_has_closed_its_files(make_database):
     assert not [link for link in map(os.path.realpath, Path("/proc/self/fd").iterdir()) if link.startswith(path)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_trigger", [False, True])
 @pytest.mark.parametrize("in_savepoint", [False, True])
 @pytest.mark.parametrize("undone", ["CREATE TABLE passing (a)", "REPLACE INTO pair VALUES (1, 'a', 2)"])

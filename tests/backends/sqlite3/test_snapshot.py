@@ -187,6 +187,7 @@ def test_a_file_that_is_named_by_a_uri_does_not_pass_for_durable(replicated, mon
         sqlite.make_durable(ALIAS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_new", [True, False])
 def test_the_pages_of_a_new_database_do_not_pass_through_its_wal(replicated, tmp_path, is_new):
     replicated.run("INSERT INTO parent (name, rank) VALUES (hex(zeroblob(5000000)), 2)")

@@ -21,6 +21,7 @@ from raftlog.raft.server.ports import FAILED
 from raftlog.utils import clock
 from tests.apply.log import group_of
 from tests.management.raft.log_output import SECOND, SESSION, START, json_shown, shown
+from tests.marks import exhaustive
 
 
 def entries(first, count, term):
@@ -92,12 +93,14 @@ def test_a_page_names_the_command_for_the_next_one(directory):
     [
         (["--term", "2", "--limit", "2"], [29, 30]),
         (["--kind", "no-op"], [1, 21]),
-        (["--command", "shop.buy", "--to", "6"], [3, 5]),
-        (["--since", "2026-01-01T00:00:29+00:00"], [29, 30]),
-        (["--until", "2026-01-01 00:00:02+00:00"], [1, 2]),
-        (["--grep", r"item=1\d\b", "--limit", "2"], [18, 19]),
-        (["--from", "1", "--grep", r"item=1\d\b", "--limit", "2"], [10, 11]),
-        (["--command", "shop.none"], []),
+        *exhaustive(
+            (["--command", "shop.buy", "--to", "6"], [3, 5]),
+            (["--since", "2026-01-01T00:00:29+00:00"], [29, 30]),
+            (["--until", "2026-01-01 00:00:02+00:00"], [1, 2]),
+            (["--grep", r"item=1\d\b", "--limit", "2"], [18, 19]),
+            (["--from", "1", "--grep", r"item=1\d\b", "--limit", "2"], [10, 11]),
+            (["--command", "shop.none"], []),
+        ),
     ],
 )
 def test_a_filter_shows_only_matching_entries(directory, options, expected):

@@ -64,6 +64,7 @@ def leave(*arguments):
 FIVE = THREE.with_server("d", Server("ws://d:1"), voter=True).with_server("e", Server("ws://e:1"), voter=True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("b", "reason"),
     [
@@ -87,6 +88,7 @@ def test_a_database_that_may_lack_writes_is_handed_back_only_by_force(member, tm
     assert inspect_database("default").applied_index == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("was_interrupted", [False, True])
 def test_one_other_member_of_three_is_enough_and_an_election_is_not_a_write(member, was_interrupted):
     if was_interrupted:

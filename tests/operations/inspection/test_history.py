@@ -34,6 +34,8 @@ from tests.backends.sizes import low_thresholds
 from tests.commands.conftest import caller, declare, leader
 from tests.management.raft.log_output import json_shown
 
+pytestmark = pytest.mark.slow
+
 __all__ = ["caller", "declare", "leader"]  # fixtures
 
 HOW_TO = Path(__file__).parents[3] / "docs/howto/history.md"

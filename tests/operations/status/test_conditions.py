@@ -258,6 +258,7 @@ def test_a_member_that_only_the_leader_knows_is_asked():
     assert report.voters_up == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CONDITIONS)
 def test_each_command_of_a_condition_exists_and_has_its_own_line(name):
     found = describe_condition(name, "c", address="ws://h:3", member="a", detail="x", pid=12)

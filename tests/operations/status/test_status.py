@@ -198,6 +198,7 @@ def test_a_narrow_terminal_breaks_no_word(config, width, tables):
         assert word in text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lacking", sorted(status_of("b") | FACTS | {"configuration": None, "warnings": None}))
 def test_a_node_of_another_version_may_leave_out_any_key_of_its_status(with_admin, lacking):  # noqa: F811
     from raftlog.admin.cluster import fragment_context

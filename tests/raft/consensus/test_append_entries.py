@@ -352,6 +352,7 @@ def test_a_deposed_leaders_uncommitted_entry_is_replaced(three):
     assert any(isinstance(event, LogTruncated) and event.first_index == 3 for event in three.events["a"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost", [1, 5])
 def test_a_long_partition_is_over_soon_after_it_healed(three, lost):
     """The deposed leader's log reaches as far as the entries that got lost on the way to it."""

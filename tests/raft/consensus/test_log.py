@@ -188,6 +188,7 @@ def test_a_term_that_goes_back_is_refused():
         log_of(2, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_the_log_behaves_like_a_plain_list(seed):
     """Random appends, truncations, writes and slices, against one list of (term, log time, payload)."""

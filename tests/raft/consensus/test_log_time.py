@@ -68,6 +68,7 @@ def test_log_time_does_not_go_back_with_the_clock(alone):
     assert log_time(alone, "a") >= ahead
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrong", ["a", "b", "c"])
 @pytest.mark.parametrize("error", [DECADE, -HOUR])
 def test_one_wrong_clock_does_not_move_log_time(wrong, error):

@@ -86,6 +86,7 @@ def test_a_new_server_that_is_down_costs_nothing_and_is_given_up():
     assert "b made no progress for 30 s" in event.reason
 
 
+@pytest.mark.slow
 def test_a_learner_of_long_standing_is_promoted_at_once():
     cluster = cluster_of(*"abc", learners="d")
     cluster.run(60)
@@ -307,6 +308,7 @@ def test_nothing_is_due_for_a_change_whose_first_step_is_not_committed():
     assert cluster.now < leader.change_deadline < float("inf")
 
 
+@pytest.mark.slow
 def test_nothing_is_due_for_a_change_while_leadership_is_being_transferred():
     """Seeds 261 and 382 of the simulation: the change's deadline passed while the leader waited for its successor.
 

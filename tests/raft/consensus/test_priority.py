@@ -12,6 +12,8 @@ from raftlog.raft.consensus.state import Role
 from tests.raft.consensus.cluster import SETTINGS, ConsensusCluster, with_priorities
 from tests.raft.consensus.invariants import InvariantViolated, check_state
 
+pytestmark = pytest.mark.slow
+
 STABILIZATION = SETTINGS.stabilization_period
 T = SETTINGS.election_timeout
 

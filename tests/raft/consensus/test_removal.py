@@ -73,6 +73,7 @@ def test_a_server_that_is_added_again_continues_with_its_log(restarts):
     assert cluster.rafts["d"].configuration == target(*"abcd")
 
 
+@pytest.mark.slow
 def test_a_server_that_was_out_of_reach_when_it_was_added_can_be_added_again():
     cluster = cluster_of(*"abc", max_append_entries=1)
     add_host(cluster, "d")

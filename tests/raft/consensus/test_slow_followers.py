@@ -12,6 +12,8 @@ from raftlog.raft.consensus.messages import AppendEntriesResponse
 from raftlog.raft.consensus.read_leases import LeaseState, follower_lease_state, holds_lease
 from tests.raft.consensus.cluster import SETTINGS, ConsensusCluster
 
+pytestmark = pytest.mark.long("integration")
+
 # A short back-off, so that a test covers several of them.
 BACKOFF = 10.0
 LEASES = replace(SETTINGS, read_lease=True, batch_delay=0.01, election_timeout=2.0, lease_backoff=BACKOFF)

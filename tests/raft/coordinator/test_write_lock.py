@@ -16,6 +16,7 @@ from raftlog.raft.coordinator.lock_table import HOLD_LIMIT, LockTable
 from raftlog.raft.coordinator.messages import ClaimStatus, CoordinatorResponse
 from raftlog.raft.server.ports import APPLIED, ForwardProposals
 from raftlog.raft.server.proposals import RETRY_INTERVAL, Proposals
+from tests.marks import exhaustive
 from tests.raft.coordinator.claims import MINE, OTHERS, claim, payload, report
 from tests.raft.server.cluster import ServerCluster
 from tests.raft.server.fake_raft import FakeRaft
@@ -346,7 +347,8 @@ def test_a_grant_counts_as_a_confirmed_read_only_if_its_two_nodes_are_a_majority
             cluster.servers[node_id].release_write_lock(claim(MINE, number).key)
 
 
-@pytest.mark.parametrize(("count", "has_written"), [(3, True), (3, False), (5, True)])
+@pytest.mark.slow
+@pytest.mark.parametrize(("count", "has_written"), [(3, True), (3, False), *exhaustive((5, True))])
 def test_a_grant_at_an_entry_that_is_newer_than_its_claim_needs_no_heartbeat_round(count, has_written):
     """The second claim is the leader's own or, with five nodes, one whose node forms no majority with the leader."""
     with ServerCluster(count) as cluster, ThreadPoolExecutor() as pool:

@@ -433,6 +433,7 @@ _operations = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(operations=_operations, seed=st.integers(0, 1 << 30))
 def test_log_on_disk_behaves_like_its_twin_in_memory(operations, seed):

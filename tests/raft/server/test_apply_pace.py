@@ -64,6 +64,7 @@ class BatchingCluster(ServerCluster):
         return BatchingMachine()
 
 
+@pytest.mark.slow
 def test_followers_batch_and_the_callers_node_answers_at_once(monkeypatch):
     monkeypatch.setattr(apply_pace, "WITHOUT_CALLERS", 0.2)
     # A pause on a busy machine must not cause an election, because the new term's no-op would be another batch.

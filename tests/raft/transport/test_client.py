@@ -47,6 +47,7 @@ def client_of(node: EchoNode, scheme: str = "ws", **options: object) -> NodeClie
     return NodeClient(node.address(scheme), [SECRET], "c", **options)  # type: ignore[arg-type]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["ws", "unix"])
 def test_many_threads_share_one_connection(echo_node: EchoNode, scheme: str) -> None:
     """Each caller gets the outcome of its own proposal."""
@@ -211,6 +212,7 @@ def test_an_expired_session_says_nothing_about_an_earlier_copy(in_doubt: bool, s
     assert [outcome.status for outcome in outcomes.all] == [status]
 
 
+@pytest.mark.slow
 def test_a_lost_node_leaves_the_outcome_unknown(start_echo_node: Callable[..., EchoNode]) -> None:
     """A proposal that was sent may have been applied. One that was not sent was not applied."""
     node = start_echo_node()

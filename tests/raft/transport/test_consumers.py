@@ -35,6 +35,7 @@ from raftlog.raft.transport.close_codes import (
 from raftlog.raft.transport.consumers import MAX_UNAUTHENTICATED
 from raftlog.raft.transport.frames import MAX_FRAME_BYTES, PEER_CODEC
 from raftlog.raft.transport.handshake import CLIENT, CLIENT_PATH, PEER, PEER_PATH, ClientHandshake, Proof, Session
+from tests.marks import exhaustive
 from tests.raft.transport.conftest import SECRET, WAIT, Answers, EchoNode, channel_to, identity, proposal, vote
 
 
@@ -72,14 +73,17 @@ def ask(node: EchoNode, name: str) -> Any:
         client.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("data", "code", "reason"),
     [
         (b"", BAD_FRAME, "hello cannot be decoded"),
         (b"\x00\xff garbage", BAD_FRAME, "hello cannot be decoded"),
-        ("text", BAD_FRAME, "a text frame"),
-        (b"\x91" * 8193, FRAME_TOO_LARGE, "the limit is MAX_HANDSHAKE_BYTES 8192"),
-        (b"\x91" * 2_000_000, 1009, ""),
+        *exhaustive(
+            ("text", BAD_FRAME, "a text frame"),
+            (b"\x91" * 8193, FRAME_TOO_LARGE, "the limit is MAX_HANDSHAKE_BYTES 8192"),
+            (b"\x91" * 2_000_000, 1009, ""),
+        ),
     ],
 )
 def test_garbage_before_the_proof_closes_with_a_reason(

@@ -16,6 +16,7 @@ from raftlog.raft.transport.local import remove_stale_socket
 from tests.raft.transport.conftest import SECRET, WAIT, EchoNode
 
 
+@pytest.mark.slow
 def test_a_port_in_use_is_an_error() -> None:
     """run() raises and says which address."""
     with socket.create_server(("127.0.0.1", 0)) as other:
@@ -70,6 +71,7 @@ def test_a_process_that_serves_nothing_imports_no_reactor() -> None:
     assert subprocess.run([sys.executable, "-c", program], check=False, timeout=WAIT).returncode == 0
 
 
+@pytest.mark.slow
 def test_a_server_that_was_stopped_before_run_ends_at_once() -> None:
     """A signal that comes early still ends the process."""
     program = (

@@ -194,6 +194,7 @@ def test_close_wakes_a_blocked_connect() -> None:
     assert failed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("closed_by", ["timeout", "close"])
 def test_a_send_to_a_stopped_node_ends(start_echo_node: Callable[..., EchoNode], closed_by: str) -> None:
     """The other side reads nothing. Then send() ends at its timeout, or at once after close()."""

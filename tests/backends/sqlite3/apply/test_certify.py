@@ -128,6 +128,7 @@ def test_an_insert_of_nothing_is_certified_by_its_table(database):
     assert apply(database, body) == CONFLICT
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("transaction_", "meanwhile", "expected"),
     [

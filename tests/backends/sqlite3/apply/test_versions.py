@@ -33,6 +33,7 @@ def assert_answers(versions, written, source, *, prunes):
         assert versions.tables().get(name, found) == found
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("prunes", [False, True])
 @pytest.mark.parametrize("room", [0, 35, 1_000])
 def test_staged_versions_answer_as_those_written_at_once(connection, monkeypatch, room, prunes):

@@ -210,6 +210,7 @@ def after_reopening(wrapper):
     return found, raw.isolation_level, raw.in_transaction, raw.total_changes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", USES)
 def test_a_method_works_as_on_the_stock_backend_until_django_closes_the_connection(hosts, stock, name):
     ours = hosts[0].connection

@@ -137,6 +137,7 @@ def is_blocked(pid, path="") -> bool:
 needs_proc = pytest.mark.skipif(not Path("/proc/locks").exists(), reason="needs /proc/locks")
 
 
+@pytest.mark.slow
 @needs_proc
 def test_the_state_machine_goes_before_writers_that_wait(tmp_path):
     path = tmp_path / "db.sqlite3"

@@ -61,6 +61,7 @@ def is_addition(cluster):
     return any(isinstance(step, Addition) for step in decode_write_set(cluster.entries[-1]).steps)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("in_atomic", [False, True])
 @pytest.mark.parametrize(
     ("conditions", "values", "sold"),
@@ -111,6 +112,7 @@ def undone(host):
     tallies(host, pk=3).update(sold=5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_paused", [False, True])
 @pytest.mark.parametrize(
     ("mine", "meanwhile"),
@@ -170,6 +172,7 @@ ADD = 'UPDATE "t" SET "n" = ("t"."n" + %s) WHERE "t"."id" = %s'
 TRIGGER = pytest.mark.skipif(not can_switch_triggers_off(), reason="this Python refuses triggers")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("columns", "more", "sql", "commutes"),
     [

@@ -26,6 +26,7 @@ def keys_read(host, sql, parameters):
 NAME, TEAM = '"person"."name"', '"person"."team_id"'
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("where", "parameters", "keys"),
     [

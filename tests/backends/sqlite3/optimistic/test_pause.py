@@ -178,6 +178,7 @@ def test_a_transaction_of_many_short_statements_takes_the_clusters_write_lock(cl
     cluster.assert_equal()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("short_limit")
 def test_a_long_statement_is_interrupted_only_without_the_clusters_write_lock(cluster, monkeypatch):
     """SQLite interrupts every statement, even ROLLBACK, until the last open statement has ended."""

@@ -40,6 +40,7 @@ def commits_after(hosts, read, write, other):
 NEW = (INSERT, 50, "zoe", 50, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("read", "other", "commits"),
     [

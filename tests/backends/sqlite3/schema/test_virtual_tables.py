@@ -318,6 +318,7 @@ PROGRAMS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_atomic", [False, True])
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_each_host_ends_with_the_tables_of_plain_sqlite(cluster, name, is_atomic):
@@ -384,9 +385,11 @@ def test_a_search_on_a_new_connection_opens_an_index_that_writes_as_it_opens(clu
             "last_insert_rowid",
         ),
         ("INSERT INTO inside (body) VALUES (datetime('NOW'));", "datetime"),
-        ("INSERT INTO inside (body) SELECT CURRENT_TIMESTAMP;", "current_timestamp"),
-        ("INSERT INTO inside (body) VALUES (strftime('%s'));", "strftime"),
-        ("INSERT INTO seen VALUES (1, 1); INSERT INTO inside (body) SELECT at FROM seen;", "reads seen"),
+        *exhaustive(
+            ("INSERT INTO inside (body) SELECT CURRENT_TIMESTAMP;", "current_timestamp"),
+            ("INSERT INTO inside (body) VALUES (strftime('%s'));", "strftime"),
+            ("INSERT INTO seen VALUES (1, 1); INSERT INTO inside (body) SELECT at FROM seen;", "reads seen"),
+        ),
     ],
 )
 def test_a_trigger_that_other_hosts_cannot_follow_is_refused(indexed, statements, words):
