@@ -13,6 +13,7 @@ __all__ = [
     "Actor",
     "Change",
     "ChangedRow",
+    "Command",
     "CommandContext",
     "CommandFailed",
     "CommandMiddleware",
@@ -20,10 +21,13 @@ __all__ = [
     "CommandTimedOut",
     "FeedProgress",
     "FeedReset",
+    "History",
     "HistoryUnavailable",
     "IdempotencyKeyReused",
+    "IdempotentRequest",
     "InsideTransaction",
     "InvalidArguments",
+    "Lease",
     "LockLost",
     "LockNotAcquired",
     "NotProposed",
@@ -65,11 +69,12 @@ if TYPE_CHECKING:
     from raftlog.client.reads import linearizable, max_staleness
     from raftlog.client.retry import retry_on_conflict
     from raftlog.commands.context import CommandContext
-    from raftlog.commands.decorator import command
-    from raftlog.commands.idempotent_transaction import idempotent
+    from raftlog.commands.decorator import Command, command
+    from raftlog.commands.idempotent_transaction import IdempotentRequest, idempotent
     from raftlog.commands.middleware.base import CommandMiddleware
     from raftlog.commands.outcome import aoutcome, outcome
     from raftlog.contrib.locks import lock, semaphore
+    from raftlog.contrib.locks.lease import Lease
     from raftlog.contrib.singleton import singleton
     from raftlog.exceptions import (
         CommandFailed,
@@ -98,7 +103,7 @@ if TYPE_CHECKING:
     )
     from raftlog.feed.changes import Change, ChangedRow, FeedProgress, FeedReset, changes
     from raftlog.feed.follow import follow_changes
-    from raftlog.operations.inspection.history import RecordedCall, history
+    from raftlog.operations.inspection.history import History, RecordedCall, history
 else:
     # Hidden from type checkers, which would otherwise accept any attribute of this module.
     def __getattr__(name):
@@ -117,13 +122,14 @@ _EXPORTS = {
     "client.reads": ("linearizable", "max_staleness"),
     "client.retry": ("retry_on_conflict",),
     "commands.context": ("CommandContext",),
-    "commands.decorator": ("command",),
-    "commands.idempotent_transaction": ("idempotent",),
+    "commands.decorator": ("Command", "command"),
+    "commands.idempotent_transaction": ("IdempotentRequest", "idempotent"),
     "commands.middleware.base": ("CommandMiddleware",),
     "commands.outcome": ("aoutcome", "outcome"),
-    "contrib.singleton": ("singleton",),
     "contrib.locks": ("lock", "semaphore"),
+    "contrib.locks.lease": ("Lease",),
+    "contrib.singleton": ("singleton",),
     "feed.changes": ("Change", "ChangedRow", "FeedProgress", "FeedReset", "changes"),
     "feed.follow": ("follow_changes",),
-    "operations.inspection.history": ("RecordedCall", "history"),
+    "operations.inspection.history": ("History", "RecordedCall", "history"),
 }

@@ -2,9 +2,9 @@
 
 from django.db import models
 
-from raftlog.apply.metadata.tables import AppliedIndex, IdempotencyKey, ScheduledCall
+from raftlog.apply.metadata.tables import AppliedIndex, IdempotencyKey, ScheduledCall  # noqa: F401 (this app's models)
 
-__all__ = ["AppliedIndex", "Cluster", "IdempotencyKey", "ReplicatedModel", "ScheduledCall"]
+__all__ = ["ReplicatedModel"]
 
 
 class ReplicatedModel(models.Model):

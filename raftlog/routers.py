@@ -20,6 +20,8 @@ from raftlog.conf import load_settings
 from raftlog.conf.locations import is_installed
 from raftlog.models import ReplicatedModel
 
+__all__ = ["ReplicatedRouter"]
+
 
 class ReplicatedRouter:
     """Routes subclasses of `ReplicatedModel` to `RAFTLOG["DATABASE"]` and keeps other models out of that database.

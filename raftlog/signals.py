@@ -9,6 +9,8 @@ from django.dispatch import Signal
 
 from raftlog.utils.log_fields import log_fields
 
+__all__ = ["changes_reset", "damage_found", "divergence_found", "rows_changed"]
+
 divergence_found = Signal()
 """Sent once on a node whose database differs from the majority's, by the thread that detected the difference.
 

@@ -1,9 +1,9 @@
 """Writes the docstrings of the public API into the reference pages: `python -m tests.api_reference`.
 
 The pages are committed, so that they can be read in the repository. In a page, a block begins with a comment that
-names an object and, for a class, the members to show. Everything up to `<!-- end -->` is generated:
+has an object's public path and, for a class, the members to show. Everything up to `<!-- end -->` is generated:
 
-    <!-- api: raftlog.contrib.locks.Lease check guard -->
+    <!-- api: raftlog.Lease check guard -->
     <!-- end -->
 """
 
@@ -18,10 +18,11 @@ from pathlib import Path
 import django
 import griffe
 
+import raftlog
+
 ROOT = Path(__file__).parents[1]
 PAGES = (ROOT / "docs/reference/api.md", ROOT / "docs/reference/exceptions.md")
 BLOCK = re.compile(r"^(?P<start><!-- api: (?P<path>\S+)(?P<members>[\w ]*) -->\n).*?^<!-- end -->$", re.M | re.S)
-INTERNAL_BASES = {"NotInLog"}  # left out of a class's declaration
 SIGNATURE_WIDTH = 100  # characters, beyond which each parameter gets a line of its own
 
 Kind = griffe.DocstringSectionKind
@@ -38,20 +39,37 @@ def documented_paths(page: Path) -> list[str]:
     return [block["path"] for block in BLOCK.finditer(page.read_text())]
 
 
+def documented_members() -> dict[str, list[str]]:
+    """Return the names of the members that the pages show, by the path of each documented object."""
+    return {block["path"]: block["members"].split() for page in PAGES for block in BLOCK.finditer(page.read_text())}
+
+
+@functools.cache
+def public_names() -> frozenset[str]:
+    return frozenset(path.rpartition(".")[2] for path in documented_members())
+
+
 def render(page: Path) -> str:
     """Return the text of a page, with each block generated from the current docstrings."""
     return BLOCK.sub(_block, page.read_text())
 
 
 def _block(block: re.Match) -> str:
-    described = _find(block["path"])
-    parts = [f"### `{described.name}`", *_describe(described)]
+    described = find(block["path"])
+    parts = [f"### `{described.name}`", import_line(block["path"]), *_describe(described)]
     for member in block["members"].split():
         parts += [f"#### `{described.name}.{member}`", *_describe(described[member])]
     return block["start"] + "\n" + "\n\n".join(parts) + "\n\n<!-- end -->"
 
 
-def _find(path: str) -> griffe.Object:
+def import_line(path: str) -> str:
+    module, _, name = path.rpartition(".")
+    if module == "raftlog.exceptions" and name in raftlog.__all__:
+        return f"Import from `raftlog` or `{module}`."
+    return f"Import from `{module}`."
+
+
+def find(path: str) -> griffe.Object:
     """Parse only the module that defines the object, because loading the whole package takes seconds."""
     module, _, name = path.rpartition(".")
     defined_in = pkgutil.resolve_name(path).__module__
@@ -64,26 +82,35 @@ def _parse(module: str) -> griffe.Module:
     return griffe.visit(module, file, file.read_text())
 
 
-def _describe(described: griffe.Object) -> list[str]:
-    sections = described.docstring.parse(
+def sections_of(described: griffe.Object) -> list[griffe.DocstringSection]:
+    return described.docstring.parse(
         "google",
         returns_multiple_items=False,  # the lines of `Returns:` are one text
         warn_missing_types=False,
         warn_unknown_params=False,
     )
-    declaration = _declaration(described)
+
+
+def _describe(described: griffe.Object) -> list[str]:
+    sections = sections_of(described)
+    declaration = declaration_of(described)
     return ([f"```python\n{declaration}\n```"] if declaration else []) + [_section(section) for section in sections]
 
 
-def _declaration(described: griffe.Object) -> str:
+def declaration_of(described: griffe.Object) -> str:
     if described.is_function:
         return "\n".join(_signature(function, function.name) for function in described.overloads or [described])
-    if described.is_class and described.name.islower():  # it is used like a function, as `idempotent` is
+    if described.is_class and any(section.kind is Kind.parameters for section in sections_of(described)):
         return _signature(described["__init__"], described.name).removesuffix(" -> None").replace("def", "class", 1)
     if described.is_class:
-        bases = ", ".join(base for base in map(str, described.bases) if base not in INTERNAL_BASES)
+        bases = ", ".join(str(base) for base in described.bases if not is_internal(base.canonical_path))
         return f"class {described.name}({bases})" if bases else f"class {described.name}"
     return f"{described.name}: {described.annotation}" if described.annotation else ""
+
+
+def is_internal(path: str) -> bool:
+    """Return whether the object that is defined at this path is raftlog's own, and is not in the reference."""
+    return path.startswith("raftlog.") and path.rpartition(".")[2] not in public_names()
 
 
 def _signature(function: griffe.Function, name: str) -> str:
@@ -93,17 +120,38 @@ def _signature(function: griffe.Function, name: str) -> str:
         if is_keyword_only and not any(text.startswith("*") for text in parameters):
             parameters.append("*")
         if parameter.name != "self":
-            parameters.append(_parameter(parameter))
+            parameters.append(_parameter(parameter, function))
+    if positional_only := [
+        each
+        for each in function.parameters
+        if each.kind is griffe.ParameterKind.positional_only and each.name != "self"
+    ]:
+        parameters.insert(len(positional_only), "/")
     start = f"{'async def' if 'async' in function.labels else 'def'} {name}("
-    end = f") -> {function.returns}"
+    end = f") -> {_return_type(function)}"
     line = start + ", ".join(parameters) + end
     return line if len(line) <= SIGNATURE_WIDTH else "\n".join([start, *(f"    {text}," for text in parameters), end])
 
 
-def _parameter(parameter: griffe.Parameter) -> str:
+def _return_type(function: griffe.Function) -> str:
+    """Return the type that a caller gets, which for a `@contextmanager` is not the annotated one."""
+    if any(decorator.callable_path == "contextlib.contextmanager" for decorator in function.decorators):
+        return str(function.returns).replace("Iterator", "AbstractContextManager")
+    return str(function.returns)
+
+
+def _parameter(parameter: griffe.Parameter, function: griffe.Function) -> str:
     stars = {griffe.ParameterKind.var_positional: "*", griffe.ParameterKind.var_keyword: "**"}.get(parameter.kind, "")
     text = f"{stars}{parameter.name}: {parameter.annotation}"
-    return text if stars or parameter.default is None else f"{text} = {parameter.default}"
+    return text if stars or parameter.default is None else f"{text} = {_default(parameter, function)}"
+
+
+def _default(parameter: griffe.Parameter, function: griffe.Function) -> str:
+    """Show a constant by its value, because its name is internal, and a sentinel as `...`."""
+    if not isinstance(parameter.default, griffe.ExprName):
+        return str(parameter.default)
+    value = pkgutil.resolve_name(f"{function.module.path}:{parameter.default}")
+    return "..." if type(value) is object else repr(value)
 
 
 def _section(section: griffe.DocstringSection) -> str:

@@ -11,7 +11,8 @@ if apps.is_installed("django.contrib.admin"):  # otherwise only the standalone d
 
     from raftlog.admin.scheduled import ScheduledCallAdmin
     from raftlog.admin.site import ClusterAdmin
-    from raftlog.models import Cluster, ScheduledCall
+    from raftlog.apply.metadata.tables import ScheduledCall
+    from raftlog.models import Cluster
 
     admin.site.register(Cluster, ClusterAdmin)
     admin.site.register(ScheduledCall, ScheduledCallAdmin)

@@ -35,6 +35,8 @@ from raftlog.operations.status.report import ClusterReport
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.staleness import local_reads
 
+__all__ = ["with_live"]
+
 logger = logging.getLogger("raftlog.live")
 
 SILENCE: Final = 3.0  # seconds without a report, after which the page is told why
@@ -174,7 +176,11 @@ def live_application() -> Any:
 
 
 def with_live(application: Any) -> Any:
-    """Wrap `application` to also serve LIVE_PATH. `raft run` does this itself; other servers need it in asgi.py."""
+    """Return an ASGI application that serves `application`, and the WebSocket that updates the admin's cluster pages.
+
+    `raft run` does this itself. For another server, call this function in `asgi.py`. Import it after
+    `get_asgi_application()` has set up Django.
+    """
     live = live_application()
 
     async def serve(scope: dict[str, Any], receive: Any, send: Any) -> None:

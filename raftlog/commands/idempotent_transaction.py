@@ -41,7 +41,7 @@ _UNANNOTATED: Final = ValueType()
 _NOT_GIVEN: Final = object()  # the default of `request_fingerprint`, for which None is a valid value
 
 
-class Request:
+class IdempotentRequest:
     """The value of `with raftlog.idempotent(…) as request`. Not thread-safe.
 
     Attributes:
@@ -156,9 +156,9 @@ class idempotent:
         self._scope = scope
         self._fingerprint = request_fingerprint
         # The transaction of a `with` statement, or None until the block is entered.
-        self._block: AbstractContextManager[Request] | None = None
+        self._block: AbstractContextManager[IdempotentRequest] | None = None
 
-    def __enter__(self) -> Request:
+    def __enter__(self) -> IdempotentRequest:
         if callable(self._key) or callable(self._scope):
             raise TypeError("idempotent(): only the decorator accepts a callable as key or scope. Pass a string")
         if self._block is not None:
@@ -214,11 +214,11 @@ class idempotent:
 
 
 @contextmanager
-def once(name: IdempotencyName, fingerprint: Any, alias: str) -> Iterator[Request]:
+def once(name: IdempotencyName, fingerprint: Any, alias: str) -> Iterator[IdempotentRequest]:
     """Run the transaction of idempotent() on the database `alias`."""
     from raftlog.commands import idempotency_table
 
-    request = Request(name, fingerprint, alias)
+    request = IdempotentRequest(name, fingerprint, alias)
     is_outermost = not is_inside_transaction(connections[alias])
     has_begun = False  # a context manager cannot skip its block
     try:

@@ -15,7 +15,9 @@ from typing import Any
 from django.test import SimpleTestCase, TestCase
 
 from raftlog.testing.cluster.cluster import Cluster
-from raftlog.testing.inline import Inline, with_replicated
+from raftlog.testing.inline import Inline, Proposed, with_replicated
+
+__all__ = ["Cluster", "Inline", "Proposed", "RaftClusterTestCase", "RaftInlineMixin", "RaftInlineTestCase"]
 
 
 class RaftInlineMixin:

@@ -53,13 +53,18 @@ TERM: Final = 1
 
 
 class Proposed(NamedTuple):
-    """One command that was proposed and applied."""
+    """One command that was proposed and applied.
 
-    # The command's name in the log: "<app label>.<function>".
+    Attributes:
+        command: The name of the command, by default `"<app label>.<function>"`.
+        arguments: The arguments that the caller gave, without defaults.
+        result: The value that `propose()` returned, or None if it raised `error`.
+        error: The exception that `propose()` raised, or None.
+        proposal_id: The ID by which `outcome()` finds the call.
+    """
+
     command: str
-    # The arguments that the caller gave, without defaults.
     arguments: dict[str, Any]
-    # The value that propose() returned, or None if it raised `error`.
     result: Any
     error: Exception | None
     proposal_id: str

@@ -67,7 +67,8 @@ from django.db import transaction
 from django.test import LiveServerTestCase, TestCase, TransactionTestCase
 from raftlog.operations.ask import fetch_status
 from raftlog.conf import load_settings
-from raftlog.contrib import locks, singleton
+from raftlog import lock
+from raftlog.contrib import singleton
 from raftlog.exceptions.proposals import NodeUnavailable
 from shop.commands import rename
 from shop.models import Item
@@ -79,7 +80,7 @@ class RolledBack(TestCase):
     def test_write(self):
         Item.objects.all().delete()
         Item.objects.create(name="tea")
-        with locks.lock("till", ttl=30):
+        with lock("till", ttl=30):
             self.assertEqual(rename.propose(name="coffee"), 1)
         self.assertEqual(names(), ["coffee"])
 

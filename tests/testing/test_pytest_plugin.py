@@ -23,14 +23,14 @@ USE_TZ = True
 CONTRIB_APPS = """
 import pytest
 from django.db import transaction
-from raftlog.contrib import locks
+from raftlog import lock
 from sequences import get_next_value
 
 
 def use(number):
     with transaction.atomic():
         assert get_next_value("invoice") == number
-    with locks.lock("till", ttl=30) as lease:
+    with lock("till", ttl=30) as lease:
         return lease.token
 
 

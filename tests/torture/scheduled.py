@@ -17,7 +17,7 @@ from tests.torture.workload import SETUP_TIMEOUT, Workload
 
 _WAIT_FOR_CALLS: Final = """
 import time
-from raftlog.models import ScheduledCall
+from raftlog.apply.metadata.tables import ScheduledCall
 deadline = time.monotonic() + 60
 while ScheduledCall.objects.filter(failed_at=0).exists() and time.monotonic() < deadline:
     time.sleep(0.2)

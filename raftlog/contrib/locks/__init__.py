@@ -9,9 +9,9 @@ from raftlog.contrib import require_app
 from raftlog.contrib.locks.lease import Lease, guard
 
 if TYPE_CHECKING:
-    from raftlog.contrib.locks.api import Holding
+    from raftlog.contrib.locks.api import LockContextManager
 
-__all__ = ["Lease", "guard", "lock", "semaphore"]
+__all__ = ["guard"]  # lock(), semaphore() and Lease are imported from `raftlog`
 
 
 def lock(
@@ -21,7 +21,7 @@ def lock(
     timeout: float | None = None,
     on_lost: Callable[[Lease], object] | None = None,
     label: str = "",
-) -> Holding:
+) -> LockContextManager:
     """Hold a cluster-wide lock for the duration of a block: `with raftlog.lock("report", timeout=10) as lease:`.
 
     Args:
@@ -56,11 +56,11 @@ def semaphore(
     timeout: float | None = None,
     on_lost: Callable[[Lease], object] | None = None,
     label: str = "",
-) -> Holding:
+) -> LockContextManager:
     """Like `lock()`, but admit up to `limit` holders (1 to 10,000) at once. All callers must pass the same limit."""
     require_app(__name__)
     # These modules import models, which cannot be loaded while Django is importing this app.
     from raftlog.contrib.locks.acquire import Wanted
-    from raftlog.contrib.locks.api import Holding
+    from raftlog.contrib.locks.api import LockContextManager
 
-    return Holding(Wanted(name, ttl, timeout, limit, on_lost, label))
+    return LockContextManager(Wanted(name, ttl, timeout, limit, on_lost, label))

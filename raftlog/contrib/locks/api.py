@@ -28,7 +28,7 @@ if hasattr(os, "register_at_fork"):  # not on Windows
     os.register_at_fork(after_in_child=_held.clear)
 
 
-class Holding:
+class LockContextManager:
     """The context manager for one block that holds a lock.
 
     Only the thread or task that enters the block may use this object.

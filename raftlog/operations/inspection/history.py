@@ -24,8 +24,9 @@ from raftlog.apply.transactions.write_set import SKIPPED, Actor, CallRecord, act
 from raftlog.client import propose
 from raftlog.client.reads import linearizable
 from raftlog.commands import codec, named
+from raftlog.commands.decorator import Command
 from raftlog.commands.failures import decode_failure
-from raftlog.commands.registry import CommandFunction, decode_result, registry
+from raftlog.commands.registry import decode_result, registry
 from raftlog.conf import load_settings
 from raftlog.exceptions import HistoryUnavailable
 from raftlog.raft.server.ports import APPLIED
@@ -101,7 +102,9 @@ class History(Iterator[RecordedCall]):
         raise StopIteration
 
 
-def history(since: Since = 0, *, commands: Iterable[str | CommandFunction] = ()) -> History:
+def history(
+    since: int | Sequence[int] | datetime.datetime | None = 0, *, commands: Iterable[str | Command[..., Any]] = ()
+) -> History:
     """Iterate over the calls of commands in log order, each exactly once.
 
     ```python
@@ -115,7 +118,7 @@ def history(since: Since = 0, *, commands: Iterable[str | CommandFunction] = ())
     After a restore, it also has the earlier calls that are in the archive, but none that the restore undid.
 
     Args:
-        since (int | tuple[int, int] | datetime | None): Where to start: after the entry with this index, after the call
+        since: Where to start: after the entry with this index, after the call
             with this `position` (a tuple or a list), or at this time. The default is the beginning of the cluster, and
             None is the oldest entry that is still kept. A naive datetime is in the current time zone.
         commands: Report only these commands, given as functions or by name. By default, all are reported.

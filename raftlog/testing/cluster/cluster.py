@@ -51,9 +51,12 @@ class Cluster:
         timeout: Seconds to wait for a proposal or a commit. Overrides RAFTLOG["PROPOSAL_TIMEOUT"].
         election_timeout: The election timeout in seconds. Replacing a killed leader takes two to three times as long.
 
+    Attributes:
+        names (list[str]): The names of all nodes.
+
     Raises:
         ValueError: `nodes` is invalid.
-        SettingsError: On entering, a timeout is outside the limits of the corresponding RAFTLOG key.
+        ImproperlyConfigured: On entering, a timeout is outside the limits of the corresponding RAFTLOG key.
         AssertionError: On leaving, a thread of one of the nodes has failed.
     """
 

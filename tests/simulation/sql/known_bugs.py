@@ -120,5 +120,6 @@ def _key_not_looked_up() -> list[Patch]:
         self._before, self._log_time = None, idempotent_transaction.log_time(self._alias)
         return False
 
-    original = idempotent_transaction.Request._close
-    return [(idempotent_transaction.Request, "_find", find), (idempotent_transaction.Request, "_close", close)]
+    request = idempotent_transaction.IdempotentRequest
+    original = request._close
+    return [(request, "_find", find), (request, "_close", close)]
