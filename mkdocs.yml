@@ -74,6 +74,7 @@ nav:
       - Checks: reference/checks.md
       - Isolation: reference/isolation.md
       - Tested packages: reference/packages.md
+      - API stability: reference/stability.md
       - Glossary: glossary.md
   - Explanation:
       - Safety: safety.md

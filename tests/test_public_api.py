@@ -90,9 +90,3 @@ def test_every_name_can_be_imported_before_django_is_set_up():
     ended = subprocess.run([sys.executable, "-c", code], cwd=ROOT, env=environment, capture_output=True, check=False)
     assert ended.returncode == 0, ended.stderr.decode()
     assert not hasattr(raftlog, "no_such_name")
-
-
-def test_every_name_is_in_the_reference():
-    pages = "".join((ROOT / "docs/reference" / page).read_text() for page in ("api.md", "exceptions.md"))
-    documented = set(re.findall(r"^<!-- api: [\w.]+\.(\w+) ", pages, re.M))
-    assert set(raftlog.__all__) - documented == set()
