@@ -44,7 +44,8 @@ id, part, name, version, xmin, definition
 
 -- name: constraints
 -- A CHECK may be NOT VALID on one host only (rule: repeated checks). Only PostgreSQL 18 lists NOT NULL here, and a
--- restore may give other names to the copies of a partitioned table's constraints.
+-- restore may give other names to the copies of a partitioned table's constraints. IS TRUE keeps the planner from the
+-- index on conparentid, in which nearly all constraints have the value 0.
 SELECT oid, 'constraint',
     format('constraint %I on %s', conname, CASE contypid WHEN 0 THEN conrelid::regclass::text ELSE contypid::regtype::text END),
     concat(conname, condeferrable, condeferred, convalidated OR contype = 'c'),
@@ -52,7 +53,7 @@ SELECT oid, 'constraint',
     CASE WHEN oid = ANY (described) THEN regexp_replace(pg_get_constraintdef(oid), '^(CHECK .*) NOT VALID$', '\1') END
 FROM pg_constraint
 WHERE contype NOT IN ('n', 't')
-    AND conparentid = 0
+    AND (conparentid = 0) IS TRUE
 
 -- name: comments
 -- A restore keeps the comments that this server has given to its extensions, and to the schema public.

@@ -211,6 +211,10 @@ def test_adding_a_field_reads_no_catalog_rows_of_other_tables(cluster, monkeypat
 
     def fewest_rows(prefix):
         """The server also reads the catalogs when it fills its caches, which autovacuum can empty at any time."""
+        follower.catch_up()
+        # Otherwise the plans would depend on the statistics that earlier tests have left.
+        for admin in cluster.admins:
+            admin.execute("VACUUM ANALYZE")
         return [min(counts) for counts in zip(*(add_field(f"{prefix}_{n}") for n in range(3)), strict=True)]
 
     monkeypatch.setattr(StatementRepeater, "repeat", counting_repeat)
@@ -218,9 +222,10 @@ def test_adding_a_field_reads_no_catalog_rows_of_other_tables(cluster, monkeypat
     primary.run("SET enable_seqscan = off")
     follower.replica.connection.execute("SET enable_seqscan = off")
     with_few = fewest_rows("first")
-    tables = 200
+    tables = 200  # without indexes, because PostgreSQL's own ALTER TABLE reads all of pg_index
     primary.run(
-        f"DO $$ BEGIN FOR n IN 1..{tables} LOOP EXECUTE format('CREATE TABLE other_%s (n int)', n); END LOOP; END $$"
+        f"DO $$ BEGIN FOR n IN 1..{tables} LOOP "
+        "EXECUTE format('CREATE TABLE other_%s (n int CHECK (n > 0))', n); END LOOP; END $$"
     )
     growth = [many - few for few, many in zip(with_few, fewest_rows("second"), strict=True)]
     assert max(growth) < tables
