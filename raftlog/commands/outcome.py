@@ -174,5 +174,5 @@ def _recorded(key: str, scope: str) -> Any:
     rows = IdempotencyKey.objects.using(propose.limits().alias).filter(pk=row_id(scope, key, key_namespace()))
     found = rows.values_list("result", flat=True).first()
     if found is None:
-        raise OutcomeUnknown("this host has not yet applied anything with this key", f"with key {key!r}")
+        raise OutcomeUnknown(f"this host has not yet applied anything with key {key!r}. Retry with the same key", "")
     return decode_result(bytes(found))

@@ -26,6 +26,7 @@ from typing import Any, Final
 
 from django.core.management.base import CommandParser
 from django.db import DatabaseError, connections
+from django.template.defaultfilters import pluralize
 
 from raftlog.apply.administration import administration_of
 from raftlog.conf import load_settings
@@ -59,7 +60,8 @@ def run(options: dict[str, Any], output: Output) -> int:
     if checked.findings:
         output.line("Stop the node that uses this directory, then run: manage.py raft repair", style="red")
     else:
-        read = f"{checked.segments} segments, {checked.entries:,} entries, {checked.read_bytes:,} bytes"
+        segments = f"{checked.segments} segment{pluralize(checked.segments)}"
+        read = f"{segments}, {checked.entries:,} entries, {checked.read_bytes:,} bytes"
         output.line(f"{directory}: {read}: all intact", style="green")
     problems: list[str] = []
     database = None
