@@ -16,7 +16,9 @@ import pytest
 from tests import services
 
 SECOND_TIER = {"postgresql", "processes", "seeds", "slow", "system"}
-_MARKS_WHOLE_FILE = re.compile(rf"^pytestmark = .*pytest\.mark\.(long|{'|'.join(SECOND_TIER)})\b", re.MULTILINE)
+_MARKS_WHOLE_FILE = re.compile(
+    rf"^pytestmark = (.*\n    )*.*pytest\.mark\.(long|{'|'.join(SECOND_TIER)})\b", re.MULTILINE
+)
 STAGES = (
     "benchmarks",
     "browser",

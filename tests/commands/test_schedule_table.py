@@ -157,6 +157,7 @@ def test_a_call_can_schedule_its_successor_by_the_clusters_time_and_under_its_ow
     assert names() == ["1", "2"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["declared", "undeclared", "constraint", "closes", "read-only", "unknown"])
 def test_a_call_that_fails_is_kept_and_the_others_run(leader, now, declare, caplog, how):
     def fails():
