@@ -55,9 +55,16 @@ INTERNAL_EXCEPTIONS = {
 }
 
 
-def test_contrib_apps_use_the_public_api_only():
+@pytest.mark.parametrize(
+    "exempt",
+    [
+        pytest.param(INTERNAL_EXCEPTIONS, id="apart from five exceptions"),
+        pytest.param(set(), id="entirely", marks=pytest.mark.xfail(strict=True, reason="locks catch internal classes")),
+    ],
+)
+def test_contrib_apps_use_the_public_api_only(exempt):
     allowed = PUBLIC | set(raftlog.__all__) | {"utils"}  # the package itself, for `from raftlog.utils import clock`
-    allowed |= INTERNAL_EXCEPTIONS
+    allowed |= exempt
     assert [
         f"{path.relative_to(PACKAGE)}: {name}"
         for path in sorted((PACKAGE / "contrib").rglob("*.py"))
