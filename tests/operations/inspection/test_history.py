@@ -30,6 +30,7 @@ from raftlog.snapshots.signing import signing_keys
 from tests.apply.log import CLUSTER, START, batch
 from tests.apply.warehouse.commands import OutOfStock, add_item, fail, take
 from tests.apply.warehouse.models import Item
+from tests.backends import postgresql
 from tests.backends.sizes import low_thresholds
 from tests.commands.conftest import caller, declare, leader
 from tests.management.raft.log_output import json_shown
@@ -115,6 +116,9 @@ def test_a_call_has_its_time_actor_arguments_and_outcome(leader):
 
 def rejected_groups(leader, caller):
     """Add the items "nail" and "screw", with three entries that took no effect. Returns their indices."""
+    if connection.vendor == "postgresql":  # a rejected transaction that is not prepared needs a real node's new epoch
+        with postgresql.connect(connection.settings_dict) as raw:
+            postgresql.require_prepared_transactions(raw)
     indices = []
     nail = caller.call(add_item, name="nail")
     leader.worker.call(lambda: leader.worker.run([Call(nail, float("inf"))], term=2))  # for another leader
