@@ -41,12 +41,14 @@ def become_temporary(bind: tuple[str, int] | None) -> conf.Settings:
     """
     settings = conf.load_settings(identity=_UNKNOWN)
     _refuse_unsuitable(settings)
+    _refuse_permanent_member(settings)  # before the lock, whose error would advise to stop that member
     address = _choose_address(settings, bind)
     filesystem, directory = RealFileSystem(), settings.data_dir
     if not directory.exists():
         filesystem.make_directory(str(directory))
     lock = filesystem.lock(str(directory / LOCK))
     try:
+        _refuse_permanent_member(settings)  # one may have used the directory meanwhile
         identity = TemporaryIdentity(_choose_name(settings), address)
         replace_file(filesystem, str(directory / FILE_NAME), msgspec.json.encode(identity))
         (directory / FILE_NAME).chmod(0o644)  # for every user who may enter the directory to reach the socket
@@ -73,14 +75,17 @@ def _refuse_unsuitable(settings: conf.Settings) -> None:
     refuse_unreplicated(settings)
 
 
-def _choose_name(settings: conf.Settings) -> str:
-    if earlier := read_identity(settings.data_dir):
-        return earlier.node_id
-    if (settings.data_dir / METADATA).exists():
+def _refuse_permanent_member(settings: conf.Settings) -> None:
+    if (settings.data_dir / METADATA).exists() and not read_identity(settings.data_dir):
         raise IdentityMismatch(
             f"{settings.data_dir} is the data directory of a permanent member. Run its node without --temporary, or "
             "give the temporary learner a DATA_DIR and a database of its own"
         )
+
+
+def _choose_name(settings: conf.Settings) -> str:
+    if earlier := read_identity(settings.data_dir):
+        return earlier.node_id
     host_name = re.sub(r"[^\w-]", "-", socket.gethostname().partition(".")[0], flags=re.ASCII)
     return f"{host_name[:MAX_HOST_NAME]}-{secrets.token_hex(4)}"
 

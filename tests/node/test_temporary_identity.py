@@ -1,5 +1,7 @@
 """The name and the address that `raft run --temporary` chooses, and what it refuses."""
 
+from contextlib import closing
+
 import pytest
 from django.core.exceptions import ImproperlyConfigured
 
@@ -71,6 +73,13 @@ def test_a_permanent_members_directory_is_refused(options):
     with pytest.raises(IdentityMismatch, match="permanent member"):
         become_temporary(None)
     assert load_settings().node_id == "a"
+
+
+def test_the_refusal_does_not_advise_to_stop_a_permanent_member_that_is_running(options):
+    options["NODE_ID"] = "a"
+    storage = open_storage(options["DATA_DIR"], node_id="a", new_incarnation="1" * 32, segment_bytes=4096)
+    with closing(storage), pytest.raises(IdentityMismatch, match="permanent member"):
+        become_temporary(None)
 
 
 def test_another_vendor_is_refused_before_anything_is_written(options, monkeypatch):
