@@ -9,7 +9,8 @@ from __future__ import annotations
 import functools
 import os
 import sys
-from collections.abc import Callable, Iterator
+import weakref
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -25,16 +26,23 @@ if sys.platform != "win32":  # see conf/platforms.py
 class OpenWork:
     """Holds the lock until end() or garbage collection. Work must never wait or fail for it, so it may be missing."""
 
-    __slots__ = ("_descriptor", "_pid", "is_shown")
+    __slots__ = ("__weakref__", "_close", "_descriptor", "_pid", "is_shown")
 
     def __init__(self, marker: str = OPEN_WORK) -> None:
-        self._descriptor = -1
         self._pid = os.getpid()
         self.is_shown = False
         try:
             self._descriptor = os.open(f"{own_data_dir()}/{marker}", os.O_RDONLY)
-            fcntl.flock(self._descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
         except (OSError, ImproperlyConfigured):
+            return
+        # Unlike __del__(), this does not run again after end(). Python ignores what a signal handler raises in a
+        # finalizer, so one that ran after each transaction could swallow a task's time limit.
+        self._close = weakref.finalize(self, os.close, self._descriptor)
+        self._close.atexit = False
+        try:
+            fcntl.flock(self._descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except OSError:
+            self._close()
             return
         self.is_shown = True
 
@@ -43,10 +51,7 @@ class OpenWork:
         if self.is_shown and self._pid == os.getpid():
             self.is_shown = False
             fcntl.flock(self._descriptor, fcntl.LOCK_UN)
-
-    def __del__(self, close: Callable[[int], None] = os.close) -> None:
-        if self._descriptor >= 0:
-            close(self._descriptor)
+            self._close()
 
 
 @functools.cache

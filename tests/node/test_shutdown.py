@@ -1,5 +1,6 @@
 """A node that is asked to stop waits for the open work of its host, for a bounded time."""
 
+import sys
 from types import SimpleNamespace
 from unittest.mock import MagicMock
 
@@ -53,6 +54,23 @@ def test_an_idle_host_stops_at_once(stop):
 def test_the_node_waits_until_the_work_ends(stop, marker):
     work = OpenWork(marker)
     assert stop(lambda now: now == 4 and work.end()) == 4
+
+
+def test_work_that_is_never_ended_ends_with_its_last_reference(stop):
+    work = [OpenWork()]
+    assert stop(lambda now: now == 4 and work.clear()) == 4
+
+
+@pytest.mark.usefixtures("stop")
+def test_ended_work_runs_no_finalizer_that_could_swallow_the_exception_of_a_signal_handler():
+    work, called = OpenWork(), []
+    assert work.is_shown
+    work.end()
+    before = sys.gettrace()
+    sys.settrace(lambda frame, event, argument: called.append(frame.f_code.co_qualname))
+    del work
+    sys.settrace(before)
+    assert called == []
 
 
 def test_the_node_waits_for_a_pending_write_only_if_there_is_a_leader(stop, state):
