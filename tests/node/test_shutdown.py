@@ -66,10 +66,10 @@ def test_ended_work_runs_no_finalizer_that_could_swallow_the_exception_of_a_sign
     work, called = OpenWork(), []
     assert work.is_shown
     work.end()
-    before = sys.gettrace()
-    sys.settrace(lambda frame, event, argument: called.append(frame.f_code.co_qualname))
+    before, settrace = sys.gettrace(), sys.settrace  # in the imitation of macOS, reading from sys calls a function
+    settrace(lambda frame, event, argument: called.append(frame.f_code.co_qualname))
     del work
-    sys.settrace(before)
+    settrace(before)
     assert called == []
 
 
