@@ -140,6 +140,7 @@ class OneNode:
         """Wait until all that was proposed is applied, and the hooks of its commands have run."""
         self.call(int)
         self.worker.call(int)
+        self.call(int)  # the worker gets the outcome of its entry before the callers get theirs
         assert hook_threads.wait(20)
 
     def call(self, function):
