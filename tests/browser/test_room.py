@@ -109,6 +109,7 @@ def test_a_server_that_was_away_gets_all_that_it_has_missed(room, demo):
         missed = demo.status(room.lanes("leader")[0])["commit_index"]
         with room.film("behind", FILMS):
             room.page.wait_for_selector(f".lane.far.follower[data-node={away}]")
+            assert "On 0 of 7 disks. It is committed" not in room.page.inner_text("#newest-how")
             room.page.wait_for_selector(f".lane.follower[data-node={away}]:not(.far)")
             room.page.wait_for_timeout(2_000 if FILMS else 0)
     assert demo.status(away)["last_applied"] >= missed

@@ -89,7 +89,9 @@
         const [index, term, text] = logs.newest;
         if (!index) return;
         const nodes = names.map((name) => view[`node:${name}`]);
-        const has = nodes.filter((node) => node.stored >= index && termAt(node, index) === term).length;
+        // A node reports the terms of only its latest entries.
+        const stores = (node) => (termAt(node, index) ? node.stored >= index && termAt(node, index) === term : node.applied >= index);
+        const has = nodes.filter(stores).length;
         const isMost = has > names.length / 2, up = nodes.filter((node) => node.state === "up");
         const leader = view[`node:${view.leader}`];
         const isLive = view.pace === "live";
