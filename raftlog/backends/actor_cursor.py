@@ -10,7 +10,7 @@ from django.db.backends.utils import CursorWrapper
 from raftlog.client.actor import load_user
 
 _WRITE: Final = re.compile(
-    r"\s*(?:/\*.*?\*/\s*)*+"
+    r"\s*(?>(?:/\*.*?\*/\s*)*)"
     r"(?:(?:INSERT|UPDATE|DELETE|REPLACE|MERGE|TRUNCATE|CALL)\b|WITH\b.*\b(?:INSERT|UPDATE|DELETE|MERGE)\b)",
     re.IGNORECASE | re.DOTALL,
 )

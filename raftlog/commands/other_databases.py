@@ -16,7 +16,7 @@ from django.db import NotSupportedError, connections
 
 # Queries, and what Django sends to connect and for atomic(). Anything else counts as a write.
 _READS: Final = re.compile(
-    r"""(?: [\s(] | --[^\n]*\n | /\*.*?\*/ )*+
+    r"""(?> (?: [\s(] | --[^\n]*\n | /\*.*?\*/ )* )
     (?: SELECT | VALUES | SHOW | EXPLAIN | SET | PRAGMA | BEGIN | SAVEPOINT | RELEASE | ROLLBACK
       | WITH (?! .* \b(?: INSERT | UPDATE | DELETE | MERGE | REPLACE\s+INTO )\b )
     )\b""",

@@ -52,9 +52,9 @@ _POSTGRESQL: Final = re.compile(
 _UPPER: Final = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)  # str.upper() would turn ß into SS
 _NESTING: Final = {"(": 1, ")": -1}
 _LONG_TEXT: Final = 400  # characters
-_LONG_LIST: Final = re.compile(r"IN \((%s|\?)(?:, \1){50,}+\)")
+_LONG_LIST: Final = re.compile(r"IN \((%s|\?)(?>(?:, \1){50,})\)")
 # The branches of a CASE of bulk_update(), which all compare the same column. The first group is the first branch.
-_LONG_CASE: Final = re.compile(r'((WHEN \("\w+"\."\w+" = (%s|\?)\) THEN )(?:\3|NULL) )(?:\2(?:\3|NULL) ){8,}+')
+_LONG_CASE: Final = re.compile(r'((WHEN \("\w+"\."\w+" = (%s|\?)\) THEN )(?:\3|NULL) )(?>(?:\2(?:\3|NULL) ){8,})')
 _COMMENT_EDGE: Final = re.compile(r"/\*|\*/")
 
 
