@@ -32,6 +32,13 @@ class Record:
     failed: list[str] = field(default_factory=list)
     wrong: list[str] = field(default_factory=list)
 
+    def count_as_failed(self, unsaved_sessions: Sequence[str]) -> None:
+        """Django responds with 400 instead of 500 if any database fails while it saves a request's session."""
+        for request in unsaved_sessions:
+            if response := next((each for each in self.wrong if each.startswith(f"{request}: 400 ")), None):
+                self.wrong.remove(response)
+                self.failed.append(response)
+
 
 class Client:
     def __init__(self, number: int, ports: Sequence[int], record: Record) -> None:

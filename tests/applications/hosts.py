@@ -42,18 +42,35 @@ if "RAFTLOG_OPTIONS" in os.environ:
 """
 # A response with status 500 does not say why, and the applications log in different ways or not at all.
 GUNICORN_CONFIG = """
-import os, sys, traceback
+import logging, os, sys, traceback
 workers = 2
 timeout = 120
 
+def append(name, line):
+    with open(os.path.join(os.environ["HOST_DIRECTORY"], name), "a") as log:
+        print(line, file=log)
+
 def record(**_):
     traceback.print_exc()
-    with open(os.path.join(os.environ["HOST_DIRECTORY"], "exceptions.log"), "a") as log:
-        print(repr(sys.exception()), file=log)
+    append("exceptions.log", repr(sys.exception()))
+
+def record_unsaved_session(logged):
+    from django.contrib.sessions.exceptions import SessionInterrupted
+    from django.db import OperationalError
+    if isinstance(error := sys.exception(), SessionInterrupted):
+        cause = error.__context__.__context__  # the database's error, which the session store has replaced
+        append("exceptions.log", repr(cause))
+        if isinstance(cause, OperationalError):  # a missing row is a plain DatabaseError
+            append("unsaved_sessions.log", f"{logged.request.method} {logged.request.get_full_path()}")
+    return True
 
 def post_worker_init(worker):
     from django.core.signals import got_request_exception
     got_request_exception.connect(record)
+    logger = logging.getLogger("django.request")
+    logger.disabled = False
+    logger.setLevel(logging.WARNING)
+    logger.addFilter(record_unsaved_session)
 """
 CREATE_USERS = f"""
 from django.contrib.auth import get_user_model
@@ -181,13 +198,20 @@ class Hosts:
 
     def exceptions(self) -> list[str]:
         """The exceptions that views have raised."""
-        logs = self.cluster.directory.glob("*/exceptions.log")
-        return [line for log in logs for line in log.read_text().splitlines()]
+        return self._lines("exceptions.log")
+
+    def unsaved_sessions(self) -> list[str]:
+        """The method and path of each request whose session was not saved because the database was unavailable."""
+        return self._lines("unsaved_sessions.log")
+
+    def _lines(self, name: str) -> list[str]:
+        return [line for log in self.cluster.directory.glob(f"*/{name}") for line in log.read_text().splitlines()]
 
     def clear_counts(self) -> None:
         self.worker_restarts = 0
-        for log in self.cluster.directory.glob("*/exceptions.log"):
-            log.unlink()
+        for name in ("exceptions.log", "unsaved_sessions.log"):
+            for log in self.cluster.directory.glob(f"*/{name}"):
+                log.unlink()
 
     def close(self) -> None:
         while self._processes:

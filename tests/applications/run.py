@@ -88,6 +88,7 @@ def run(hosts: Hosts, rounds: int, *, kill: bool) -> Result:
 def examine(hosts: Hosts, record: Record, *, killed: bool) -> Result:
     application = hosts.application
     invariants = {**application.invariants, **({} if killed else application.invariants_without_failures)}
+    record.count_as_failed(hosts.unsaved_sessions())
     violations, lost = set(record.wrong), set()
     if hosts.replicated:
         hosts.cluster.wait_all_applied(120)

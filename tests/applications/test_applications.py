@@ -48,6 +48,13 @@ def test_only_bugsinks_events_may_be_lost_and_only_when_a_node_is_killed():
     assert not is_expected("ara", event, killed=True)
 
 
+def test_a_bad_request_counts_as_failed_only_once_for_each_session_that_an_outage_left_unsaved():
+    login, other = "POST /login/: 400 instead of 302", "POST /tickets/: 400 instead of 302"
+    record = Record(wrong=[other, login, login])
+    record.count_as_failed(["POST /login/"])
+    assert (record.failed, record.wrong) == ([login], [other, login])
+
+
 def test_a_newest_first_list_may_begin_only_with_concurrent_writes():
     client = Client(0, [1], Record())
     client.expect_newest_first(["concurrent", "own", "earlier"], "own", {"earlier"})
