@@ -13,9 +13,7 @@ import pytest
 from raftlog.exceptions.transport import TransportError
 from raftlog.raft.transport.client import NodeClient
 from raftlog.raft.transport.local import remove_stale_socket
-from tests.raft.transport.conftest import SECRET, EchoNode
-
-PROGRAM_TIMEOUT = 60.0  # seconds. On a busy machine, importing Daphne alone can take ten
+from tests.raft.transport.conftest import SECRET, WAIT, EchoNode
 
 
 @pytest.mark.slow
@@ -70,7 +68,7 @@ def test_a_process_that_serves_nothing_imports_no_reactor() -> None:
     """A process can have only one Twisted reactor. Only `raft run` may choose it."""
     imported = "raftlog.raft.transport.client, raftlog.raft.transport.consumers"
     program = f"import sys, {imported}; sys.exit('twisted' in sys.modules or 'daphne' in sys.modules)"
-    assert subprocess.run([sys.executable, "-c", program], check=False, timeout=PROGRAM_TIMEOUT).returncode == 0
+    assert subprocess.run([sys.executable, "-c", program], check=False, timeout=WAIT).returncode == 0
 
 
 @pytest.mark.slow
@@ -82,4 +80,4 @@ def test_a_server_that_was_stopped_before_run_ends_at_once() -> None:
         "server.stop()\n"
         "server.run()\n"
     )
-    assert subprocess.run([sys.executable, "-c", program], check=False, timeout=PROGRAM_TIMEOUT).returncode == 0
+    assert subprocess.run([sys.executable, "-c", program], check=False, timeout=WAIT).returncode == 0
