@@ -18,16 +18,26 @@ SCENARIOS = ["adopt", "adopt-again", "restore", "restore-replace", "recover", "r
 ONLY_FILES = ["repair-log", "backup", "certificates"]  # they write to no database, so one engine is enough
 
 
-@pytest.mark.long("scenarios")
-@pytest.mark.parametrize("engine", VENDORS)
-def test_subcommands_are_killed_at_each_step_and_run_again(engine, tmp_path):
+def kill_at_each_step(scenario, engine, directory):
     database = {"ENGINE": "raftlog.backends.sqlite3"} if engine == "sqlite" else postgresql.settings(0)
-    scenarios = SCENARIOS + (ONLY_FILES if engine == "sqlite" else [])
-    command = [sys.executable, "-m", "tests.operations.backup.killing", str(tmp_path), json.dumps(database), *scenarios]
+    command = [sys.executable, "-m", "tests.operations.backup.killing", str(directory), json.dumps(database), scenario]
     done = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True, text=True, check=False)
     assert done.returncode == 0, f"killed at {done.stdout.splitlines()[-1:]}\n{done.stderr}"
     runs = Counter(line.split()[0] for line in done.stdout.splitlines())
-    assert all(runs[name] > 1 for name in scenarios), runs  # each was killed at least once
+    assert runs[scenario] > 1, runs  # it was killed at least once
+
+
+@pytest.mark.long("scenarios")
+@pytest.mark.parametrize("engine", VENDORS)
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_subcommands_are_killed_at_each_step_and_run_again(scenario, engine, tmp_path):
+    kill_at_each_step(scenario, engine, tmp_path)
+
+
+@pytest.mark.long("scenarios")
+@pytest.mark.parametrize("scenario", ONLY_FILES)
+def test_subcommands_that_only_write_files_are_killed_at_each_step_and_run_again(scenario, tmp_path):
+    kill_at_each_step(scenario, "sqlite", tmp_path)
 
 
 DIES_IN_A_TRANSACTION = """
