@@ -27,6 +27,7 @@ PACKAGES = {
     "gdal-bin": "gdalinfo",
     "libsqlite3-mod-spatialite": "/usr/lib/*/mod_spatialite.so",
     "iproute2": "ip",
+    "age": "age",
     "curl": "curl",
     "gcc": "gcc",
     "chromium": "chromium",

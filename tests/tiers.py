@@ -30,6 +30,7 @@ STAGES = (
     "planted-bugs",
     "release",
     "scenarios",
+    "storages",
     "suites",
     "torture",
     "usual-project",

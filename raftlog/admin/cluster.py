@@ -11,6 +11,8 @@ from raftlog.admin.diagram import picture
 from raftlog.admin.pages import render, report_of_cluster, rights_of
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.status import (
+    BACKUPS_MISSING,
+    HAS_LEADER,
     lease_sentence,
     primary_sentence,
     sentence,
@@ -40,5 +42,5 @@ def fragment_context(report: ClusterReport) -> dict[str, Any]:
 
 
 def colours(report: ClusterReport) -> dict[str, bool]:
-    can_write = report.exit_code == 0
-    return {"is_well": can_write and report.voters_up == report.voters, "can_write": can_write}
+    can_write = report.exit_code in (HAS_LEADER, BACKUPS_MISSING)
+    return {"is_well": report.exit_code == HAS_LEADER and report.voters_up == report.voters, "can_write": can_write}

@@ -182,8 +182,10 @@ class Dispatcher:
                 raise ApplyStopped(
                     f"entry {entry.index} belongs to cluster {new}, but the database to {known}. {REBUILD_ADVICE}"
                 )
-            record_former_cluster(effects.cursor, known, configuration.shared_index)
+            record_former_cluster(effects.cursor, known, configuration.shared_index, entry.index, entry.log_time)
             effects.feed_begins(entry.index)
+        elif configuration.is_adopted:
+            record_former_cluster(effects.cursor, "", 0, entry.index, entry.log_time)
         effects.applied = msgspec.structs.replace(effects.applied, cluster_id=new)
 
     def _raise_feature_version(self, entry: Entry) -> None:

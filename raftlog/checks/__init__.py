@@ -32,10 +32,12 @@ from raftlog.conf import Settings
 from raftlog.conf.aliases import is_second_alias
 from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.operations.ask import made_certificates
+from raftlog.operations.backup.encryption import load_identities
+from raftlog.operations.backup.errors import KeyUnavailable
 from raftlog.operations.backup.local_state import IN_PROCESS_CACHES
 from raftlog.operations.status.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE, READABLE, readable_on_the_wire
 from raftlog.raft.transport.certificates import HOW_TO_MAKE
-from raftlog.snapshots.published import why_path_is_published, why_storage_is_published
+from raftlog.snapshots.published import HOW_TO_KEEP_PRIVATE, why_path_is_published, why_storage_is_published
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.utils.program import reword
 from raftlog.utils.staleness import local_reads
@@ -137,15 +139,28 @@ def check_backups(settings: Settings) -> Iterator[CheckMessage]:
         yield error("E004", message, f"Add it there, or use one of {', '.join(known)}.")
 
 
+def _reports_backup_errors() -> bool:
+    """The node and `migrate` continue, so that the site stays up. Whatever would write a backup refuses by itself."""
+    return _shows_warnings("check") and sys.argv[1:3] != ["raft", "run"]
+
+
+@check()
+def check_backup_encryption(settings: Settings) -> Iterator[CheckMessage]:
+    """E030: BACKUP_ENCRYPTION_KEYS is set, but this host cannot encrypt."""
+    if settings.backup_encryption_keys and _reports_backup_errors():
+        try:
+            load_identities(settings)
+        except KeyUnavailable as reason:
+            yield error("E030", f"Backups cannot be encrypted: {reason}.", "Until then, this host stores no backups.")
+
+
 @check()
 def check_published_copies(settings: Settings) -> Iterator[CheckMessage]:
     """E025, W018: backups or the log are among the files that the site serves (rule: private copies)."""
     alias = settings.backup_storage
-    # The node and `migrate` continue, so that the site stays up. Whatever would write a backup refuses by itself.
-    is_reported = _shows_warnings("check") and sys.argv[1:3] != ["raft", "run"]
-    if alias and is_reported and (reason := why_storage_is_published(alias, settings.cluster)):
+    if alias and _reports_backup_errors() and (reason := why_storage_is_published(alias, settings.cluster)):
         message = f"The site could publish the backups in STORAGES[{alias!r}], because {reason}."
-        yield error("E025", message, "Give that storage a location or bucket of its own, which nothing serves.")
+        yield error("E025", message, f"{HOW_TO_KEEP_PRIVATE}.")
     if reason := why_path_is_published(settings.data_dir):
         message = f"The site could publish the log and the snapshots, because {reason}."
         yield warning("W018", message, "Stop the node, move that directory elsewhere, and set RAFTLOG['DATA_DIR'].")

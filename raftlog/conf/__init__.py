@@ -54,7 +54,8 @@ ENGINE_BASE_SETTINGS = {
 }
 # Keys whose values no message repeats (rule: secrets).
 _CONNECTION_KEYS = ("DIRECT_CONNECTION", "PUBLISHED_CONNECTION")
-_SECRET_KEYS = ("SECRET_KEYS", "RETIRED_SECRET_KEYS", "METRICS_TOKEN", *_CONNECTION_KEYS)
+_SECRET_KEYS = ("SECRET_KEYS", "RETIRED_SECRET_KEYS", "BACKUP_ENCRYPTION_KEYS", "METRICS_TOKEN", *_CONNECTION_KEYS)
+_AGE_KEY = re.compile(r"AGE-SECRET-KEY-1[0-9A-Z]{58}")
 # PUBLISHED_CONNECTION is stored in the log, and every database role can read the log.
 _PUBLISHED_PARAMETERS = ("host", "hostaddr", "port", "dbname", "sslmode")
 
@@ -103,6 +104,8 @@ class Settings:
     secret_keys: list[bytes] = field(repr=False)
     # Former secrets, in both forms: as given and as derived from a SECRET_KEY. They only verify backups.
     retired_secret_keys: list[bytes] = field(default_factory=list, repr=False)
+    # age identities for the files in a backup storage. The first one encrypts and all of them decrypt.
+    backup_encryption_keys: list[str] = field(default_factory=list, repr=False)
     # Whether `raft run --temporary` has chosen `node_id` and `address`. This is not a key of RAFTLOG.
     is_temporary: bool = False
     # Dotted paths of the project's subclasses of CommandMiddleware, outermost first.
@@ -327,6 +330,7 @@ class _Reader:
             "members": members or {node_id: address},
             "data_dir": data_dir,
             "secret_keys": self._secret_keys(str(values["cluster"]), has_peers=bool(members.keys() - {node_id})),
+            "backup_encryption_keys": self._age_keys("BACKUP_ENCRYPTION_KEYS"),
             "command_middleware": self._dotted_paths("COMMAND_MIDDLEWARE"),
             "retired_secret_keys": [*retired, *_derived(retired, str(values["cluster"]))],
         }
@@ -489,6 +493,16 @@ class _Reader:
                 message = f"RAFTLOG['SECRET_KEYS'][{number}] has {size} bytes; the minimum is {MIN_SECRET_BYTES}."
                 self.problem("E008", "SECRET_KEYS", message, f"Generate a key with {_GENERATE_SECRET}.")
         return encoded
+
+    def _age_keys(self, name: str) -> list[str]:
+        keys: list[str] = []
+        for number, key in enumerate(self._typed(name, (list, tuple), (), "a list")):
+            if isinstance(key, str) and _AGE_KEY.fullmatch(key.strip()):
+                keys.append(SecretString(key.strip()))
+            else:
+                hint = "Run age-keygen, and use the line of 74 characters that begins with AGE-SECRET-KEY-1."
+                self.problem("E008", name, f"RAFTLOG[{name!r}][{number}] is not a secret key of age.", hint)
+        return keys
 
     def _encoded(self, name: str, keys: Sequence[Any]) -> list[bytes]:
         for number, key in enumerate(keys):

@@ -43,6 +43,7 @@ from raftlog.node.worker.in_process import InProcessWorker
 from raftlog.node.worker.interface import Worker
 from raftlog.node.worker.scheduler import Scheduler, warn_that_nothing_is_scheduled
 from raftlog.operations.ask import Connections, client_tls
+from raftlog.operations.backup.committed_log import CommittedLog
 from raftlog.operations.backup.make import describe_applied
 from raftlog.operations.backup.newest import NewestBackup
 from raftlog.operations.backup.replaced import RestoreCheck
@@ -362,7 +363,7 @@ class Node:
             on_applied=self._on_applied,
         )
         service.on_learner_removed = self._forget
-        self.describe = partial(describe_applied, service.state, storage.log)
+        self.describe = partial(describe_applied, service.state)
         self.readiness = Readiness(settings, service)
         self.activity = ActivityMonitor(service, self._peers.ask, settings.database)
         if isinstance(machine, DatabaseStateMachine):
@@ -387,11 +388,12 @@ class Node:
         if settings.scrub_bytes_per_second:
             yield Scrubber(storage, node_id, settings.scrub_bytes_per_second, self._has_damage, service.died)
         if self._keeps_backups and settings.backup_storage:
-            newest = NewestBackup(settings, lambda: service.state.raft.configuration.cluster_id, service.died)
+            log = CommittedLog(service)
+            newest = NewestBackup(settings, log, service.died)
             yield newest
             if settings.archive_interval or settings.backup_interval:
-                backups = BackupSchedule(settings, service, storage.log, self.describe, service.died)
-                backups.on_backup = newest.list_now
+                backups = BackupSchedule(settings, log, self.describe, service.died)
+                backups.on_listing = newest.note
                 yield backups
         if isinstance(machine, DatabaseStateMachine):
             yield from self._database_components(service, storage, machine, backups)

@@ -31,7 +31,9 @@ from raftlog.node.metrics import exposition
 from raftlog.node.node import Node
 from raftlog.node.readiness import NotReadyReason
 from raftlog.operations.ask import fetch_status
-from raftlog.operations.backup.make import DESCRIBE_ENTRY
+from raftlog.operations.backup.committed_log import CommittedLog
+from raftlog.operations.backup.make import CONTAINS_ENTRY, DESCRIBE_ENTRY
+from raftlog.operations.backup.names import LogPosition
 from raftlog.operations.status import reach
 from raftlog.operations.status.report import ClusterReport, NodeStatus
 from raftlog.operations.status.status import collect
@@ -139,6 +141,10 @@ class NodeRequests:
     @request(DESCRIBE_ENTRY)
     def _describe_entry(self, arguments: dict[str, Any]) -> Any:
         return msgspec.to_builtins(self._node.describe(int(arguments["index"])))
+
+    @request(CONTAINS_ENTRY)
+    def _contains_entry(self, arguments: dict[str, Any]) -> bool | None:
+        return CommittedLog(self._node.service).contains(LogPosition(*arguments["position"]))
 
     @request("log_read")
     def _log_read(self, arguments: dict[str, Any]) -> dict[str, Any]:

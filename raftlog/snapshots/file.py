@@ -33,6 +33,7 @@ from raftlog.uploads.snapshot import FilesSection
 BLOCK_BYTES: Final = 256 << 10  # read at once
 MAGIC: Final = b"raftlogL"
 TAIL: Final = struct.Struct(f">8sI{SIGNATURE_BYTES}s16s")
+AGE_HEADER: Final = b"age-encryption.org/v1\n"  # the beginning of a file that was encrypted for a storage
 MAX_HEADER_BYTES: Final = 16 << 20
 _ADVICE: Final = "use another copy of this snapshot, or a different snapshot"
 
@@ -181,6 +182,12 @@ def _read_tail(path: str | Path) -> tuple[bytes, bytes]:
         start = file.seek(max(0, file.seek(0, 2) - TAIL.size))
         tail = file.read(TAIL.size)
         if len(tail) < TAIL.size or not tail.startswith(MAGIC):
+            file.seek(0)
+            if file.read(len(AGE_HEADER)) == AGE_HEADER:
+                raise SnapshotError(
+                    f"{path} is encrypted. Decrypt it with `age -d -i KEY_FILE -o DECRYPTED_FILE {path}`, or read it "
+                    "from its storage with --storage"
+                )
             raise SnapshotError(f"{path} is not a raftlog snapshot, or it is truncated: use another copy")
         _, size, signed, digest = TAIL.unpack(tail)
         file.seek(max(0, start - size))

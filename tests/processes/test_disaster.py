@@ -107,7 +107,7 @@ def restored_to_the_second_before_a_delete(cluster, a, c):
     assert "snapshot-0000" in listed
     assert "Verified:" in verified
     made_at = wait_until(lambda: status(a)["last_backup"]["made_at"], "a has seen the backup")
-    assert f"{datetime.fromtimestamp(made_at, UTC):%Y%m%dT%H%M%SZ}" in made
+    assert f"{datetime.fromtimestamp(made_at, UTC):%Y%m%dT%H%M%S%fZ}" in made
     metric = a.manage("raft", "metrics").split("\nraftlog_last_backup_timestamp_seconds ")[1].split()[0]
     assert float(metric) == made_at
     replaced = {"/backup/now.snapshot": str(a.database.with_name("now.snapshot"))}

@@ -137,7 +137,7 @@ def quiet(tmp_path, monkeypatch):
     storage.log.append(EntryBatch(1, [Run(1, 1, 0), Run(2, 1, BEGAN_AT)], [b"\0a secret"] * 3))
     storage.log.sync()
     raft = Mock(last_applied=3, progress={}, compaction_floor=lambda now: 3, settings=RaftSettings())
-    raft.log = Mock(stable_index=3, base=LogBase())
+    raft.log = Mock(stable_index=3, window_first=4, base=LogBase())
     raft.base_at = lambda index: LogBase(index, 1)
     raft.is_silent_learner = lambda peer, now: False
     state = MagicMock(raft=raft, log_store=storage.log, log_writer_busy=False, stopping=False)
@@ -177,3 +177,9 @@ def test_a_request_waits_for_a_running_follower_but_not_for_one_that_is_down(qui
     assert (quiet.compact_if_due(), quiet.status()["kept_for"]) == (0, "a follower that is catching up")
     follower.acked_at = 0.0
     assert (quiet.compact_if_due(), quiet.status()["first_index"], has_secret(tmp_path)) == (3, 4, False)
+
+
+def test_the_base_has_the_time_of_its_own_entry_although_that_has_left_memory(quiet):
+    quiet._ask({"index": 3})
+    assert quiet.compact_if_due() == 3
+    assert quiet._state.log_store.base.log_time == BEGAN_AT

@@ -22,10 +22,12 @@ from raftlog.client.node_log import NodeLog, log_replaced
 from raftlog.client.propose import SPACE_CHECK_INTERVAL, proposing_to
 from raftlog.client.session import NO_ANSWER
 from raftlog.client.transaction_log import InlineLog
+from raftlog.conf import load_settings
 from raftlog.exceptions import InsideTransaction, NotProposed, OutcomeUnknown
 from raftlog.files import ReplicatedStorage
 from raftlog.middleware import RetryConflictsMiddleware
-from raftlog.operations.backup.store import BackupError, open_storage_named
+from raftlog.operations.backup.errors import BackupError
+from raftlog.operations.backup.storage import BackupStorage
 from raftlog.raft.server.ports import UNKNOWN, Outcome
 from raftlog.uploads.change import CHUNK_BYTES
 from tests.uploads.hosts import NOW, Host, Log, tree
@@ -341,7 +343,7 @@ def test_the_tests_of_a_project_write_local_files(log, tmp_path):
 def test_backups_are_not_kept_in_the_storage_that_they_contain(settings):
     settings.STORAGES = {"default": {"BACKEND": "raftlog.files.ReplicatedStorage"}}
     with pytest.raises(BackupError, match="would contain each other"):
-        open_storage_named("default")
+        BackupStorage(load_settings({}), "default").listdir("shop")
 
 
 class ProjectStorage(ReplicatedStorage):

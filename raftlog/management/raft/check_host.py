@@ -5,6 +5,9 @@ every other member using this host's secret key, which reveals a wrong key, clus
 is only a warning, because nodes are started one at a time. So is anything found that raftlog does not replicate, such
 as files beside the database and local caches, and a waiting scheduled call that this release cannot run.
 
+With BACKUP_STORAGE, a small file is saved there, listed, read and deleted. The storage has 30 seconds for that, or
+--timeout if that is longer.
+
 With PostgreSQL and several members, each host whose node is running connects to the other members' servers. The lines
 that a server's postgresql.conf and pg_hba.conf lack are printed below the table. The hosts also compare the
 definitions of their tables and other objects.
@@ -42,13 +45,16 @@ from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.management.output import Output, table
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.backup.elsewhere import find_member
+from raftlog.operations.backup.errors import BackupError
 from raftlog.operations.backup.local_state import find_local_state
+from raftlog.operations.backup.storage_probe import probe_storage
 from raftlog.operations.divergence.definitions import compare_members
 from raftlog.operations.status.report import NodeStatus
 from raftlog.operations.status.status import in_directory
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 
 OK, FAILED, WARNING = "ok", "failed", "warning"
+STORAGE_TIMEOUT = 30.0  # seconds, which allows for the retries of a storage's client
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -65,6 +71,7 @@ def run(options: dict[str, Any], output: Output) -> int:
         rows += [directory_row(settings), database_row(settings), *postgresql_rows(settings), port_row(settings)]
         rows += [("not replicated", WARNING, each) for each in find_local_state(settings)]
         rows += message_rows(check_waiting_calls(databases=[settings.database]))
+        rows += storage_rows(settings, max(STORAGE_TIMEOUT, options["timeout"]))
         rows += peer_rows(settings, lambda address: fetch_status(settings, address, timeout=options["timeout"]))
         server_rows, missing = check_servers(settings, options["timeout"], options["processes"], options["threads"])
         rows += server_rows
@@ -153,6 +160,17 @@ def port_row(settings: Settings) -> Row:
                 return ("port", FAILED, f"{host}:{port}: {error}. Stop the process that uses the port, or change BIND.")
             return ("port", OK, f"{host}:{port}: this host's node is running")
     return ("port", OK, f"{host}:{port} is free")
+
+
+def storage_rows(settings: Settings, timeout: float) -> list[Row]:
+    if not settings.backup_storage:
+        return []
+    try:
+        probe_storage(settings, timeout)
+    except BackupError as error:
+        return [("backup storage", FAILED, f"{error}.")]
+    file = "an encrypted file" if settings.backup_encryption_keys else "an unencrypted file"
+    return [("backup storage", OK, f"saved, listed, read and deleted {file} in {settings.backup_storage!r}")]
 
 
 def peer_rows(settings: Settings, ask: Callable[[str], NodeStatus]) -> list[Row]:

@@ -31,9 +31,10 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from django.conf import settings as django_settings
-from django.core.files.storage import FileSystemStorage, storages
+from django.core.files.storage import FileSystemStorage
 from django.core.management.base import CommandError, CommandParser
 from django.db import connections
+from django.utils.module_loading import import_string
 
 from raftlog.backends.postgresql.server_checks import configuration, connection_limits, survey
 from raftlog.conf import Settings, load_settings, parse_address
@@ -310,8 +311,16 @@ def _container_notes(settings: Settings) -> Iterator[str]:
     yield "The containers have no nginx, so the site must serve its static files, for example with WhiteNoise."
     if django_settings.MEDIA_ROOT and not replicates_files():
         yield "MEDIA_ROOT is not replicated. Keep uploads in raftlog.files.ReplicatedStorage or in an object store."
-    if settings.backup_storage and isinstance(storages[settings.backup_storage], FileSystemStorage):
+    if settings.backup_storage and _is_directory(settings.backup_storage):
         yield "BACKUP_STORAGE is a directory. Mount a shared volume there in every container, or use an object store."
+
+
+def _is_directory(alias: str) -> bool:
+    """Only the class is examined, because creating a storage can fail while its server is down."""
+    try:
+        return issubclass(import_string(django_settings.STORAGES[alias]["BACKEND"]), FileSystemStorage)
+    except (KeyError, ImportError, TypeError):  # `raft check-host` reports a wrong definition
+        return False
 
 
 def _has_gunicorn() -> bool:

@@ -52,9 +52,9 @@ from raftlog.operations.backup.adopt import (
 )
 from raftlog.operations.backup.elsewhere import count_missing, find_member
 from raftlog.operations.backup.empty import move_directory, now_stamp
+from raftlog.operations.backup.errors import BackupError
 from raftlog.operations.backup.local_state import find_local_state
 from raftlog.operations.backup.losses import Loss, entries_not_applied
-from raftlog.operations.backup.store import BackupError
 from raftlog.operations.status.conditions import STOP, describe_condition, raft_step
 from raftlog.snapshots.unreplicated import count_rows, describe_rows, inspect_database
 from raftlog.utils.program import migrate_command, reword

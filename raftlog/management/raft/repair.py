@@ -51,7 +51,7 @@ from raftlog.operations.backup.survivors import other_members, read_directory
 from raftlog.raft.log import Storage, open_storage
 from raftlog.raft.log.data_directory import LOCK
 from raftlog.raft.log.filesystem import RealFileSystem
-from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.raft_log import load_raft_log, with_stored_time
 from raftlog.raft.log.repair import REPLACE, RepairPlan, execute_plan, plan_repair
 from raftlog.snapshots.unreplicated import inspect_database
 
@@ -215,7 +215,7 @@ def repair_database(settings: Settings, output: Output, options: dict[str, Any])
             with output.progress("snapshot") as on_progress:
                 fetch_replacement(settings, peers, needed, on_progress)
         if applied > storage.log.base.index:
-            storage.log.compact_to(load_raft_log(storage.log).base_at(applied))
+            storage.log.compact_to(with_stored_time(storage.log, load_raft_log(storage.log).base_at(applied)))
         kept = "; ".join(empty_database(settings, now_stamp()))
     finally:
         storage.close()

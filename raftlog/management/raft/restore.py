@@ -9,6 +9,11 @@ To practise on a spare host, pass --drill. The new cluster then runs no schedule
 
 By default, the whole archive is applied. For point-in-time recovery, --to-time and --to-index set the last entry to
 restore. An entry's time is the log time that its leader assigned. A time without an offset is interpreted in TIME_ZONE.
+Only a later entry in the storage proves that a time was reached. If there is none, the command changes nothing, and
+prints the last time that can be restored and how to restore it.
+
+After earlier restores, the command takes the cluster that was running at that time. If the storage has unrelated
+clusters, or two histories of one, it lists them, and you choose with --cluster-id or --history.
 
 Replicated files in MEDIA_ROOT are restored to the same point. Any others there are moved aside.
 
@@ -27,11 +32,16 @@ examples:
 from __future__ import annotations
 
 import contextlib
+import shlex
+import tempfile
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
+from django.db import DatabaseError
+from rich.progress import MofNCompleteColumn
 
 from raftlog.conf import Settings, load_settings
 from raftlog.management.confirm import (
@@ -42,29 +52,30 @@ from raftlog.management.confirm import (
 )
 from raftlog.management.output import Output, render_steps, utc
 from raftlog.management.raft.log import parse_time
-from raftlog.operations.backup.choose_store import store_to_restore
+from raftlog.operations.backup.archive import Keys
+from raftlog.operations.backup.choose_store import cluster_to_restore, describe_cluster
 from raftlog.operations.backup.cluster_ids import DRILL_NOTICE, find_metadata, is_drill
+from raftlog.operations.backup.download import fetch_entries, fetch_snapshot, fetched_entries
 from raftlog.operations.backup.empty import move_directory, now_stamp
+from raftlog.operations.backup.errors import BackupError
+from raftlog.operations.backup.histories import history_to_restore
 from raftlog.operations.backup.losses import Loss, rows_that_no_log_holds
+from raftlog.operations.backup.plan import Goal, RestorePlan, UnreachableGoal, plan_restore
 from raftlog.operations.backup.restore import (
     Entries,
-    Goal,
-    Keys,
     Restored,
-    archived_entries,
-    choose_pieces,
-    choose_snapshot,
-    fetch_snapshot,
     refuse_data,
     refuse_unusable,
     restore,
 )
-from raftlog.operations.backup.store import BackupError
+from raftlog.operations.backup.storage import BackupStorage
+from raftlog.operations.backup.store import BackupStore
 from raftlog.operations.backup.unfinished import has_restored_log, incarnations_to_replace, is_installed
 from raftlog.operations.status.conditions import STOP, raft_step
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.snapshots.file import SnapshotHeader, check_signature, read_header
 from raftlog.snapshots.signing import signing_keys
+from raftlog.snapshots.unreplicated import inspect_database
 
 INCOMING = "restore-incoming"
 
@@ -76,6 +87,7 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument(
         "--cluster-id", metavar="ID", default="", help="whose backup, if --storage has several clusters"
     )
+    parser.add_argument("--history", metavar="ID", default="", help="whose files, if a copy has used --storage too")
     parser.add_argument("--to-time", metavar="TIME", help="restore up to this time (ISO 8601)")
     parser.add_argument("--to-index", metavar="N", type=int, help="restore up to this entry")
     parser.add_argument("--replace", action="store_true", help="move this host's existing data aside")
@@ -91,9 +103,12 @@ def run(options: dict[str, Any], output: Output) -> None:
     refuse_temporary_learner(settings)
     refuse_running_node(settings)
     time = parse_time(options["to_time"], "--to-time")
-    goal = Goal(options["to_index"], round(time.timestamp() * 1e6) if time else None)
-    if goal.is_set and not options["storage"]:
-        raise BackupError("--to-time and --to-index require --storage NAME, because a backup file has no archive.")
+    goal = Goal(options["to_index"], round(time.timestamp() * 1e6) if time else None, options["backup"])
+    if options["file"] and (goal != Goal() or options["cluster_id"] or options["history"]):
+        raise BackupError(
+            "--to-time, --to-index, --backup, --cluster-id and --history require --storage NAME, because a file is a "
+            "single backup without an archive."
+        )
     keys = None if options["unsigned"] else signing_keys(settings.backup_secrets)
     with source(settings, goal, keys, options, output) as (path, entries):
         if keys is not None:
@@ -123,22 +138,64 @@ def source(
 ) -> Iterator[tuple[Path, Entries]]:
     """Yield the path of a local copy of the snapshot, and a function that reads the entries after the snapshot."""
     if options["file"]:
-        yield Path(options["file"]), lambda header: iter(())
+        yield Path(options["file"]), lambda: iter(())
         return
-    store = store_to_restore(settings, options["storage"], options["cluster_id"])
-    snapshot = choose_snapshot(store, goal, options["backup"])
-    pieces = choose_pieces(store, snapshot.index, goal, keys)
-    output.line(f"Using {snapshot.name} from {store.directory} and {len(pieces)} archived log files")
-
     directory = settings.data_dir.absolute().parent
-    directory.mkdir(parents=True, exist_ok=True)
     path = directory / f"{settings.data_dir.name}.{INCOMING}"
-    try:
-        with output.progress("fetch") as on_progress:
-            fetch_snapshot(store, snapshot, path, on_progress)
-        yield path, lambda header: archived_entries(store, pieces, header, goal, keys)
-    finally:
-        path.unlink(missing_ok=True)
+    with contextlib.ExitStack() as stack:
+        storage = stack.enter_context(contextlib.closing(BackupStorage(settings, options["storage"])))
+        cluster, earlier = cluster_to_restore(settings, storage, options["cluster_id"], goal)
+        history = history_to_restore(cluster.store, cluster.listing, options["history"])
+        if options["cluster_id"] not in ("", cluster.store.cluster_id):
+            output.line(f"Cluster {options['cluster_id']} did not exist yet at that time.", style="yellow")
+        output.line(f"Restoring cluster {describe_cluster(cluster.as_data())}")
+        try:
+            plan = plan_restore(history, goal, keys, earlier)
+            show_plan(settings, plan, goal, output)
+            directory.mkdir(parents=True, exist_ok=True)
+            entries = stack.enter_context(tempfile.TemporaryFile(dir=directory))
+            with output.progress("fetch the archive", counts=(MofNCompleteColumn,)) as on_progress:
+                fetch_entries(plan, keys, entries, on_progress)
+        except UnreachableGoal as error:
+            command = command_to_reach(error, cluster.store, options)
+            raise BackupError(f"{error} Nothing was changed. To restore that time, run:\n    {command}") from error
+        stack.callback(path.unlink, missing_ok=True)
+        with output.progress("fetch the backup") as on_progress:
+            fetch_snapshot(plan.store, plan.snapshot, path, on_progress)
+        yield path, partial(fetched_entries, entries)
+
+
+def show_plan(settings: Settings, plan: RestorePlan, goal: Goal, output: Output) -> None:
+    count = plan.last_index - plan.snapshot.last.index
+    output.line(f"Using {plan.snapshot.name} from {plan.store.directory} and {count:,} archived entries")
+    if goal.index is not None or goal.time is not None:
+        return
+    with contextlib.suppress(DatabaseError):  # a damaged database may be the reason for the restore
+        own = inspect_database(settings.database)
+        if own.cluster_id == plan.ranges[-1].history.store.cluster_id and own.applied_index > plan.last_index:
+            output.line(
+                f"This host's database is newer: it has entry {own.applied_index}, and the restore ends at entry "
+                f"{plan.last_index}.",
+                style="yellow",
+            )
+
+
+def command_to_reach(error: UnreachableGoal, chosen: BackupStore, options: dict[str, Any]) -> str:
+    """Return this command, with the nearest goal that can be reached."""
+    values = {
+        "--storage": options["storage"],
+        "--cluster-id": error.cluster_id,
+        "--history": options["history"] if error.cluster_id == chosen.cluster_id else "",
+        "--backup": options["backup"],
+        "--to-index": error.index,
+        "--move-aside": options["move_aside"],
+    }
+    words = ["python", "manage.py", "raft", "restore"]
+    for name, value in values.items():
+        if value not in ("", None):
+            words += [name, str(value)]
+    words += [f"--{name}" for name in ("replace", "drill", "unsigned", "noinput") if options[name]]
+    return shlex.join(words)
 
 
 def refuse_drill_over_member(settings: Settings) -> None:
@@ -174,7 +231,8 @@ def show_result(settings: Settings, made: Restored, output: Output) -> None:
     output.line(
         f"{settings.node_id} has the backup of entry {made.snapshot.index}"
         + (f" and {replayed:,} entries after it, up to entry {made.last_index}" if replayed else "")
-        + f" ({utc(made.last_log_time)}); the new cluster's id is {made.configuration.cluster_id}.",
+        + f". The restore has reached {utc(made.last_log_time or made.snapshot.created_at)}. "
+        + f"The new cluster's id is {made.configuration.cluster_id}.",
         style="green",
     )
     drill = is_drill(made.configuration.cluster_id)

@@ -30,8 +30,8 @@ from raftlog.apply.transactions.table_schema import OWN_TABLES
 from raftlog.conf import Settings
 from raftlog.exceptions.storage import StorageError
 from raftlog.operations.backup.empty import move_directory
+from raftlog.operations.backup.errors import BackupError
 from raftlog.operations.backup.new_cluster import open_directory
-from raftlog.operations.backup.store import BackupError
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.log_base import LogBase
@@ -106,7 +106,9 @@ def adopt(settings: Settings) -> Configuration:
         storage.set_cluster_id(storage.metadata.cluster_id or uuid.uuid4().hex)
         metadata = storage.metadata
         server = Server(settings.address, metadata.incarnation)
-        configuration = Configuration(metadata.cluster_id, {settings.node_id: server}, (settings.node_id,))
+        configuration = Configuration(
+            metadata.cluster_id, {settings.node_id: server}, (settings.node_id,), is_adopted=True
+        )
         log_time = storage.log.base.log_time or clock.wall_microseconds()
         administration_of(connections[settings.database]).prepare_adoption()
         if is_configured():

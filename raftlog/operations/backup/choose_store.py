@@ -1,57 +1,152 @@
-"""Chooses whose backups to restore or verify.
+"""Chooses whose backups to restore or verify (rule: choosing the cluster).
 
-A storage often has several clusters of the same name, because each restore and each recovery creates a new one.
+A storage often has several clusters of the same name. Each restore and each recovery creates a related one, and hosts
+that have lost all their data found an unrelated one.
 """
 
 from __future__ import annotations
 
+from typing import Any, NamedTuple
+
+from raftlog.apply.metadata.former_clusters import Origin
 from raftlog.conf import Settings
-from raftlog.operations.backup.cluster_ids import database_cluster_id, own_cluster_id
-from raftlog.operations.backup.store import BackupError, BackupStore, open_storage_named, stores_of
+from raftlog.operations.backup.cluster_ids import (
+    database_cluster_id,
+    database_origin,
+    find_metadata,
+    is_drill,
+    own_cluster_id,
+)
+from raftlog.operations.backup.errors import BackupError
+from raftlog.operations.backup.names import LogPosition
+from raftlog.operations.backup.plan import Goal
+from raftlog.operations.backup.storage import BackupStorage
+from raftlog.operations.backup.store import BackupStore, Listing, stores_of
+from raftlog.utils.times import format_log_time
 
 
-def store_to_verify(settings: Settings, alias: str, cluster_id: str) -> BackupStore:
-    """Return the store of `cluster_id`, or else that of this host's cluster. Raises BackupError.
+class StoredCluster(NamedTuple):
+    """A cluster that has a complete backup or piece in the storage."""
 
-    Only a host without a cluster falls back on the only store, because another cluster's backup could hide that this
+    store: BackupStore
+    listing: Listing
+    origin: Origin
+    last: LogPosition
+
+    @property
+    def last_active_at(self) -> int:
+        """The latest time at which the cluster is known to have run, in microseconds since the epoch."""
+        backups = [round(snapshot.made_at.timestamp() * 1e6) for snapshot in self.listing.snapshots]
+        return max([self.last.log_time, *backups])
+
+    def as_data(self) -> dict[str, Any]:
+        """Raises BackupError."""
+        snapshots = self.listing.snapshots
+        if self.origin.is_empty:
+            origin = "founded empty"
+        elif self.origin.root_id == self.store.cluster_id:
+            origin = f"adopted at {format_log_time(self.origin.founded_at)}"
+        else:
+            origin = f"descends from {self.origin.root_id} since {format_log_time(self.origin.founded_at)}"
+        return {
+            "cluster_id": self.store.cluster_id,
+            "origin": origin,
+            "backups": len(snapshots),
+            "bytes": self.store.storage.size(self.store.path_of(snapshots[-1])) if snapshots else 0,
+            "first_backup_at": snapshots[0].made_at.isoformat(timespec="seconds") if snapshots else None,
+            "last_index": self.last.index,
+            "last_time": format_log_time(self.last.log_time),
+        }
+
+
+def describe_cluster(data: dict[str, Any]) -> str:
+    """Put the result of StoredCluster.as_data() into one line."""
+    backups = "backups since {first_backup_at}, the newest of {bytes:,} bytes" if data["backups"] else "no backup"
+    return ("{cluster_id}: {origin}; " + backups + "; up to entry {last_index} at {last_time}").format_map(data)
+
+
+def stored_clusters(storage: BackupStorage, cluster: str) -> list[StoredCluster]:
+    """Return the clusters of this name. Related ones are in the order of their founding. Raises BackupError."""
+    clusters = []
+    for store in stores_of(storage, cluster):
+        listing = store.listing()
+        if listing.last is not None:
+            origin = listing.origin or Origin.empty(store.cluster_id)
+            clusters.append(StoredCluster(store, listing, origin, listing.last))
+    return sorted(clusters, key=lambda each: (each.origin.founded_at, each.last_active_at))
+
+
+def own_cluster(settings: Settings, storage: BackupStorage, cluster_id: str) -> StoredCluster:
+    """Return the cluster `cluster_id`, or else this host's. Raises BackupError.
+
+    Only a host without a cluster chooses as a restore would, because another cluster's backup could hide that this
     one's is damaged or missing.
     """
-    return _choose(_stores_with_backups(settings, alias), alias, cluster_id or own_cluster_id(settings))
+    return cluster_to_restore(settings, storage, cluster_id or own_cluster_id(settings), Goal())[0]
 
 
-def store_to_restore(settings: Settings, alias: str, cluster_id: str) -> BackupStore:
-    """Return the store of `cluster_id`, or else the only one, or that of this host's cluster. Raises BackupError.
-
-    This host's cluster must have the newest backup, because the host may be left over from before an earlier restore.
-    """
-    stores = _stores_with_backups(settings, alias)
-    if not cluster_id and len(stores) > 1:
-        newest = max(stores, key=lambda each: stores[each].snapshots()[-1].made_at)
-        # After an interrupted restore, only the database still has the ID.
-        if newest in (own_cluster_id(settings), database_cluster_id(settings)):
-            cluster_id = newest
-    return _choose(stores, alias, cluster_id)
-
-
-def _stores_with_backups(settings: Settings, alias: str) -> dict[str, BackupStore]:
-    stores = stores_of(open_storage_named(alias), settings.cluster)
-    found = {store.cluster_id: store for store in stores if store.snapshots()}
-    if not found:
+def cluster_to_restore(
+    settings: Settings, storage: BackupStorage, cluster_id: str, goal: Goal
+) -> tuple[StoredCluster, list[BackupStore]]:
+    """Return the cluster that has the goal, and the related ones before it, the newest first. Raises BackupError."""
+    clusters = stored_clusters(storage, settings.cluster)
+    if not any(each.listing.snapshots for each in clusters):
         raise BackupError(
-            f"{alias} has no backup of {settings.cluster}. Create one with `raft backup --storage {alias}`."
+            f"{storage.alias} has no backup of {settings.cluster}. Create one with `raft backup --storage "
+            f"{storage.alias}`."
         )
-    return found
+    named = _named(clusters, cluster_id, goal.backup)
+    related = [each for each in clusters if each.origin.root_id == (named or clusters[0]).origin.root_id]
+    if named is None and len(related) < len(clusters):
+        raise _choice_required("has unrelated clusters with this name", clusters)
+    if named is None or (goal.time is not None and goal.time < named.origin.founded_at and not goal.backup):
+        named = _active_at(goal, related, settings)
+    return named, [each.store for each in reversed(related[: related.index(named)])]
 
 
-def _choose(stores: dict[str, BackupStore], alias: str, cluster_id: str) -> BackupStore:
-    if cluster_id in stores:
-        return stores[cluster_id]
-    choices = f"one of {', '.join(stores)} (`raft backup --storage {alias} --list` shows their backups)"
-    if cluster_id:
-        raise BackupError(
-            f"{alias} has no backup of cluster {cluster_id}. Create one, or pass --cluster-id with {choices}."
-        )
-    if len(stores) > 1:
-        raise BackupError(f"{alias} has backups of several clusters with this name. Pass --cluster-id with {choices}.")
-    [only] = stores.values()
-    return only
+def _named(clusters: list[StoredCluster], cluster_id: str, backup: str) -> StoredCluster | None:
+    if not cluster_id:
+        return next((each for each in clusters if backup in (file.name for file in each.listing.snapshots)), None)
+    for each in clusters:
+        if each.store.cluster_id == cluster_id:
+            return each
+    raise _choice_required(f"has no backup of cluster {cluster_id}", clusters)
+
+
+def _active_at(goal: Goal, related: list[StoredCluster], settings: Settings) -> StoredCluster:
+    """Return the cluster that served the site at the goal."""
+    if goal.time is None and goal.index is not None:
+        writers = [each for each in related if each.origin.first_index <= goal.index <= each.last.index]
+        if len(writers) > 1:
+            raise _choice_required(f"has several clusters that wrote an entry {goal.index}", writers)
+        # The newest cluster may have written its own entry at that index, without having archived it.
+        if writers and (writers[0] is related[-1] or goal.index < related[-1].origin.first_index):
+            return writers[0]
+        if writers:
+            raise _choice_required(f"has an entry {goal.index} that a restore has undone", related)
+    founded = [each for each in related if goal.time is None or each.origin.founded_at <= goal.time]
+    *former, newest = founded or related[:1]
+    metadata = find_metadata(settings.data_dir)
+    for each in former:
+        # The newer cluster may be a copy for staging, or a restore that was abandoned.
+        if each.last_active_at > newest.origin.founded_at:
+            raise _choice_required("has clusters that ran at the same time", founded)
+        if metadata is not None and metadata.cluster_id == each.store.cluster_id:
+            raise _choice_required(f"has a newer cluster than this host's, {metadata.cluster_id}", founded)
+    if goal == Goal() and _has_unstored_successor(settings, related):
+        raise _choice_required("has no files of this host's cluster, but only of earlier ones", founded)
+    return newest
+
+
+def _has_unstored_successor(settings: Settings, related: list[StoredCluster]) -> bool:
+    """Return whether this host has run in a related cluster that has stored nothing."""
+    cluster_id = database_cluster_id(settings)
+    if not cluster_id or is_drill(cluster_id) or any(each.store.cluster_id == cluster_id for each in related):
+        return False
+    origin = database_origin(settings, cluster_id)
+    return origin is not None and origin.root_id == related[0].origin.root_id
+
+
+def _choice_required(reason: str, clusters: list[StoredCluster]) -> BackupError:
+    lines = "".join(f"\n  {describe_cluster(each.as_data())}" for each in clusters)
+    return BackupError(f"{clusters[0].store.storage.alias} {reason}. Pass --cluster-id with one of these:{lines}")

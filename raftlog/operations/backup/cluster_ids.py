@@ -1,4 +1,4 @@
-"""Generates the ID of a restored or recovered cluster, and finds the ID of this host's cluster.
+"""Generates the ID of a restored or recovered cluster, and finds the ID and the origin of this host's cluster.
 
 A restore drill is marked in its cluster ID, because the ID reaches every member that is added later, survives
 compaction, and appears in `raft status` (rule: restore drills).
@@ -10,8 +10,11 @@ import uuid
 from pathlib import Path
 from typing import Final
 
-from django.db import DatabaseError
+from django.db import DatabaseError, connections
 
+from raftlog.apply.administration import administration_of
+from raftlog.apply.metadata.former_clusters import ORIGIN_SQL, Origin
+from raftlog.apply.transactions.table_schema import quoted
 from raftlog.conf import Settings
 from raftlog.exceptions.storage import StorageError
 from raftlog.raft.log.data_directory import Metadata, load_metadata
@@ -57,3 +60,13 @@ def own_cluster_id(settings: Settings) -> str:
     if metadata is not None and metadata.cluster_id:
         return metadata.cluster_id
     return database_cluster_id(settings)
+
+
+def database_origin(settings: Settings, cluster_id: str) -> Origin | None:
+    """Return how a cluster began, or None until the database has applied its first entry. Raises DatabaseError."""
+    if inspect_database(settings.database).cluster_id != cluster_id:
+        return None
+    database = administration_of(connections[settings.database])
+    with database.querying() as query:
+        rows = [row for schema in database.own_schemas(query) for row in query(ORIGIN_SQL.format(quoted(schema)))]
+    return Origin.from_rows(cluster_id, rows)

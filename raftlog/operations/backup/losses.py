@@ -20,7 +20,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import IdentityMismatch, StorageError
 from raftlog.operations.backup.elsewhere import Member, changed_by_others, count_missing, find_member
-from raftlog.operations.backup.store import BackupError
+from raftlog.operations.backup.errors import BackupError
 from raftlog.operations.backup.survivors import SurvivorError, read_directory
 from raftlog.operations.inspection.read_log import DirectorySource, LogSource
 from raftlog.raft.consensus.entries import FILE, SCHEMA, TRANSACTION

@@ -7,55 +7,68 @@ from __future__ import annotations
 
 from contextlib import ExitStack, closing
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
-from django.core.files.storage import Storage
 
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.storage import DirectoryInUse, StorageError
 from raftlog.operations.ask import ask
-from raftlog.operations.backup.restore import Goal, archived_entries, choose_pieces, choose_snapshot, fetch_snapshot
-from raftlog.operations.backup.store import BackupError, BackupStore, snapshot_name
+from raftlog.operations.backup.choose_store import StoredCluster
+from raftlog.operations.backup.cluster_ids import database_origin, own_cluster_id
+from raftlog.operations.backup.download import fetch_snapshot
+from raftlog.operations.backup.errors import BackupError, BackupInProgress
+from raftlog.operations.backup.histories import history_to_restore
+from raftlog.operations.backup.names import LogPosition, StoredSnapshot
+from raftlog.operations.backup.plan import Goal, plan_restore
+from raftlog.operations.backup.prune import prune
+from raftlog.operations.backup.storage import BackupStorage
+from raftlog.operations.backup.store import BackupStore, Contains, Listing
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log import open_for_reading
 from raftlog.raft.log.filesystem import RealFileSystem
-from raftlog.raft.log.interface import LogStore
-from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.raft_log import load_raft_log, with_stored_time
+from raftlog.raft.server import snapshots
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.snapshots.file import Progress, SnapshotHeader, check_signature, verify_snapshot
 from raftlog.snapshots.make import Describe, dry_run_snapshot, make_snapshot
 from raftlog.snapshots.signing import signing_keys
+from raftlog.snapshots.unreplicated import inspect_database
 
 # The request by which another process asks a node for an entry: {"index"} -> LogBase as plain data.
 DESCRIBE_ENTRY: Final = "describe_entry"
+CONTAINS_ENTRY: Final = "contains_entry"  # likewise: {"position"} -> the result of CommittedLog.contains()
+LIST_BACKUPS: Final = "list_backups"  # the request that makes a node list the storage now (newest.py)
 OUTGOING: Final = "outgoing"  # directory in DATA_DIR for snapshots waiting to be uploaded
 TIMEOUT: Final = 10.0  # seconds to wait for the node's response
 
 
-def describe_applied(state: ConsensusState, store: LogStore, index: int) -> LogBase:
+class DifferentEntry(BackupError):
+    """This host's log has another entry at the index."""
+
+
+class StoredBackup(NamedTuple):
+    """The result of back_up_to_storage()."""
+
+    header: SnapshotHeader
+    name: str
+    deleted: list[str]
+    listing: Listing  # from before the deletions
+
+
+def describe_applied(state: ConsensusState, index: int) -> LogBase:
     """Describe an entry that this node has applied, using its log.
 
     Acquires the monitor. Raises BackupError if the log has been compacted beyond that entry.
     """
     try:
-        with state.monitor:
-            base = state.raft.base_at(index)
+        return snapshots.base_at(state, index)
     except (IndexError, ValueError) as error:
         raise BackupError(
             f"the log does not contain entry {index}, which the database applied last: try again ({error})"
         ) from error
-    return _with_log_time(store, base)
-
-
-def _with_log_time(store: LogStore, base: LogBase) -> LogBase:
-    """Return `base` with the exact log time of the base's entry, if the entry is still in the log."""
-    if base.index < store.first_index:
-        return base
-    run = store.read(base.index, base.index, 1).runs[0]
-    return msgspec.structs.replace(base, log_time=run.log_time)
 
 
 def describe_here(settings: Settings) -> Describe:
@@ -79,10 +92,10 @@ def describe_from_directory(settings: Settings, index: int, term: int) -> LogBas
         with closing(open_for_reading(settings.data_dir)) as store:
             log = load_raft_log(store)
             if log.term_at(index) != term:
-                raise BackupError(
+                raise DifferentEntry(
                     f"the log in {settings.data_dir} does not belong to the database: see `raft check-host`"
                 )
-            return _with_log_time(store, msgspec.structs.replace(log.base_at(index), committed_in=term))
+            return with_stored_time(store, msgspec.structs.replace(log.base_at(index), committed_in=term))
     except (StorageError, OSError, IndexError) as error:
         raise BackupError(
             f"no node is running here, and the log in {settings.data_dir} cannot be read: start the node with "
@@ -98,19 +111,26 @@ def back_up_to_file(alias: str, path: Path, describe: Describe, on_progress: Pro
 
 
 def back_up_to_storage(
-    settings: Settings, storage: Storage, describe: Describe, on_progress: Progress, keep: int | None
-) -> tuple[SnapshotHeader, str, list[str]]:
+    settings: Settings,
+    storage: BackupStorage,
+    describe: Describe,
+    contains: Contains,
+    on_progress: Progress,
+    keep: int | None,
+) -> StoredBackup:
     """Create a snapshot in DATA_DIR, move it to the storage, and keep the newest `keep` backups (all if None).
 
-    Returns the header, the name in the storage, and the names of the files that were deleted. Raises BackupError,
-    SnapshotError, OSError.
+    Raises BackupError, SnapshotError, OSError, DatabaseError.
     """
+    store = _own_store(settings, storage)
     directory = settings.data_dir / OUTGOING
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     try:
         lock = RealFileSystem().lock(str(directory / "lock"))
     except DirectoryInUse as error:
-        raise BackupError(f"another backup is in progress in {directory}: try again when it has finished") from error
+        raise BackupInProgress(
+            f"another backup is in progress in {directory}: try again when it has finished"
+        ) from error
     path = directory / "snapshot-new"
     with ExitStack() as stack:
         stack.callback(lock.release)
@@ -118,12 +138,50 @@ def back_up_to_storage(
         for left in directory.glob("snapshot-*"):
             left.unlink()
         header = make_snapshot(settings.database, path, describe, on_progress=on_progress)
-        if not header.cluster_id:
-            raise BackupError("the database does not belong to a cluster yet: start the node first")
-        name = snapshot_name(header)
-        store = BackupStore(storage, settings.cluster, header.cluster_id)
-        store.save(name, stack.enter_context(path.open("rb")))
-    return header, name, store.prune(keep) if keep else []
+        stored = StoredSnapshot.new(header)
+        store.save(stored, stack.enter_context(path.open("rb")))
+    listing = store.compare_with_log(contains)
+    if not any(snapshot >= stored for snapshot in listing.snapshots):  # another host may have pruned it already
+        raise BackupError(
+            f"{store.path_of(stored)} was saved, but the storage does not list it, so a restore would not find it. "
+            "Test the storage with `manage.py raft check-host`"
+        )
+    newest = listing.snapshots[-1].last
+    is_own = newest == stored.last or contains(newest)  # otherwise, the backup of a copy could displace this one
+    return StoredBackup(header, stored.name, prune(store, listing, keep) if keep and is_own else [], listing)
+
+
+def _own_store(settings: Settings, storage: BackupStorage) -> BackupStore:
+    """A restored database has the former cluster's ID at first, and must not add to its backups or prune them."""
+    cluster_id = own_cluster_id(settings)
+    store = BackupStore(storage, settings.cluster, cluster_id)
+    listing = store.listing()  # fails before the snapshot is made if the storage is unusable
+    origin = database_origin(settings, cluster_id) if cluster_id else None
+    if origin is None:
+        raise BackupError("the database does not belong to this host's cluster yet: start the node first")
+    if listing.origin is None:
+        store.record_origin(origin)
+    return store
+
+
+def is_in_log_here(settings: Settings, position: LogPosition) -> bool | None:
+    """Like CommittedLog.contains(), for processes other than the node. Raises DatabaseError."""
+    try:
+        answer: bool | None = ask(settings, CONTAINS_ENTRY, {"position": list(position)}, timeout=TIMEOUT)
+    except NodeUnavailable:
+        return _is_in_directory(settings, position)
+    return answer
+
+
+def _is_in_directory(settings: Settings, position: LogPosition) -> bool | None:
+    if position.index > inspect_database(settings.database).applied_index:
+        return None
+    try:
+        return LogPosition.of_base(describe_from_directory(settings, position.index, position.term)) == position
+    except DifferentEntry:
+        return False
+    except BackupError:  # usually, the entry has been compacted
+        return None
 
 
 def verify_file(settings: Settings, path: Path, on_progress: Progress) -> SnapshotHeader:
@@ -138,16 +196,16 @@ def verify_file(settings: Settings, path: Path, on_progress: Progress) -> Snapsh
 
 
 def verify_storage(
-    settings: Settings, store: BackupStore, directory: Path, on_progress: Progress
+    settings: Settings, cluster: StoredCluster, directory: Path, on_progress: Progress
 ) -> tuple[SnapshotHeader, int]:
-    """Verify the newest backup in `store`, and the archive after it, using a copy in `directory`.
+    """Verify the newest backup of a cluster, and the archive after it, using a copy in `directory`.
 
     Returns the backup's header, and the number of archived entries that follow the backup. Raises BackupError,
     WrongSignature.
     """
-    snapshot = choose_snapshot(store, Goal())
-    fetch_snapshot(store, snapshot, directory / "snapshot", on_progress)
-    header = verify_file(settings, directory / "snapshot", on_progress)
     keys = signing_keys(settings.backup_secrets)
-    pieces = choose_pieces(store, snapshot.index, Goal(), keys)
-    return header, sum(map(len, archived_entries(store, pieces, header, Goal(), keys)))
+    if not cluster.listing.snapshots:
+        raise BackupError(f"there is no backup of cluster {cluster.store.cluster_id}. Create one with `raft backup`")
+    plan = plan_restore(history_to_restore(cluster.store, cluster.listing), Goal(), keys)
+    fetch_snapshot(plan.store, plan.snapshot, directory / "snapshot", on_progress)
+    return verify_file(settings, directory / "snapshot", on_progress), sum(map(len, plan.entries(keys)))

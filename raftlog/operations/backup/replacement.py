@@ -13,7 +13,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.ask import connect
-from raftlog.operations.backup.store import BackupError
+from raftlog.operations.backup.errors import BackupError
 from raftlog.snapshots.file import Progress
 from raftlog.snapshots.incoming import DIRECTORY, About, Incoming
 from raftlog.snapshots.make import dry_run_snapshot

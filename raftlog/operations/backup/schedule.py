@@ -1,45 +1,46 @@
 """Scheduled backups. The leader archives committed entries, and takes a snapshot when the latest one is too old.
 
-Every node runs two threads, but only the leader's do any work. Every ARCHIVE_INTERVAL, *archive* writes the newly
-committed entries, which bounds the data lost if the whole cluster is destroyed. *backup* takes a snapshot once the
-latest one is older than BACKUP_INTERVAL, and deletes those in excess of BACKUP_KEEP.
+Every node runs two threads, but only the leader's write. Every ARCHIVE_INTERVAL, *archive* stores the newly committed
+entries, which bounds the data lost if the whole cluster is destroyed. *backup* takes a snapshot once the latest one is
+older than BACKUP_INTERVAL, and deletes those in excess of BACKUP_KEEP. Each has its own connection to the storage.
 
-A new leader may archive some entries again, which is harmless because committed entries are identical on all nodes.
+Any voter also archives when it stops, because it cannot know whether there will be another leader.
 """
 
 from __future__ import annotations
 
-import io
 import logging
+import re
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 from typing import Any, Final
 
+from django.db import Error as DatabaseError
+
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.operations.backup.archive import Piece, write_piece
+from raftlog.operations.backup.archiver import Archiver
 from raftlog.operations.backup.cluster_ids import is_drill
+from raftlog.operations.backup.committed_log import CommittedLog
+from raftlog.operations.backup.errors import BackupError, BackupInProgress
 from raftlog.operations.backup.make import back_up_to_storage
-from raftlog.operations.backup.store import BackupError, BackupStore, open_storage_named, piece_name
-from raftlog.raft.consensus.entries import EntryBatch
+from raftlog.operations.backup.storage import BackupStorage
+from raftlog.operations.backup.store import BackupStore, Listing
 from raftlog.raft.consensus.log_base import LogBase
-from raftlog.raft.consensus.state import Role
-from raftlog.raft.log.interface import LogStore
 from raftlog.raft.server.component import STEP_TIMEOUT, Component
-from raftlog.raft.server.server import RaftServer
-from raftlog.snapshots.published import why_storage_is_published
-from raftlog.snapshots.signing import signing_keys
+from raftlog.raft.server.threads import OnDeath, SetStatus, in_background
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.backup")
 
-PIECE_BYTES: Final = 16 << 20
 PIECE_TIMEOUT: Final = 20.0  # seconds after which archiving is overdue, unless ARCHIVE_INTERVAL is longer
-READ_BYTES: Final = 1 << 20
 MAX_KEPT_BYTES: Final = 4 << 30  # limit on log files retained only because they have not been archived
 NOTHING: Final = 1 << 62  # an index beyond every log
 POLL_INTERVAL: Final = 60.0  # seconds between checks for whether a backup is due
+_FILE_NAME: Final = re.compile(r"\S+\.(?:entries|raftlog|marker)")  # it differs in each attempt
+_ERRORS: Final = (RaftlogError, OSError, DatabaseError)
 
 
 class BackupSchedule(Component):
@@ -49,29 +50,16 @@ class BackupSchedule(Component):
     """
 
     def __init__(
-        self,
-        settings: Settings,
-        service: RaftServer,
-        store: LogStore,
-        describe: Callable[[int], LogBase],
-        on_death: Callable[[str, BaseException], None],
+        self, settings: Settings, log: CommittedLog, describe: Callable[[int], LogBase], on_death: OnDeath
     ) -> None:
-        """Raises BackupError if BACKUP_STORAGE does not name a usable storage."""
         super().__init__(settings.node_id, on_death)
         self._settings = settings
-        self._state = service.state
-        self._log = store
+        self._log = log
         self._describe = describe
-        self._storage = open_storage_named(settings.backup_storage)
-        # Archiving continues after this index; earlier entries are archived, in a backup, or compacted. It is -1 until
-        # the archive has been read. The archive thread writes this field and the next two.
-        self.archived_index = -1
-        # Whether this node was the leader, and of which cluster, when archive() last ran.
-        self._led = False
-        self._cluster_id = ""
+        self._archiver = Archiver(settings, log)
         # Why each thread's last attempt failed, if it did. Written by that thread and by the compaction thread.
         self._problems = {"archive": "", "backup": ""}
-        self.on_backup: Callable[[], None] = lambda: None  # the node sets it once, before start()
+        self.on_listing: Callable[[Listing], None] = lambda listing: None  # the node sets it once, before start()
         if settings.archive_interval:
             main = partial(self._repeat, "archive", settings.archive_interval, self.archive)
             self.add_thread("archive", main, max(settings.archive_interval, PIECE_TIMEOUT))
@@ -82,16 +70,24 @@ class BackupSchedule(Component):
 
     def status(self) -> dict[str, Any]:
         return {
-            "backup": {"archived_index": max(self.archived_index, 0) if self._settings.archive_interval else None},
+            "backup": {
+                "archived_index": self._archiver.archived_index if self._settings.archive_interval else None,
+                "has_failed": bool(self._problems["backup"]) or self._is_backup_stuck(),
+            },
             "warnings": [f"{what}: {problem}" for what, problem in self._problems.items() if problem],
         }
+
+    def _is_backup_stuck(self) -> bool:
+        """Return whether a backup has not finished by the time that the next one is due."""
+        interval = self._settings.backup_interval
+        return bool(interval) and self.threads[-1].unchanged_for > max(interval, POLL_INTERVAL)
 
     def log_must_keep_after(self) -> int:
         """Return the index after which compaction must keep entries because they have not been archived.
 
         If the log files grow beyond MAX_KEPT_BYTES, compaction may remove them anyway, and a warning is logged.
         """
-        if not self._settings.archive_interval or is_drill(self._state.raft.configuration.cluster_id):
+        if not self._settings.archive_interval or is_drill(self._log.state().cluster_id):
             return NOTHING
         size = sum(file.stat().st_size for file in self._settings.data_dir.glob("log-*.segment"))
         if size > MAX_KEPT_BYTES:
@@ -101,94 +97,72 @@ class BackupSchedule(Component):
                 "archived. A restore cannot get past such a gap. Fix the storage, then make a new backup",
             )
             return NOTHING
-        return max(self.archived_index, 0)
+        return self._archiver.archived_index
+
+    def join(self, timeout: float) -> list[str]:
+        """Archive the last entries. Raft has stopped by now, so this node acknowledges no further write."""
+        deadline = clock.monotonic() + timeout
+        if self._settings.archive_interval and not self._settings.is_temporary:
+            try:
+                # The archive thread may be waiting on a dead connection.
+                in_background(f"{self._node_id}-last-archive", self._archive_last_entries).result(timeout)
+            except _ERRORS as error:
+                reason = str(error) or f"the storage has not answered within {timeout:g} s"
+                logger.warning(
+                    "entries after %d may not be archived: %s. Before a restore, start this node and stop it again",
+                    self._archiver.archived_index,
+                    reason,
+                    extra=log_fields("backup_failed", about="archive", reason=reason),
+                )
+        return super().join(deadline - clock.monotonic())
 
     # The archive
 
-    def archive(self) -> None:
-        """Write newly committed entries to the storage. Raises RaftlogError, OSError."""
-        is_leader, commit_index, cluster_id = self._leadership()
-        if not cluster_id or is_drill(cluster_id):
-            return
-        self._refuse_if_published()
-        store = BackupStore(self._storage, self._settings.cluster, cluster_id)
-        if not (is_leader and self._led and cluster_id == self._cluster_id):
-            self.archived_index = self._found_in(store)
-        self._led, self._cluster_id = is_leader, cluster_id
-        while is_leader and self.archived_index < commit_index and not self.stopping.is_set():
-            self._archive_piece(store, commit_index)
+    def archive(self, storage: BackupStorage) -> None:
+        """Write newly committed entries if this node leads. Raises RaftlogError, OSError, DatabaseError."""
+        if store := self._store_in(storage):
+            listing = self._list(store)
+            if self._log.state().is_leader:
+                self._archiver.archive(store, listing, self.stopping.is_set)
+                if listing.conflicts and not any(self._log.contains(head.last) for head in listing.heads):
+                    # The files of an idle cluster would only look like the beginning of the copy's history.
+                    self._log.append_no_op()
+            else:
+                self._archiver.observe(listing)
 
-    def _found_in(self, store: BackupStore) -> int:
-        pieces = store.pieces()
-        if pieces:
-            return max(piece.last_index for piece in pieces)
-        base = self._log.base
-        if base.configuration.cluster_id not in ("", store.cluster_id):
-            return base.index  # leave no gap after the former cluster's archive (rule: former clusters)
-        snapshots = store.snapshots()
-        return snapshots[-1].index if snapshots else base.index
-
-    def _archive_piece(self, store: BackupStore, commit_index: int) -> None:
-        base = self._log.base
-        if self.archived_index < base.index:
-            logger.warning(
-                "entries %d-%d were compacted before they were archived: a restore cannot get past them. Make a new "
-                "backup (raft backup --storage %s)",
-                self.archived_index + 1, base.index, self._settings.backup_storage,
-                extra=log_fields("archive_gap", index=self.archived_index + 1),
-            )  # fmt: skip
-            self.archived_index = base.index
-            return
-        first_index = self.archived_index + 1
-        batches = self._read(first_index, commit_index)
-        last_index, file = batches[-1].last_index, io.BytesIO()
-        piece = Piece(store.cluster_id, self._term_before(first_index), batches)
-        write_piece(file, piece, signing_keys(self._settings.secret_keys)[0])
-        store.save(piece_name(first_index, last_index), file)
-        self.archived_index = last_index
-        logger.debug("archived entries %d-%d", first_index, last_index)
-
-    def _read(self, first_index: int, last_index: int) -> list[EntryBatch]:
-        batches: list[EntryBatch] = []
-        size, index = 0, first_index
-        while index <= last_index and size < PIECE_BYTES:
-            batch = self._log.read(index, last_index, READ_BYTES)
-            batches.append(batch)
-            size += batch.payload_bytes
-            index = batch.last_index + 1
-        return batches
-
-    def _term_before(self, first_index: int) -> int:
-        """Raises BackupError if the preceding entry is no longer in the log."""
-        try:
-            with self._state.monitor:
-                return self._state.raft.log.term_at(first_index - 1)
-        except IndexError as error:
-            text = f"the entry before {first_index} has been compacted, so the next attempt will skip ahead: {error}"
-            raise BackupError(text) from error
+    def _archive_last_entries(self) -> None:
+        with closing(BackupStorage(self._settings, self._settings.backup_storage)) as storage:
+            if store := self._store_in(storage):
+                self._archiver.archive(store, self._list(store), lambda: False)
 
     # Backups
 
-    def back_up_if_due(self) -> None:
+    def back_up_if_due(self, storage: BackupStorage) -> None:
         """Make a backup if this node leads and the newest one is old. Raises RaftlogError, OSError, DatabaseError."""
-        is_leader, _, cluster_id = self._leadership()
-        if not is_leader or not cluster_id or is_drill(cluster_id):
+        store, settings = self._store_in(storage), self._settings
+        if store is None or not self._log.state().is_leader or not self._is_due(self._list(store)):
             return
-        self._refuse_if_published()
-        settings = self._settings
-        snapshots = BackupStore(self._storage, settings.cluster, cluster_id).snapshots()
-        if snapshots and clock.wall_microseconds() / 1e6 - snapshots[-1].made_at.timestamp() < settings.backup_interval:
+        try:
+            made = back_up_to_storage(
+                settings,
+                storage,
+                lambda index, term: self._describe(index),
+                self._log.contains,
+                self._stop_if_asked,
+                settings.backup_keep,
+            )
+        except BackupInProgress:
             return
-        header, name, deleted = back_up_to_storage(
-            settings,
-            self._storage,
-            lambda index, term: self._describe(index),
-            self._stop_if_asked,
-            settings.backup_keep,
-        )
-        self.on_backup()
-        fields = log_fields("backup_made", index=header.index, about=name)
-        logger.info("backup %s of entry %d; %d older files deleted", name, header.index, len(deleted), extra=fields)
+        self.on_listing(made.listing)
+        index = made.header.index
+        fields = log_fields("backup_made", index=index, about=made.name)
+        logger.info("backup %s of entry %d; %d older files deleted", made.name, index, len(made.deleted), extra=fields)
+
+    def _is_due(self, listing: Listing) -> bool:
+        now, interval = clock.wall_microseconds() / 1e6, self._settings.backup_interval
+        # A backup from far in the future was made with a wrong clock, and must not suspend the schedule.
+        recent = [file for file in listing.snapshots if abs(now - file.made_at.timestamp()) < interval]
+        return listing.has_open_gap or all(self._log.contains(file.last) is False for file in recent)
 
     def _stop_if_asked(self, done: int, total: int) -> None:
         if self.stopping.is_set():
@@ -196,32 +170,32 @@ class BackupSchedule(Component):
 
     # Shared by both threads
 
-    def _refuse_if_published(self) -> None:
-        if reason := why_storage_is_published(self._settings.backup_storage, self._settings.cluster):
-            raise BackupError(
-                f"nothing is stored, because {reason}, which the site could publish. Give BACKUP_STORAGE a location "
-                "of its own, and restart the node"
-            )
+    def _store_in(self, storage: BackupStorage) -> BackupStore | None:
+        cluster_id = self._log.state().cluster_id
+        if not cluster_id or is_drill(cluster_id):
+            return None
+        return BackupStore(storage, self._settings.cluster, cluster_id)
 
-    def _leadership(self) -> tuple[bool, int, str]:
-        with self._state.monitor:
-            raft = self._state.raft
-            return raft.role is Role.LEADER, raft.commit_index, raft.configuration.cluster_id
+    def _list(self, store: BackupStore) -> Listing:
+        listing = store.compare_with_log(self._log.contains)
+        self.on_listing(listing)
+        return listing
 
-    def _repeat(self, what: str, interval: float, work: Callable[[], None], set_status: Callable[[str], None]) -> None:
+    def _repeat(self, what: str, interval: float, work: Callable[[BackupStorage], None], set_status: SetStatus) -> None:
         """Body of both threads."""
         set_status(f"waiting for the next {what}")
-        while not self.stopping.wait(interval):
-            set_status(f"bringing the {what} up to date")
-            try:
-                work()
-                self._problems[what] = ""
-            except (RaftlogError, OSError) as error:
-                self._failed(what, str(error))
-            set_status(f"waiting for the next {what}")
+        with closing(BackupStorage(self._settings, self._settings.backup_storage)) as storage:
+            while not self.stopping.wait(interval):
+                set_status(f"bringing the {what} up to date")
+                try:
+                    work(storage)
+                    self._problems[what] = ""
+                except _ERRORS as error:
+                    self._failed(what, str(error))
+                set_status(f"waiting for the next {what}")
 
     def _failed(self, what: str, text: str) -> None:
-        if self._problems[what] != text:
+        if _FILE_NAME.sub("", self._problems[what]) != _FILE_NAME.sub("", text):
             logger.warning(
                 "%s: %s. The leader will retry automatically",
                 what,

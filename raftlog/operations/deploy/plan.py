@@ -22,7 +22,7 @@ from raftlog.conf import Settings, parse_address
 from raftlog.operations.deploy.sandbox import sandbox
 from raftlog.operations.status import probe_paths
 from raftlog.raft.transport.handshake import CLIENT_PATH, PEER_PATH
-from raftlog.snapshots.published import why_storage_is_published
+from raftlog.snapshots.published import HOW_TO_KEEP_PRIVATE, why_storage_is_published
 from raftlog.uploads import media
 from raftlog.utils import program
 
@@ -163,9 +163,7 @@ def _refuse_shared_ports(hosts: list[Host], here: Host) -> None:
 
 def _refuse_published_backups(settings: Settings) -> None:
     if reason := why_storage_is_published(settings.backup_storage, settings.cluster):
-        raise ImproperlyConfigured(
-            f"The site could publish the backups, because {reason}. Give BACKUP_STORAGE a location of its own."
-        )
+        raise ImproperlyConfigured(f"The site could publish the backups, because {reason}. {HOW_TO_KEEP_PRIVATE}.")
 
 
 def gunicorn_arguments(bind: str, workers: int, request_timeout: int) -> list[str]:

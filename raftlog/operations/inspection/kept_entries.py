@@ -5,13 +5,14 @@ from __future__ import annotations
 import bisect
 import datetime
 from collections.abc import Iterator
-from functools import cached_property
 from typing import Final, NamedTuple
 
 from raftlog.conf import Settings
 from raftlog.exceptions import HistoryUnavailable
-from raftlog.operations.backup.archive import read_stored_piece
-from raftlog.operations.backup.store import BackupError, BackupStore, StoredPiece, open_storage_named
+from raftlog.operations.backup.histories import StoredHistory, choose_history, find_histories
+from raftlog.operations.backup.names import LogPosition
+from raftlog.operations.backup.storage import BackupStorage
+from raftlog.operations.backup.store import BackupStore
 from raftlog.operations.inspection.read_log import LogSource, agrees_with
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.snapshots.signing import signing_keys
@@ -28,15 +29,14 @@ class _UsablePiece(NamedTuple):
 
     first_index: int
     last_index: int
-    store: BackupStore
-    stored: StoredPiece
+    history: StoredHistory
 
 
 class KeptEntries:
     """The entries up to `last_index`, which this host's database has applied. Only one thread may use this.
 
-    `archives` has the ID of each cluster whose archive is read, with the last index to take from that archive
-    (rule: former clusters).
+    `archives` has the ID of each cluster whose archive is read, with the last index to take from that archive,
+    the oldest cluster first (rule: former clusters).
 
     The methods raise HistoryUnavailable, the errors of the source, BackupError and WrongSignature.
     """
@@ -50,7 +50,11 @@ class KeptEntries:
         self._archives = archives
         self._pieces: list[_UsablePiece] = []  # as of the last listing
         self._batches: list[EntryBatch] = []  # of the piece that was read last
+        self._storage = BackupStorage(settings, settings.backup_storage)
         self._wait_for_log(last_term)
+
+    def close(self) -> None:
+        self._storage.close()
 
     def _wait_for_log(self, last_term: int) -> None:
         """An entry may be applied before it is on this host's disk, which may then still have a deposed leader's."""
@@ -113,21 +117,35 @@ class KeptEntries:
 
     # The archive
 
-    @cached_property
-    def _stores(self) -> list[BackupStore]:
-        if not self._settings.backup_storage:
-            return []
-        storage = open_storage_named(self._settings.backup_storage)
-        return [BackupStore(storage, self._settings.cluster, cluster_id) for cluster_id in self._archives]
-
     def _list_pieces(self) -> None:
-        pieces = []
-        for store in self._stores:
-            limit = self._archives[store.cluster_id]
-            for stored in store.pieces():
-                if stored.first_index <= limit:
-                    pieces.append(_UsablePiece(stored.first_index, min(stored.last_index, limit), store, stored))
+        if not self._settings.backup_storage:
+            return
+        pieces, successor = [], self._first_in_log()
+        for cluster_id, limit in reversed(self._archives.items()):
+            store = BackupStore(self._storage, self._settings.cluster, cluster_id)
+            if history := self._own_history(store, successor if successor and successor.index <= limit else None):
+                usable = [stored for stored in history.pieces if stored.previous.index < limit]
+                pieces += [
+                    _UsablePiece(each.previous.index + 1, min(each.last.index, limit), history) for each in usable
+                ]
+                successor = history.first
         self._pieces = sorted(pieces, key=lambda piece: piece.first_index)
+
+    def _first_in_log(self) -> LogPosition | None:
+        index = self._source.first_index
+        batch = self._source.read(index, index) if index <= self.last_index else None
+        return LogPosition.in_batch(batch, batch.first_index) if batch else None
+
+    def _own_history(self, store: BackupStore, known: LogPosition | None) -> StoredHistory | None:
+        """Return the pieces that lead to `known`, an entry of this host's log (rule: one history)."""
+        possible = []
+        for history in find_histories(store, store.listing()._replace(snapshots=[])):
+            is_own = history.contains(known) if known else None
+            if is_own:
+                return history
+            if is_own is None:
+                possible.append(history)
+        return choose_history(possible) if len(possible) > 1 else next(iter(possible), None)
 
     def _read_piece(self, index: int) -> list[EntryBatch]:
         usable = self._piece_with(index)
@@ -136,13 +154,8 @@ class KeptEntries:
             usable = self._piece_with(index)
         if usable is None:
             raise self._not_kept(f"entry {index} is")
-        _, last, store, stored = usable
-        piece = read_stored_piece(store, stored, signing_keys(self._settings.backup_secrets))
-        if piece.cluster_id != store.cluster_id:
-            raise BackupError(
-                f"{stored.name} belongs to cluster {piece.cluster_id}, but is in {store.directory}: keep each "
-                "cluster's files in a separate directory, as `raft backup` does"
-            )
+        _, last, history = usable
+        piece = history.read(index, signing_keys(self._settings.backup_secrets))
         return [batch.slice(batch.first_index, last) for batch in piece.batches if batch.first_index <= last]
 
     def _piece_with(self, index: int) -> _UsablePiece | None:

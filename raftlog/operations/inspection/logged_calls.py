@@ -18,7 +18,7 @@ from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.exceptions.storage import StorageError
 from raftlog.exceptions.transport import TransportError
 from raftlog.operations.ask import is_listening
-from raftlog.operations.backup.store import BackupError
+from raftlog.operations.backup.errors import BackupError
 from raftlog.operations.inspection.kept_entries import FIRST_WRITE, KeptEntries
 from raftlog.operations.inspection.read_log import DirectorySource, LogSource, NodeSource
 from raftlog.operations.membership.members import Cluster
@@ -80,9 +80,11 @@ def logged_calls(
     A large call has its arguments only if it `is_wanted`. Raises the errors of history().
     """
     last = rejections.applied_index
-    with _as_public_errors(), contextlib.closing(_open_log(settings, rejections.cluster_id)) as source:
+    with _as_public_errors(), contextlib.ExitStack() as stack:
+        source = stack.enter_context(contextlib.closing(_open_log(settings, rejections.cluster_id)))
         archives = former_clusters | {rejections.cluster_id: sys.maxsize}
         kept = KeptEntries(settings, source, archives, last, rejections.applied_term)
+        stack.callback(kept.close)
         first = _first_index(kept, start)
         next(kept.batches(first, min(first, last)), None)
         yield None

@@ -249,6 +249,31 @@ CONDITIONS: Final[dict[str, Condition]] = {
         "then check with `manage.py raft check-replicas`.",
         is_up=True,
     ),
+    "backups_missing": Condition(
+        "The scheduled backups cannot be found: {detail}.",
+        "The site is not affected, but you may be unable to restore it. Test the storage:",
+        (f"{{member}}$ {_RAFT} check-host",),
+        is_up=True,
+    ),
+    "archive_gap": Condition(
+        "The archive lacks some entries after the newest backup, so nothing later can be restored.",
+        "Make a new backup:",
+        (f"{{member}}$ {_RAFT} backup --storage {{detail}}",),
+        is_up=True,
+    ),
+    "several_histories": Condition(
+        "A copy of this cluster has written to the same backup storage, so a restore needs --history, and old backups "
+        "are no longer deleted.",
+        "Stop the copy, or give it a storage of its own. Then find its history, and remove that with --delete-history:",
+        (f"{{member}}$ {_RAFT} backup --storage {{detail}} --list",),
+        is_up=True,
+    ),
+    "founded_empty": Condition(
+        "This cluster was founded empty, beside the backups of another: {detail}.",
+        "If the site has lost its data, stop it and run `manage.py raft restore` with that --cluster-id. Otherwise, "
+        "move that cluster's directory out of the storage.",
+        is_up=True,
+    ),
     "election": Condition("An election is in progress.", "It takes a second or two.", is_up=True),
     "readable": Condition(
         "Traffic is not encrypted, so anyone on the network can read every row that is written: {detail}.",

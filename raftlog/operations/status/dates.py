@@ -37,6 +37,11 @@ def date_sentences(report: ClusterReport, now: float) -> list[str]:
         else:
             advice = "" if backup["made_at"] else " Make one with `manage.py raft backup --storage NAME`."
             sentences.append(f"Last backup: {found}.{advice}")
+        if others := backup["other_clusters"]:
+            sentences.append(
+                f"The storage also has the files of {', '.join(others)}, which are never deleted automatically. See "
+                f"`manage.py raft backup --storage {backup['storage']} --list`."
+            )
     if first := report.first_expiry:
         at = first["expires_at"]
         which = f"the {first['certificate']} certificate of {first['node_id']}"

@@ -33,6 +33,7 @@ def diagnose(report: ClusterReport, here: str) -> list[Found]:
     # These nodes are running even though they do not respond, so recovering without them would split the cluster.
     found += [each for each in _of_cluster(report) if not (is_any_alive and each["name"] == "no_majority")]
     found += _of_primary(report)
+    found += _of_backups(report)
     # Encryption matters only if there is no other trouble.
     if not found and (addresses := readable_on_the_wire(row.address for row in rows)):
         found.append(describe_condition("readable", detail=", ".join(addresses)))
@@ -192,6 +193,27 @@ def _of_primary(report: ClusterReport) -> Iterator[Found]:
         return
     for node_id, error in errors.items():
         yield describe_condition("cannot_commit", node_id, detail=f"{primary}: {error}")
+
+
+def _of_backups(report: ClusterReport) -> Iterator[Found]:
+    """The leader's view counts, because it makes the backups."""
+    leader = next((row for row in report.members if row.node_id == report.leader_id), None)
+    if leader is None or not (stored := leader.last_backup):
+        return
+    member, schedule = leader.node_id, leader.backup
+    if schedule and stored["cannot_list"]:
+        detail = f"{member} cannot list the storage ({stored['error'] or 'it does not answer'})"
+        yield describe_condition("backups_missing", member=member, detail=detail)
+    elif schedule and schedule["has_failed"]:
+        yield describe_condition(
+            "backups_missing", member=member, detail=f"{member} has not stored the one that is due"
+        )
+    if stored["has_gap"]:
+        yield describe_condition("archive_gap", member=member, detail=stored["storage"])
+    if stored["has_conflict"]:
+        yield describe_condition("several_histories", member=member, detail=stored["storage"])
+    if stored["unrestored_clusters"]:
+        yield describe_condition("founded_empty", detail=", ".join(stored["unrestored_clusters"]))
 
 
 def _of_cluster(report: ClusterReport) -> Iterator[Found]:

@@ -157,6 +157,7 @@ class SelfReported(Struct, kw_only=True):
     cluster_id: str | None = None
     incarnation: str | None = None
     database: str | None = None
+    backup: Section | None = None
     last_backup: Section | None = None
     certificate_expiry: dict[str, float] | None = None
     feature_version: int | None = None

@@ -34,7 +34,7 @@ from raftlog.raft.server.threads import in_background
 from raftlog.utils import clock
 from raftlog.utils.program import reword
 
-HAS_LEADER, NO_LEADER, UNREACHABLE = 0, 1, 2
+HAS_LEADER, NO_LEADER, UNREACHABLE, BACKUPS_MISSING = 0, 1, 2, 3
 WAITERS_SHOWN: Final = 5  # for the write lock; --json lists all
 LOCAL_TIMEOUT: Final = 0.5  # seconds to wait for the local node's member list before reading its data directory
 
@@ -229,6 +229,8 @@ def summarize(
     report.can_write = has_writer and report.voters_answering > len(voters) // 2
     is_healthy = has_writer and report.majority
     report.exit_code = UNREACHABLE if not statuses else HAS_LEADER if is_healthy else NO_LEADER
+    if is_healthy and any(condition["name"] == "backups_missing" for condition in found):
+        report.exit_code = BACKUPS_MISSING
     report.health = health(report)
     return report
 

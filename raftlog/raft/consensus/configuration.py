@@ -44,7 +44,8 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
 
     `recovered_from` is set only in the first configuration of a cluster that took over another cluster's log, and is
     the ID of that other cluster (`raft recover`, `raft restore`). `shared_index` is set with it: up to that index, this
-    log is known to have the entries that the other cluster has committed.
+    log is known to have the entries that the other cluster has committed. `is_adopted` is likewise set only in the
+    first configuration of a cluster that began with an existing database (`raft init --adopt`).
     """
 
     cluster_id: str = ""  # 32 characters, unique to the cluster, or "" until the cluster is formed
@@ -58,6 +59,7 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     recovered_from: str = ""
     shared_index: int = 0
     temporary_learners: dict[str, Server] = {}  # only temporary_learners.py changes these
+    is_adopted: bool = False
 
     @property
     def is_joint(self) -> bool:
@@ -74,8 +76,8 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def permanent_part(self) -> Configuration:
-        """What an operator sees and changes. It lacks the temporary learners, and the fields of a recovery."""
-        return msgspec.structs.replace(self, temporary_learners={}, recovered_from="", shared_index=0)
+        """What an operator sees and changes. It lacks the temporary learners, and how the cluster began."""
+        return msgspec.structs.replace(self, temporary_learners={}, recovered_from="", shared_index=0, is_adopted=False)
 
     def find(self, node_id: str) -> Server | None:
         """The permanent member or temporary learner with this ID, or None."""

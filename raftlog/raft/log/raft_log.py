@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import msgspec
+
+from raftlog.exceptions.storage import LogDamaged
 from raftlog.raft.consensus.configuration import decode_configuration
 from raftlog.raft.consensus.log import RaftLog
+from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log.interface import LogStore
 
 
@@ -18,3 +22,16 @@ def load_raft_log(store: LogStore) -> RaftLog:
         configurations=[(i, decode_configuration(store.read(i, i, 1).payloads[0])) for i in indices],
         last_log_time=store.read(store.last_index, store.last_index, 1).runs[-1].log_time if has_entries else 0,
     )
+
+
+def with_stored_time(store: LogStore, base: LogBase) -> LogBase:
+    """Give a base the exact log time of its entry, which RaftLog forgets and backups need (rule: one history).
+
+    Raises LogCompacted, LogTruncated, StorageFailed.
+    """
+    if base.index == store.base.index:
+        return msgspec.structs.replace(base, log_time=store.base.log_time)
+    try:
+        return msgspec.structs.replace(base, log_time=store.read(base.index, base.index, 1).runs[0].log_time)
+    except LogDamaged:  # which must not prevent the compaction or the backup that replaces the entry
+        return base

@@ -12,8 +12,9 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from raftlog.exceptions.storage import DiskFull, StorageFailed
+from raftlog.exceptions.storage import DiskFull, LogCompacted, StorageFailed
 from raftlog.raft.consensus.log_base import LogBase, SnapshotWanted, Transfer
+from raftlog.raft.log.raft_log import with_stored_time
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.deferred import run
 from raftlog.utils.log_fields import log_fields
@@ -23,10 +24,21 @@ logger = logging.getLogger("raftlog.snapshots")
 POLL_INTERVAL: Final = 0.1  # seconds between checks whether the log-sync thread has reset the log
 
 
+def base_at(state: ConsensusState, index: int) -> LogBase:
+    """Like Raft.base_at(), with the exact log time. Raises ValueError, IndexError. Monitor: takes it."""
+    with state.monitor:
+        base, log = state.raft.base_at(index), state.raft.log
+        if index == log.base.index or index >= log.window_first:
+            return base
+    try:
+        return with_stored_time(state.log_store, base)
+    except LogCompacted as error:
+        raise IndexError(str(error)) from error
+
+
 def describe(state: ConsensusState, index: int, term: int) -> LogBase:
     """The log's base for a snapshot that ends with this entry. Raises ValueError, IndexError. Monitor: takes it."""
-    with state.monitor:
-        base = state.raft.base_at(index)
+    base = base_at(state, index)
     if base.term != term:
         raise ValueError(
             f"entry {index} has term {term} in the database but term {base.term} in the log. "
@@ -66,19 +78,31 @@ def compact(state: ConsensusState, index: int) -> int:
     Monitor: takes it; the files are removed outside.
     """
     with state.monitor:
+        index = _compactable_to(state, index)
+    if not index:
+        return 0
+    try:
+        base = base_at(state, index)
+    except IndexError:  # a snapshot has replaced the log meanwhile
+        return 0
+    with state.monitor:
         _wait_for_writer(state)
-        raft = state.raft
-        index = min(index, raft.compaction_floor(state.monitor.monotonic()), raft.log.stable_index)
-        index = state.log_store.compactable_to(index)
-        # After a compaction that found the disk full, the core's base is ahead of the disk's.
-        if index <= state.log_store.base.index or index < raft.log.base.index or state.stopping:
+        if _compactable_to(state, index) != index or state.stopping:
             state.log_writer_idle.notify()
             return 0
-        base = raft.base_at(index)
         state.log_writer_busy = True
         state.log_write_began_at = state.monitor.monotonic()
-        raft.log.compact_to(base)
+        state.raft.log.compact_to(base)
     return index if _write(state, partial(state.log_store.compact_to, base)) else 0
+
+
+def _compactable_to(state: ConsensusState, index: int) -> int:
+    """Return the last entry up to `index` that may be removed now, or 0. Monitor: held."""
+    raft = state.raft
+    index = min(index, raft.compaction_floor(state.monitor.monotonic()), raft.log.stable_index)
+    index = state.log_store.compactable_to(index)
+    # After a compaction that found the disk full, the core's base is ahead of the disk's.
+    return 0 if index <= state.log_store.base.index or index < raft.log.base.index else index
 
 
 def seal(state: ConsensusState) -> None:

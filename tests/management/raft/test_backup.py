@@ -2,18 +2,28 @@
 
 import io
 import json
+import shlex
+import shutil
+from datetime import UTC, datetime
 
 import pytest
 from django.core.management import CommandError, call_command
 
 from raftlog.conf import load_settings
 from raftlog.management.raft import backup
-from raftlog.operations.backup.store import piece_name
+from raftlog.management.raft import restore as restore_command
+from raftlog.operations.backup.archive import Piece, save_piece
+from raftlog.operations.backup.names import LogPosition
+from raftlog.operations.backup.storage import BackupStorage
+from raftlog.operations.backup.store import BackupStore
 from raftlog.raft.consensus.configuration import Configuration, Server
+from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.log_base import LogBase
+from raftlog.snapshots.signing import signing_keys
 from tests.apply.conftest import sqlite_database
-from tests.apply.log import CLUSTER, START, apply_all, opened
+from tests.apply.log import CLUSTER, START, apply_all, batch, opened
 from tests.apply.machines import new_machine
+from tests.operations.backup.fakes import overwrite, store_backup
 from tests.operations.backup.file_modes import mode_of, no_umask
 
 
@@ -21,6 +31,15 @@ def raft(*arguments):
     output = io.StringIO()
     call_command("raft", *arguments, stdout=output)
     return output.getvalue()
+
+
+def store_of(cluster_id):
+    return BackupStore(BackupStorage(load_settings(), "backups"), "raftlog", cluster_id)
+
+
+def archive_one_entry():
+    piece = Piece(CLUSTER, LogPosition(4, 1, START), [batch([NO_OP_PAYLOAD], 5, log_time=START + 1)])
+    return save_piece(store_of(CLUSTER), piece, signing_keys(load_settings().secret_keys)[0])
 
 
 @pytest.fixture
@@ -86,8 +105,8 @@ def test_the_newest_backup_in_a_storage_is_verified_listed_and_restored_by_name(
     with pytest.raises(CommandError, match="there is no backup other"):
         raft(*restore, "--backup", "other")
     assert "has the backup of entry 4" in raft(*restore, "--backup", name)
-    [path] = (tmp_path / "store").rglob(name)
-    path.rename(path.with_name(name.replace("4-", "9-")))
+    for path in list((tmp_path / "store").rglob(f"*{name}*")):
+        path.rename(path.with_name(path.name.replace("4_", "9_")))
     with pytest.raises(CommandError, match=r"contains entry 4 of cluster .* so it was renamed"):
         raft("backup", "--storage", "backups", "--verify", "--cluster-id", CLUSTER)
 
@@ -110,7 +129,7 @@ def test_a_restore_moves_nothing_aside_for_a_backup_that_it_cannot_use(applied, 
     if fault == "content":
         path.write_bytes(b"?" + path.read_bytes()[1:])
     elif fault == "piece":
-        path.with_name(piece_name(5, 6)).write_bytes(b"")
+        overwrite(store_of(CLUSTER), archive_one_entry(), b"")
     else:
         settings.RAFTLOG, source = settings.RAFTLOG | {"CLUSTER": "other"}, [str(path), "--unsigned"]
     with pytest.raises(CommandError, match=text):
@@ -165,15 +184,13 @@ def stored(applied, tmp_path, settings):
     return path
 
 
-def add_other_cluster(stored, year):
-    directory = stored.parent.with_name("other")
-    directory.mkdir(exist_ok=True)
-    (directory / f"snapshot-{year:020d}-{year}0101T000000Z.raftlog").write_text("damaged")
+def add_other_cluster(year):
+    store_backup(store_of("other"), year, made_at=datetime(year, 1, 1, tzinfo=UTC))
 
 
 def test_only_the_backups_of_this_cluster_are_verified(stored):
     verify = ["backup", "--storage", "backups", "--verify"]
-    add_other_cluster(stored, 2999)
+    add_other_cluster(2999)
     assert json.loads(raft(*verify, "--json"))["cluster_id"] == CLUSTER
     with pytest.raises(CommandError, match="is not a raftlog snapshot"):
         raft(*verify, "--cluster-id", "other")
@@ -182,14 +199,38 @@ def test_only_the_backups_of_this_cluster_are_verified(stored):
         raft(*verify)
 
 
-def test_a_restore_chooses_this_cluster_unless_another_has_a_newer_backup(stored):
-    restore = ["restore", "--storage", "backups", "--replace", "--move-aside", "all"]
-    add_other_cluster(stored, 1999)
-    assert CLUSTER in raft(*restore)
-    assert "runs the scheduled calls" in raft(*restore)
-    add_other_cluster(stored, 2999)
+RESTORE = ["restore", "--storage", "backups", "--replace", "--move-aside", "all"]
+
+
+@pytest.mark.parametrize("year", [1999, 2999])
+def test_a_restore_does_not_choose_between_this_cluster_and_an_unrelated_one(stored, year):
+    add_other_cluster(year)
     with pytest.raises(CommandError, match="Pass --cluster-id"):
-        raft(*restore)
+        raft(*RESTORE)
+    assert "kept until you delete" in raft("backup", "--storage", "backups", "--list")
+    assert "runs the scheduled calls" in raft(*RESTORE, "--cluster-id", CLUSTER)
+
+
+def test_a_refusal_changes_nothing_and_prints_a_command_that_works(stored, tmp_path):
+    archive_one_entry()
+    with pytest.raises(CommandError, match=r"last time that can be restored is 2023-11-14T22:13:20\.000001") as raised:
+        raft(*RESTORE, "--to-time", "2024-01-01")
+    assert not list(tmp_path.rglob("*.before-*"))
+    _, _, arguments = str(raised.value).splitlines()[-1].partition(" raft ")
+    assert "has reached 2023-11-14T22:13:20.000001" in raft(*shlex.split(arguments))
+
+
+def test_a_restore_needs_no_storage_once_it_replaces_data(stored, tmp_path, monkeypatch):
+    archive_one_entry()
+    monkeypatch.setattr(restore_command, "make_room", lambda *arguments: shutil.rmtree(tmp_path / "store"))
+    assert json.loads(raft(*RESTORE, "--json"))["last_index"] == 5
+
+
+def test_a_restored_host_never_prunes_the_backups_of_the_former_cluster(stored):
+    raft(*RESTORE)
+    with pytest.raises(CommandError, match="start the node first"):
+        raft("backup", "--storage", "backups", "--keep", "1")
+    assert stored.exists()
 
 
 def test_a_drill_writes_no_backup_while_its_database_still_has_the_id_of_production(stored):

@@ -15,7 +15,7 @@ from raftlog.management.output import Output
 from raftlog.management.raft import repair as module
 from raftlog.management.raft.repair import repair_database
 from raftlog.operations.backup import elsewhere
-from raftlog.operations.backup.store import BackupError
+from raftlog.operations.backup.errors import BackupError
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run

@@ -18,7 +18,7 @@ from raftlog.management.raft import init
 from raftlog.node.node import Node
 from raftlog.operations.backup import adopt as adopting
 from raftlog.operations.backup.adopt import adopt, earlier_log, leave
-from raftlog.operations.backup.store import BackupError
+from raftlog.operations.backup.errors import BackupError
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.state import HardState
 from raftlog.raft.log import open_storage

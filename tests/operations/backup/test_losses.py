@@ -9,7 +9,7 @@ from django.db import OperationalError, connections
 
 from raftlog import conf
 from raftlog.operations.backup import losses
-from raftlog.operations.backup.store import BackupError
+from raftlog.operations.backup.errors import BackupError
 from raftlog.snapshots.unreplicated import Found
 from tests.apply.conftest import default_database
 

@@ -4,64 +4,100 @@ import threading
 from datetime import UTC, datetime
 
 import pytest
-from django.core.files.base import ContentFile
-from django.core.files.storage import InMemoryStorage
+from django.core.files.storage import FileSystemStorage
 
-from raftlog import conf
+from raftlog.apply.metadata.former_clusters import Origin
+from raftlog.conf import load_settings
 from raftlog.operations.backup import newest as module
 from raftlog.operations.backup.newest import NewestBackup
+from raftlog.operations.backup.store import BackupStore
 from raftlog.operations.status.dates import date_sentences, dates_of
 from raftlog.operations.status.report import ClusterReport, MemberReport
+from tests.operations.backup.fakes import CLUSTER_ID, FakeNode, store_backup
+from tests.operations.status.reports import ADDRESSES, report_of, status
 from tests.waiting import wait_until
 
-CLUSTER_ID = "c" * 32
 NOON = datetime(2026, 3, 1, 12, tzinfo=UTC).timestamp()
 
 
 @pytest.fixture
-def storage(monkeypatch):
-    storage = InMemoryStorage()
-    monkeypatch.setattr(module, "open_storage_named", lambda alias: storage)
-    return storage
-
-
-@pytest.fixture
-def newest(storage, tmp_path):
-    settings = conf.load_settings({"CLUSTER": "shop", "DATA_DIR": tmp_path, "BACKUP_STORAGE": "default"})
-    component = NewestBackup(settings, lambda: CLUSTER_ID, lambda name, error: None)
+def newest(shop, monkeypatch):
+    monkeypatch.setattr(module, "SEARCH_INTERVAL", 0)
+    component = NewestBackup(shop, FakeNode(shop, 20).committed_log, lambda name, error: None)
     component.start()
-    wait_until(lambda: component.status()["last_backup"] == {"made_at": 0, "error": ""})
+    wait_until(lambda: not component.status()["last_backup"]["error"])
     yield component
     component.ask_to_stop()
     assert component.threads[0].join(60)
 
 
-def put(storage, index, when, cluster_id=CLUSTER_ID, suffix=""):
-    storage.save(f"shop/{cluster_id}/snapshot-{index:020d}-{when}Z.raftlog{suffix}", ContentFile(b"x"))
-
-
-def test_it_finds_the_newest_whole_backup_of_this_cluster_and_remembers_it_if_the_storage_fails(newest, storage):
-    put(storage, 9, "20260301T110000")
-    put(storage, 8, "20260301T120000")  # by a host that was behind
-    put(storage, 10, "20260301T130000", suffix=".part")
-    put(storage, 11, "20260301T140000", cluster_id="d" * 32)
+def listed(newest, field):
+    """Return the status once `field` is set."""
     newest.list_now()
-    wait_until(lambda: newest.status()["last_backup"] == {"made_at": NOON, "error": ""})
-    storage.listdir = lambda path: 1 / 0
-    newest.list_now()
-    wait_until(lambda: "ZeroDivisionError" in newest.status()["last_backup"]["error"])
-    assert newest.status()["last_backup"]["made_at"] == NOON
+    wait_until(lambda: newest.status()["last_backup"][field])
+    return newest.status()["last_backup"]
 
 
-def test_a_storage_that_hangs_delays_neither_the_status_nor_the_stop(newest, storage):
+def conditions(stored, schedule=None):
+    """The exit code and the conditions of `raft status`, if the leader reports this."""
+    leader = status("b", role="leader", last_backup=stored, backup=schedule)
+    report = report_of(load_settings({"NODE_ID": "a", "MEMBERS": ADDRESSES}), a=status("a"), b=leader, c=status("c"))
+    assert (report.voters_up, report.can_write) == (3, True)
+    return report.exit_code, [each["name"] for each in report.conditions if each["name"] != "readable"]
+
+
+def test_it_finds_the_newest_whole_backup_of_this_cluster_and_remembers_it_if_the_storage_fails(
+    newest, store, monkeypatch
+):
+    def at(hour):
+        return datetime(2026, 3, 1, hour, tzinfo=UTC)
+
+    store_backup(store, 9, made_at=at(11))
+    store_backup(store, 8, made_at=at(12))  # by a host that was behind
+    store_backup(store, 10, made_at=at(13), is_complete=False)
+    store_backup(BackupStore(store.storage, "shop", "other"), 11, made_at=at(14))
+    assert listed(newest, "made_at")["made_at"] == NOON
+    monkeypatch.setattr(FileSystemStorage, "listdir", lambda storage, path: 1 / 0)
+    stored = listed(newest, "error")
+    assert "ZeroDivisionError" in stored["error"]
+    assert stored["made_at"] == NOON
+
+
+def test_scheduled_backups_that_cannot_be_found_are_an_error_of_the_status(newest, monkeypatch):
+    stored = newest.status()["last_backup"]
+    assert conditions(stored, {"has_failed": False}) == (0, [])
+    assert conditions(stored, {"has_failed": True}) == (3, ["backups_missing"])
+    monkeypatch.setattr(FileSystemStorage, "listdir", lambda storage, path: 1 / 0)
+    stored = listed(newest, "error")
+    assert conditions(stored, {"has_failed": False}) == (3, ["backups_missing"])
+    assert conditions(stored) == (0, [])
+
+
+@pytest.mark.parametrize(("root_id", "expected"), [("other", ["founded_empty"]), (CLUSTER_ID, [])])
+def test_other_clusters_are_reported_and_unrelated_ones_are_a_warning(newest, store, root_id, expected):
+    other = BackupStore(store.storage, "shop", "other")
+    other.record_origin(Origin(1, 1, root_id))
+    store_backup(other, 5)
+    stored = listed(newest, "other_clusters")
+    assert conditions(stored) == (0, expected)
+    assert "the files of other, which are never deleted" in date_sentences(ClusterReport(last_backup=stored), NOON)[1]
+
+
+def test_a_gap_and_a_copy_are_warnings(newest, store):
+    store.record_gap(9)
+    store_backup(store, 5, delay=1)
+    assert conditions(listed(newest, "has_conflict")) == (0, ["archive_gap", "several_histories"])
+
+
+def test_a_storage_that_hangs_delays_neither_the_status_nor_the_stop(newest, monkeypatch):
     entered, released = threading.Event(), threading.Event()
 
-    def hang(path):
+    def hang(storage, path):
         entered.set()
         released.wait()
         return [], []
 
-    storage.listdir = hang
+    monkeypatch.setattr(FileSystemStorage, "listdir", hang)
     newest.list_now()
     assert entered.wait(60)
     assert newest.status()["last_backup"]["made_at"] == 0
@@ -72,7 +108,7 @@ def test_a_storage_that_hangs_delays_neither_the_status_nor_the_stop(newest, sto
 
 def test_the_report_names_the_newest_backup_and_the_first_expiry_among_the_members():
     def row(node_id, made_at=None, **expiry):
-        backup = None if made_at is None else {"made_at": made_at, "error": ""}
+        backup = None if made_at is None else {"made_at": made_at, "error": "", "other_clusters": []}
         return MemberReport(node_id=node_id, last_backup=backup, certificate_expiry=expiry or None)
 
     rows = [row("a", 0, host=NOON + 9e6), row("b", NOON - 7200, host=NOON + 9e6, authority=NOON + 86400), row("c")]

@@ -8,9 +8,10 @@ from django.db.backends.sqlite3.base import DatabaseWrapper
 
 from raftlog import checks
 from raftlog.apply.administration import administration_of
-from raftlog.operations.backup.store import BackupStore, piece_name
+from raftlog.operations.backup.errors import BackupError
 from raftlog.snapshots.incoming import About, Incoming
 from tests.operations.backup.file_modes import mode_of, no_umask
+from tests.operations.backup.storage_backends import Bucket, backup_storage, definition
 
 FILES = "django.core.files.storage.FileSystemStorage"
 
@@ -20,8 +21,8 @@ FILES = "django.core.files.storage.FileSystemStorage"
     [({}, 0o600, 0o700), ({"file_permissions_mode": 0o644}, 0o640, 0o750)],
     ids=["by default", "with a mode for the group"],
 )
-def test_a_stored_backup_is_private_whatever_the_umask(tmp_path, options, file_mode, directory_mode):
-    store, name = BackupStore(FileSystemStorage(tmp_path / "backups", **options), "shop", "1"), piece_name(1, 2)
+def test_a_stored_backup_is_private_whatever_the_umask(settings, tmp_path, options, file_mode, directory_mode):
+    storage = backup_storage(settings, FileSystemStorage, location=tmp_path / "backups", **options)
     directory, while_written = tmp_path / "backups/shop/1", set()
 
     class Source(io.BytesIO):
@@ -30,17 +31,17 @@ def test_a_stored_backup_is_private_whatever_the_umask(tmp_path, options, file_m
             return super().read(size)
 
     with no_umask():
-        store.save(name, Source(b"rows"))
-    assert mode_of(directory / name) == file_mode
+        storage.save("shop/1/copy", Source(b"rows"))
+    assert mode_of(directory / "copy") == file_mode
     assert while_written == {mode_of(directory.parent), mode_of(directory.parent.parent)} == {directory_mode}
 
 
-def test_a_fetched_backup_does_not_take_the_mode_of_a_file_in_its_place(tmp_path):
-    store, target = BackupStore(FileSystemStorage(tmp_path), "shop", "1"), tmp_path / "fetched"
-    store.save("copy", io.BytesIO(b"rows"))
+def test_a_fetched_backup_does_not_take_the_mode_of_a_file_in_its_place(settings, tmp_path):
+    storage, target = backup_storage(settings, FileSystemStorage, location=tmp_path), tmp_path / "fetched"
+    storage.save("shop/copy", io.BytesIO(b"rows"))
     with no_umask():
         target.touch()
-        store.fetch("copy", target)
+        storage.fetch("shop/copy", target)
     assert (target.read_bytes(), mode_of(target)) == (b"rows", 0o600)
 
 
@@ -93,6 +94,64 @@ def test_a_backup_storage_that_the_site_serves_is_an_error(settings, backups, re
     settings.RAFTLOG = {"BACKUP_STORAGE": "backups"}
     found = [(each.id, reason in each.msg) for each in checks.check_published_copies()]
     assert found == ([("raftlog.E025", True)] if reason else [])
+
+
+class PublicBucket(Bucket):
+    default_acl = "public-read"
+
+
+class PublicObjects(Bucket):
+    def get_object_parameters(self, name):
+        return {"ACL": "public-read"}
+
+
+@pytest.mark.parametrize(
+    ("backend", "options", "reason"),
+    [
+        (PublicBucket, {}, "default_acl"),
+        (PublicBucket, {"default_acl": None}, ""),
+        (PublicBucket, {"object_parameters": {"ACL": "private"}}, ""),
+        (PublicObjects, {"default_acl": "private"}, "object_parameters"),
+        (Bucket, {"default_acl": "publicRead"}, "default_acl"),
+        (Bucket, {"default_acl": "authenticated-read"}, "default_acl"),
+        (Bucket, {"default_acl": "bucket-owner-full-control"}, ""),
+        (Bucket, {"object_parameters": {"acl": "publicRead"}}, "object_parameters"),
+        (Bucket, {"object_parameters": {"GrantRead": "uri=http://acs.amazonaws.com/groups/global/AllUsers"}}, "Grant"),
+        (Bucket, {"bucket_name": "site", "location": "media/backups"}, "inside the bucket"),
+        (Bucket, {"bucket_name": "site", "location": "media-backups"}, ""),
+        (Bucket, {"bucket_name": "site", "location": "media", "endpoint_url": "https://other.example"}, ""),
+    ],
+)
+def test_a_public_bucket_is_an_error_and_gets_no_file(settings, backend, options, reason):
+    files = {}
+    storage = backup_storage(settings, backend, files=files, **options)
+    settings.STORAGES = settings.STORAGES | {
+        "default": definition(Bucket, files={}, bucket_name="site", location="media")
+    }
+    assert [each.id for each in checks.check_published_copies()] == (["raftlog.E025"] if reason else [])
+    if reason:
+        with pytest.raises(BackupError, match=reason):
+            storage.save("shop/copy", io.BytesIO(b"rows"))
+        assert not files
+    else:
+        storage.save("shop/copy", io.BytesIO(b"rows"))
+
+
+class Mounted(FileSystemStorage):
+    def __init__(self, location):
+        location.stat()
+        super().__init__(location)
+
+
+def test_a_storage_that_is_down_passes_the_check_and_is_examined_when_it_returns(settings, tmp_path):
+    settings.MEDIA_ROOT = tmp_path / "media"
+    storage = backup_storage(settings, Mounted, location=settings.MEDIA_ROOT)
+    assert checks.check_published_copies() == []
+    with pytest.raises(BackupError, match="FileNotFoundError"):
+        storage.listdir("shop")
+    settings.MEDIA_ROOT.mkdir()
+    with pytest.raises(BackupError, match="inside MEDIA_ROOT"):
+        storage.save("shop/copy", io.BytesIO(b"rows"))
 
 
 def test_a_data_directory_that_the_site_serves_is_a_warning(settings, tmp_path):

@@ -5,20 +5,21 @@ import sqlite3
 from contextlib import closing
 
 import pytest
-from django.core.files.base import ContentFile
-from django.core.files.storage import InMemoryStorage
 from django.core.management import CommandError, call_command
 from django.db import connection
 from django.test import override_settings
 
 from raftlog import conf
+from raftlog.apply.metadata.former_clusters import Origin
 from raftlog.apply.metadata.position import check_position
 from raftlog.exceptions.storage import IdentityMismatch, SnapshotError
+from raftlog.operations.backup.cluster_ids import database_origin
 from raftlog.operations.backup.empty import empty_database
+from raftlog.operations.backup.errors import BackupError
 from raftlog.operations.backup.make import back_up_to_file, back_up_to_storage, describe_from_directory, verify_file
 from raftlog.operations.backup.restore import refuse_data, restore
-from raftlog.operations.backup.schedule import BackupSchedule
-from raftlog.operations.backup.store import BackupError, BackupStore
+from raftlog.operations.backup.storage import BackupStorage
+from raftlog.operations.backup.store import BackupStore
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import Role
@@ -28,8 +29,7 @@ from tests.apply.log import CLUSTER, START, apply_all, batch, opened
 from tests.apply.machines import new_machine
 from tests.apply.warehouse.models import Item
 from tests.backends import postgresql
-from tests.operations.backup.fakes import Service
-from tests.raft.log.memory import MemoryLog
+from tests.operations.backup.fakes import FakeNode, position, store_backup
 
 MEMBERS = Configuration(CLUSTER, {"x": Server("ws://x", "f" * 32)}, ("x",))
 
@@ -72,9 +72,9 @@ def start(settings):
         check_position(machine, log, storage.metadata.cluster_id)
         while machine.last_applied < log.last_index:
             machine.apply(storage.log.read(machine.last_applied + 1, log.last_index, 1 << 20))
-        position = machine.position()
+        applied = machine.position()
         machine.close()
-        return log, storage.hard_state.load(), position
+        return log, storage.hard_state.load(), applied
     finally:
         storage.close()
 
@@ -82,9 +82,9 @@ def start(settings):
 def test_a_restore_ends_at_the_chosen_entry(backup, settings):
     path, entries = backup
     empty_database(settings, "before")
-    made = restore(settings, path, lambda header: iter(entries[:1]), lambda done, total: None)
+    made = restore(settings, path, lambda: iter(entries[:1]), lambda done, total: None)
     assert made.last_index == 5
-    log, hard_state, position = start(settings)
+    log, hard_state, applied = start(settings)
     assert (log.base.index, log.last_index) == (4, 6)
     assert log.configuration == (6, made.configuration)
     assert list(made.configuration.servers) == ["a"]
@@ -92,7 +92,8 @@ def test_a_restore_ends_at_the_chosen_entry(backup, settings):
     assert made.configuration.shared_index == 5
     # The backup was known to be committed in term 3, so the new cluster begins in term 4.
     assert hard_state.current_term == log.last_term == 4
-    assert position == (made.configuration.cluster_id, 6, 4)
+    assert applied == (made.configuration.cluster_id, 6, 4)
+    assert database_origin(settings, made.configuration.cluster_id) == Origin(6, log.last_log_time, CLUSTER)
     assert sorted(Item.objects.values_list("name", flat=True)) == ["archived", "in the backup"]
     connection.close()
 
@@ -140,7 +141,7 @@ def test_an_interrupted_restore_keeps_the_node_from_starting(backup, settings, m
     with monkeypatch.context() as patched:
         patched.setattr("raftlog.operations.backup.restore.begin_new_cluster", fails)
         with pytest.raises(OSError, match="the power went"):
-            restore(settings, path, lambda header: iter(()), lambda done, total: None)
+            restore(settings, path, lambda: iter(()), lambda done, total: None)
     with pytest.raises(IdentityMismatch, match="was interrupted here"):
         start(settings)
     connection.close()
@@ -169,7 +170,7 @@ def test_a_host_that_has_data_is_refused(backup, settings):
     connection.close()
     empty_database(settings, "before")
     refuse_data(settings)
-    restore(settings, backup[0], lambda header: iter(()), lambda done, total: None)
+    restore(settings, backup[0], lambda: iter(()), lambda done, total: None)
     with pytest.raises(BackupError, match=r"a node's data directory in .* and tables in"):
         refuse_data(settings)
 
@@ -190,47 +191,37 @@ def test_a_backup_without_a_node_describes_its_entry_from_the_directory(settings
         describe_from_directory(settings, index=9, term=1)
 
 
-def test_the_leader_makes_due_backups_and_keeps_the_newest(backup, tmp_path, monkeypatch):
+@pytest.fixture
+def storage(settings):
+    with override_settings(STORAGES={"default": {"BACKEND": "django.core.files.storage.InMemoryStorage"}}):
+        yield BackupStorage(settings, "default")
+
+
+def test_the_leader_makes_due_backups_and_keeps_the_newest(backup, storage, tmp_path):
     """BACKUP_KEEP is 2, so that the third backup replaces the oldest one. A follower makes no backup."""
     raw = {"DATA_DIR": tmp_path / "new", "BACKUP_STORAGE": "default", "BACKUP_INTERVAL": 3600, "BACKUP_KEEP": 2}
-    storage = InMemoryStorage()
-    monkeypatch.setattr("raftlog.operations.backup.schedule.open_storage_named", lambda alias: storage)
-    service = Service(MemoryLog())
-    service.raft.configuration = Configuration(CLUSTER)
-    term = new_machine("default").position()[2]
     connection.close()
-    schedule = BackupSchedule(
-        conf.load_settings(raw),
-        service,
-        None,
-        lambda index: LogBase(index=index, term=term, log_time=START, configuration_index=1, configuration=MEMBERS),
-        lambda *died: None,
-    )
+    node = FakeNode(conf.load_settings(raw), 6, describe=lambda index: LogBase(*position(index), 1, MEMBERS))
     store = BackupStore(storage, "raftlog", CLUSTER)
-    for index, when in ((1, "20260101T000000Z"), (2, "20260102T000000Z")):
-        storage.save(f"raftlog/{CLUSTER}/snapshot-{index:020d}-{when}.raftlog", ContentFile(b""))
-    service.raft.role = Role.FOLLOWER
-    schedule.back_up_if_due()
-    assert [snapshot.index for snapshot in store.snapshots()] == [1, 2]
-    service.raft.role = Role.LEADER
-    schedule.back_up_if_due()
-    assert [snapshot.index for snapshot in store.snapshots()] == [2, 6]
-    schedule.back_up_if_due()
-    assert [snapshot.index for snapshot in store.snapshots()] == [2, 6]
+    store_backup(store, 1)
+    store_backup(store, 2)
+    for role, indexes in [(Role.FOLLOWER, [1, 2]), (Role.LEADER, [2, 6]), (Role.LEADER, [2, 6])]:
+        node.role = role
+        node.schedule.back_up_if_due(storage)
+        assert [snapshot.last.index for snapshot in store.listing().snapshots] == indexes
     path = tmp_path / "fetched"
-    store.fetch(store.snapshots()[-1].name, path)
+    storage.fetch(store.path_of(store.listing().snapshots[-1]), path)
     assert verify_file(conf.load_settings(raw), path, lambda done, total: None).index == 6
     path.write_bytes(b"x" + path.read_bytes()[1:])
     with pytest.raises(BackupError):
         verify_file(conf.load_settings(raw), path, lambda done, total: None)
 
 
-def test_a_second_backup_is_refused_while_one_is_under_way_on_this_host(backup, settings):
+def test_a_second_backup_is_refused_while_one_is_under_way_on_this_host(backup, settings, storage):
     """Cron and the leader's schedule may meet. Both would write the same file in DATA_DIR."""
-    storage = InMemoryStorage()
 
     def back_up(describe):
-        return back_up_to_storage(settings, storage, describe, lambda done, total: None, None)[0]
+        return back_up_to_storage(settings, storage, describe, lambda position: None, lambda done, total: None, None)[0]
 
     def describe(index, term):
         return LogBase(index=index, term=term)
@@ -242,3 +233,9 @@ def test_a_second_backup_is_refused_while_one_is_under_way_on_this_host(backup, 
 
     assert back_up(begin_another).index == 6
     assert back_up(describe).index == 6
+
+
+def test_a_later_backup_that_may_be_a_copys_does_not_displace_a_new_one(backup, settings, storage):
+    store_backup(BackupStore(storage, "raftlog", CLUSTER), 20)
+    made = back_up_to_storage(settings, storage, LogBase, lambda position: None, lambda done, total: None, 1)
+    assert made.deleted == []

@@ -1,211 +1,223 @@
-"""The leader archives each entry once. Its status names what went wrong."""
+"""The leader archives each entry once, and any node the rest when it stops. The status names what went wrong."""
 
-import logging
+import dataclasses
+import io
+import itertools
+import threading
 
-import msgspec
 import pytest
-from django.core.files.base import ContentFile
-from django.core.files.storage import InMemoryStorage
+from django.core.files.storage import FileSystemStorage
 
-from raftlog import conf
-from raftlog.operations.backup import schedule as module
-from raftlog.operations.backup.archive import read_piece
+from raftlog.exceptions.storage import LogCompacted
+from raftlog.operations.backup import archiver, schedule
+from raftlog.operations.backup.errors import BackupError
 from raftlog.operations.backup.make import describe_applied
-from raftlog.operations.backup.schedule import BackupSchedule
-from raftlog.operations.backup.store import BackupError, BackupStore, piece_name
-from raftlog.raft.consensus.configuration import Configuration
-from raftlog.raft.consensus.entries import COMMAND, EntryBatch, Run
-from raftlog.raft.consensus.log_base import LogBase
+from raftlog.operations.backup.storage import BackupStorage
 from raftlog.raft.consensus.state import Role
-from raftlog.snapshots.signing import signing_keys
-from tests.operations.backup.fakes import CLUSTER_ID, Service
-from tests.raft.log.memory import MemoryLog
+from tests.operations.backup.fakes import FakeNode, batch, history_of, position, ranges, store_backup, store_piece
+from tests.waiting import wait_until
 
 
-@pytest.fixture
-def storage(monkeypatch):
-    storage = InMemoryStorage()
-    monkeypatch.setattr(module, "open_storage_named", lambda alias: storage)
-    return storage
+def test_each_entry_is_archived_once_despite_restarts_and_new_leaders(shop, store):
+    node = FakeNode(shop)
+    node.schedule.archive(store.storage)
+    node.schedule.archive(store.storage)
+    node.commit(8)
+    node.schedule.archive(store.storage)
+    FakeNode(shop, 9).schedule.archive(store.storage)
+    node.commit(10)
+    node.role = Role.FOLLOWER
+    node.schedule.archive(store.storage)
+    assert ranges(store.pieces()) == [(1, 5), (6, 8), (9, 9)]
+    assert node.schedule.log_must_keep_after() == 9  # the follower has seen the leader's piece
+    node.role = Role.LEADER
+    node.schedule.archive(store.storage)
+    assert ranges(store.pieces()[3:]) == ranges(store.listing().heads) == [(10, 10)]
+    assert node.schedule.status()["backup"]["archived_index"] == 10
 
 
-@pytest.fixture
-def log():
-    log = MemoryLog()
-    append(log, 5)
-    return log
+@pytest.mark.parametrize("arrived", [0, 12, 100, None])
+@pytest.mark.parametrize("last_index", [8, 9])
+def test_the_next_leader_repeats_an_interrupted_upload(shop, store, monkeypatch, arrived, last_index):
+    FakeNode(shop).schedule.archive(store.storage)
+    save = store.storage.save
+
+    def is_killed(path, source):
+        save(path, io.BytesIO(source.getvalue()[:arrived]))
+        raise SystemExit
+
+    with monkeypatch.context() as patched:
+        patched.setattr(store.storage, "save", is_killed)
+        with pytest.raises(SystemExit):
+            FakeNode(shop, 8).schedule.archive(store.storage)
+    assert history_of(store).last.index == (8 if arrived is None else 5)
+    node = FakeNode(shop, last_index)
+    node.role = Role.FOLLOWER
+    node.schedule.archive(store.storage)
+    assert node.schedule.log_must_keep_after() == 5
+    node.role = Role.LEADER
+    node.schedule.archive(store.storage)
+    assert sum(map(len, history_of(store).entries(position(0), last_index, None))) == last_index
 
 
-def append(log, count, term=1):
-    first = log.last_index + 1
-    log.append(
-        EntryBatch(first, [Run(count=count, term=term, log_time=first * 1_000)], [bytes([COMMAND]) + b"x" * 40] * count)
-    )
-    log.sync()
+def test_a_node_that_stops_archives_the_committed_entries_even_if_its_disk_lacks_them(shop, store):
+    node = FakeNode(shop)
+    node.role, node.commit_index = Role.FOLLOWER, 7
+    node.log_store.append(batch(6, 6, delay=1))  # a deposed leader's entry, which is not overwritten yet
+    node.log.append(batch(6, 9))
+    node.stop()
+    assert history_of(store).last == position(7)
+    assert history_of(store).contains(position(6))
 
 
-@pytest.fixture
-def make(storage, log, tmp_path):
-    def make(log=log):
-        raw = {"CLUSTER": "shop", "DATA_DIR": tmp_path, "BACKUP_STORAGE": "default", "ARCHIVE_INTERVAL": 60}
-        settings = conf.load_settings(raw)
-        return BackupSchedule(settings, Service(log), log, lambda index: LogBase(index=index), lambda name, error: None)
+def test_a_node_stops_although_the_storage_hangs(shop, monkeypatch, caplog):
+    released = threading.Event()
 
-    return make
+    def hang(storage, directory):
+        released.wait()
+        raise BackupError("too late")
 
-
-def stored(storage):
-    """(first index, last index, term before) of each piece."""
-    store, found = BackupStore(storage, "shop", CLUSTER_ID), []
-    keys = signing_keys(conf.load_settings({"CLUSTER": "shop"}).secret_keys)
-    for piece in store.pieces():
-        with store.opened(piece.name) as file:
-            _, previous_term, batches = msgspec.structs.astuple(read_piece(file, piece.name, keys))
-            assert sum(map(len, batches)) == piece.last_index - piece.first_index + 1
-            found.append((batches[0].first_index, batches[-1].last_index, previous_term))
-    return found
+    monkeypatch.setattr(BackupStorage, "listdir", hang)
+    FakeNode(shop).stop(timeout=0.01)
+    released.set()
+    assert "may not be archived: the storage has not answered within 0.01 s" in caplog.text
 
 
-def test_each_entry_is_archived_once_despite_restarts_and_new_leaders(make, storage, log):
-    schedule = make()
-    schedule.archive()
-    schedule.archive()
-    append(log, 3, term=2)
-    schedule.archive()
-    assert stored(storage) == [(1, 5, 0), (6, 8, 1)]
-    append(log, 1, term=2)
-    other = make()
-    other.archive()
-    assert stored(storage) == [(1, 5, 0), (6, 8, 1), (9, 9, 2)]
-    append(log, 1, term=2)
-    schedule._state.raft.role = Role.FOLLOWER
-    schedule.archive()
-    assert schedule.archived_index == 9  # the follower has seen the leader's piece
-    assert len(stored(storage)) == 3
-    schedule._state.raft.role = Role.LEADER
-    schedule.archive()
-    assert stored(storage)[3:] == [(10, 10, 2)]
-    assert schedule.status()["backup"]["archived_index"] == 10
+@pytest.mark.parametrize("archived", [[], [(1, 5)]])
+@pytest.mark.parametrize("bases", list(itertools.permutations([0, 7, 10])))
+def test_a_node_fills_the_gap_of_one_that_has_caught_up_from_a_snapshot(shop, store, archived, bases):
+    for first, last in archived:
+        store_piece(store, first, last)
+    for base_index in bases:
+        FakeNode(shop, 12, base_index=base_index).stop()
+    assert history_of(store).archived_until(position(0)) == position(12)
+    assert not store.listing().gaps
 
 
-def test_a_restored_cluster_archives_its_whole_log_although_it_has_a_backup(make, storage):
-    log = MemoryLog()
-    log.reset_to(LogBase(index=4, term=1, configuration_index=1, configuration=Configuration("f" * 32)))
-    append(log, 3)
-    storage.save(f"shop/{CLUSTER_ID}/snapshot-{6:020d}-20260101T000000Z.raftlog", ContentFile(b""))
-    make(log).archive()
-    assert [(first, last) for first, last, _ in stored(storage)] == [(5, 7)]
+def test_a_node_that_is_not_a_member_yet_stores_nothing(shop, store):
+    node = FakeNode(shop)
+    node.incarnation = "2" * 32
+    node.stop()
+    assert store.storage.listdir("shop") == ([], [])
 
 
-def test_a_long_log_is_archived_in_several_pieces(make, storage, log, monkeypatch):
-    monkeypatch.setattr(module, "PIECE_BYTES", 100)
-    monkeypatch.setattr(module, "READ_BYTES", 41)
-    make().archive()
-    assert [last for _, last, _ in stored(storage)] == [3, 5]
+@pytest.mark.parametrize("role", [Role.LEADER, Role.FOLLOWER])
+def test_a_round_lists_a_few_files_however_long_the_archive_is(shop, store, monkeypatch, role):
+    node, listdir, listed = FakeNode(shop), store.storage.listdir, []
+    for index in range(6, 16):
+        node.commit(index)
+        node.schedule.archive(store.storage)
+
+    def record(directory):
+        listed.extend(listdir(directory)[1])
+        return listdir(directory)
+
+    monkeypatch.setattr(store.storage, "listdir", record)
+    node.role = role
+    node.schedule.archive(store.storage)
+    assert [name.partition("-")[0] for name in listed] == ["complete", "origin"]
 
 
-def test_entries_that_were_compacted_unarchived_are_named(make, storage, caplog):
-    log = MemoryLog()
-    log.reset_to(
-        LogBase(index=20, term=7, log_time=1_000, configuration_index=1, configuration=Configuration(CLUSTER_ID))
-    )
-    append(log, 2, term=7)
-    storage.save(f"shop/{CLUSTER_ID}/{piece_name(1, 10)}", ContentFile(b""))
-    with caplog.at_level(logging.WARNING, "raftlog.backup"):
-        make(log).archive()
+def test_a_cluster_archives_its_whole_log_although_it_has_a_backup(shop, store):
+    store_backup(store, 6)
+    FakeNode(shop, 7, base_index=4).schedule.archive(store.storage)
+    assert ranges(store.pieces()) == [(5, 7)]
+
+
+def test_a_long_log_is_archived_in_several_pieces(shop, store, monkeypatch):
+    monkeypatch.setattr(archiver, "PIECE_BYTES", 100)
+    monkeypatch.setattr(archiver, "READ_BYTES", 41)
+    FakeNode(shop).schedule.archive(store.storage)
+    assert ranges(store.pieces()) == [(1, 3), (4, 5)]
+
+
+def test_entries_that_were_compacted_unarchived_are_reported_until_the_next_backup(shop, store, caplog):
+    store_backup(store, 3)
+    store_piece(store, 1, 10)
+    FakeNode(shop, 22, base_index=20).schedule.archive(store.storage)
     assert "entries 11-20 were compacted before they were archived" in caplog.text
-    names = [piece.name for piece in BackupStore(storage, "shop", CLUSTER_ID).pieces()]
-    assert names == [piece_name(1, 10), piece_name(21, 22)]
+    assert ranges(store.pieces()) == [(1, 10), (21, 22)]
+    assert store.listing().has_open_gap
+    store_backup(store, 20)
+    assert not store.listing().has_open_gap
 
 
-def test_the_log_is_kept_until_it_is_archived_but_not_for_ever(make, log, monkeypatch, tmp_path):
-    schedule = make()
-    assert schedule.log_must_keep_after() == 0
-    schedule.archive()
-    assert schedule.log_must_keep_after() == 5
-    (tmp_path / "log-0000000001-00000000000000000001.segment").write_bytes(b"x" * 100)
-    monkeypatch.setattr(module, "MAX_KEPT_BYTES", 99)
-    assert schedule.log_must_keep_after() > log.last_index
-    assert "entries may be removed before they are archived" in schedule.status()["warnings"][0]
+def test_the_log_is_kept_until_it_is_archived_but_not_for_ever(shop, store, monkeypatch):
+    node = FakeNode(shop)
+    assert node.schedule.log_must_keep_after() == 0
+    node.schedule.archive(store.storage)
+    assert node.schedule.log_must_keep_after() == 5
+    (shop.data_dir / "log-0000000001-00000000000000000001.segment").write_bytes(b"x" * 100)
+    monkeypatch.setattr(schedule, "MAX_KEPT_BYTES", 99)
+    assert node.schedule.log_must_keep_after() == schedule.NOTHING
+    assert "entries may be removed before they are archived" in node.schedule.status()["warnings"][0]
 
 
-def test_a_storage_that_fails_shows_in_the_status_until_it_works_again(make, storage, monkeypatch):
-    schedule = make()
-
-    class OneRound:
-        def __init__(self):
-            self.left = 1
-
-        def wait(self, timeout):
-            self.left -= 1
-            return self.left < 0
-
-        def is_set(self):
-            return False
-
-    def fails(*arguments):
-        raise BackupError("no route to the object store")
+def test_a_storage_that_is_down_at_the_start_shows_in_the_status_until_it_works(shop, store, monkeypatch, request):
+    def fails(storage, **options):
+        raise ConnectionError("no route to the object store")
 
     with monkeypatch.context() as patched:
-        patched.setattr(BackupStore, "save", fails)
-        schedule.stopping = OneRound()
-        schedule._repeat("archive", 1, schedule.archive, lambda doing: None)
-    assert schedule.status()["warnings"] == ["archive: no route to the object store"]
-    schedule.stopping = OneRound()
-    schedule._repeat("archive", 1, schedule.archive, lambda doing: None)
-    assert schedule.status()["warnings"] == []
-    assert stored(storage) == [(1, 5, 0)]
+        patched.setattr(FileSystemStorage, "__init__", fails)
+        node = FakeNode(dataclasses.replace(shop, archive_interval=0.01))
+        node.schedule.start()
+        request.addfinalizer(node.stop)
+        [warning] = wait_until(lambda: node.schedule.status()["warnings"])
+    assert "no route to the object store" in warning
+    wait_until(lambda: not node.schedule.status()["warnings"])
+    assert ranges(store.pieces()) == [(1, 5)]
 
 
-def test_entries_that_are_compacted_meanwhile_raise_a_backup_error(make, storage, log):
-    schedule = make()
-    schedule.archive()
-    append(log, 2)
-    log.compact_to(
-        LogBase(index=6, term=1, log_time=6_000, configuration_index=1, configuration=Configuration(CLUSTER_ID))
-    )
-    schedule._state.raft.term_at = lambda index: [][index]
-    schedule.archived_index = 6
-    with pytest.raises(BackupError, match="the entry before 7 has been compacted"):
-        schedule._archive_piece(BackupStore(storage, "shop", CLUSTER_ID), 7)
-    service = Service(log)
-    service.raft.base_at = lambda index: [][index]
+def test_no_two_threads_share_a_storage_object(shop, monkeypatch):
+    users = {}
+
+    def listdir(storage, path):
+        users.setdefault(storage, set()).add(threading.current_thread().name)
+        return [], []
+
+    monkeypatch.setattr(FileSystemStorage, "listdir", listdir)
+    monkeypatch.setattr(schedule.BackupSchedule, "_is_due", lambda self, listing: False)
+    node = FakeNode(dataclasses.replace(shop, archive_interval=0.01, backup_interval=0.01))
+    node.schedule.start()
+    wait_until(lambda: len(set().union(*users.values())) == 2)
+    node.stop()
+    assert [len(threads) for threads in users.values()] == [1, 1, 1]
+
+
+def test_a_storage_that_does_not_list_its_files_gets_none(shop, store, monkeypatch, tmp_path):
+    monkeypatch.setattr(FileSystemStorage, "listdir", lambda storage, path: ([], []))
+    with pytest.raises(BackupError, match="does not return that file"):
+        FakeNode(shop).schedule.archive(store.storage)
+    assert not list(filter(lambda path: path.is_file(), tmp_path.rglob("*")))
+
+
+def test_entries_that_are_compacted_meanwhile_raise_an_error_of_raftlog(shop):
+    node = FakeNode(shop, 7, base_index=6)
+    with pytest.raises(LogCompacted):
+        node.committed_log.read(6, 7, 1)
+    node.base_at = node.log.base_at
     with pytest.raises(BackupError, match="does not contain entry 3"):
-        describe_applied(service, log, 3)
+        describe_applied(node, 3)
 
 
-@pytest.mark.parametrize("raises", [True, False])
-def test_a_file_that_was_not_stored_whole_does_not_stay(make, storage, log, monkeypatch, raises):
-    """A restore would choose it, and the next leader would continue after it."""
-    schedule, save = make(), storage.save
-
-    def runs_full(name, content):
-        save(name, ContentFile(content.read(20)))
-        if raises:
-            raise OSError("No space left on device")
-        return name
-
-    with monkeypatch.context() as patched:
-        patched.setattr(storage, "save", runs_full)
-        with pytest.raises(BackupError, match=r"No space left|incomplete"):
-            schedule.archive()
-    append(log, 2)
-    make().archive()
-    assert stored(storage) == [(1, 7, 0)]
+def test_an_entry_that_is_no_longer_in_memory_is_described_with_its_own_time(shop):
+    node = FakeNode(shop)
+    node.base_at = node.log.base_at
+    assert describe_applied(node, 3).log_time == position(3).log_time
 
 
-@pytest.mark.parametrize("work", ["archive", "back_up_if_due"])
-def test_nothing_is_stored_where_the_site_would_serve_it(make, storage, settings, tmp_path, work):
-    settings.MEDIA_ROOT = tmp_path / "media"
-    with pytest.raises(module.BackupError, match="is inside MEDIA_ROOT"):
-        getattr(make(), work)()
-    assert storage.listdir("") == ([], [])
+def test_nothing_is_stored_where_the_site_would_serve_it(shop, store, settings, tmp_path):
+    settings.MEDIA_ROOT = tmp_path / "store"
+    for work in (lambda: FakeNode(shop).schedule.archive(store.storage), lambda: store_backup(store, 5)):
+        with pytest.raises(BackupError, match="is inside MEDIA_ROOT"):
+            work()
+    assert not settings.MEDIA_ROOT.exists()
 
 
-def test_a_drill_stores_nothing_and_does_not_hold_back_compaction(make, storage, monkeypatch):
-    monkeypatch.setattr("tests.operations.backup.fakes.CLUSTER_ID", "drill-1")
-    schedule = make()
-    schedule.archive()
-    schedule.back_up_if_due()
-    assert storage.listdir("") == ([], [])
-    assert schedule.log_must_keep_after() == module.NOTHING
+def test_a_drill_stores_nothing_and_does_not_hold_back_compaction(shop, store):
+    node = FakeNode(shop, cluster_id="drill-1")
+    node.schedule.archive(store.storage)
+    node.schedule.back_up_if_due(store.storage)
+    node.stop()
+    assert store.storage.listdir("shop") == ([], [])
+    assert node.schedule.log_must_keep_after() == schedule.NOTHING

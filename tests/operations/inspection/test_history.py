@@ -2,7 +2,6 @@
 
 import datetime
 import enum
-import io
 import re
 from pathlib import Path
 
@@ -18,8 +17,10 @@ from raftlog.apply.transactions.write_set import SKIPPED, actor_of, decode_outli
 from raftlog.commands.registry import registry
 from raftlog.conf import load_settings
 from raftlog.exceptions import HistoryUnavailable, InsideTransaction, PermanentError
-from raftlog.operations.backup.archive import Piece, write_piece
-from raftlog.operations.backup.store import BackupStore, open_storage_named, piece_name
+from raftlog.operations.backup.archive import Piece, save_piece
+from raftlog.operations.backup.names import LogPosition
+from raftlog.operations.backup.storage import BackupStorage
+from raftlog.operations.backup.store import BackupStore
 from raftlog.operations.inspection import kept_entries
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
@@ -48,7 +49,7 @@ class Files:
 
     def __init__(self, storage):
         self.log = storage.log
-        self.store = BackupStore(open_storage_named("backups"), load_settings().cluster, CLUSTER)
+        self.store = BackupStore(BackupStorage(load_settings(), "backups"), load_settings().cluster, CLUSTER)
 
     def append(self, entries):
         self.log.append(entries)
@@ -59,13 +60,17 @@ class Files:
         batches = [self.log.read(first, last, 1 << 30)]
         if undone:
             batches.append(batch(undone, last + 1))
-        file, piece = io.BytesIO(), Piece(self.store.cluster_id, 1, batches)
-        write_piece(file, piece, key or signing_keys(load_settings().secret_keys)[0])
-        self.store.save(piece_name(first, last + len(undone)), file)
+        piece = Piece(self.store.cluster_id, self.position_at(first - 1), batches)
+        save_piece(self.store, piece, key or signing_keys(load_settings().secret_keys)[0])
+
+    def position_at(self, index):
+        if index == self.log.base.index:
+            return LogPosition.of_base(self.log.base)
+        return LogPosition.in_batch(self.log.read(index, index, 1), index)
 
     def compact(self, index=None):
         self.log.seal()
-        self.log.compact_to(LogBase(index or self.log.last_index, 1))
+        self.log.compact_to(LogBase(*self.position_at(index or self.log.last_index)))
 
 
 @pytest.fixture(autouse=True)
@@ -289,6 +294,14 @@ def test_the_history_continues_across_restores_without_the_calls_that_they_undid
     files.compact()  # only the undone entries have these indexes now
     with pytest.raises(HistoryUnavailable, match=f"entry {last + 1} is no longer kept"):
         names()
+
+
+def test_the_entries_of_a_copy_are_not_in_the_history(five_calls, files):
+    a, _, c, _, e = five_calls
+    files.archive(1, a.index, undone=[NO_OP_PAYLOAD] * (c.index - a.index))
+    files.archive(1, e.index)
+    files.compact(c.index)
+    assert list(raftlog.history()) == five_calls
 
 
 def test_a_piece_that_somebody_else_has_written_is_refused(five_calls, files):

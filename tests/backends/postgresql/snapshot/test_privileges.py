@@ -11,7 +11,7 @@ from raftlog.backends.postgresql.schema.roles import problems_of_this_host
 from raftlog.backends.postgresql.snapshot.database import run_upkeep
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.backup.adopt import refuse_unreplicable
-from raftlog.operations.backup.store import BackupError
+from raftlog.operations.backup.errors import BackupError
 from raftlog.snapshots import make as snapshots
 from tests import services
 from tests.backends import postgresql

@@ -9,7 +9,7 @@ import pytest
 from raftlog.backends.sqlite3.inspection import litestream
 from raftlog.conf import load_settings
 from raftlog.management.raft import check_host, init
-from raftlog.operations.backup.store import BackupError
+from raftlog.operations.backup.errors import BackupError
 from tests.apply.conftest import default_database
 
 

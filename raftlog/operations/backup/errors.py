@@ -1,0 +1,21 @@
+"""The errors of backups, restores and adoption."""
+
+from __future__ import annotations
+
+from raftlog.exceptions import RaftlogError
+
+
+class BackupError(RaftlogError):
+    """A backup could not be created, found or read, or a database could not be adopted."""
+
+
+class DamagedFile(BackupError):
+    """The storage answers, but a file is missing, truncated or modified."""
+
+
+class KeyUnavailable(BackupError):
+    """This host cannot encrypt or decrypt a file. That says nothing about whether the file is complete."""
+
+
+class BackupInProgress(BackupError):
+    """Another process or thread is making a backup on this host."""
