@@ -1,0 +1,1 @@
+"""A seeded simulation of backups, archiving and restores, for test_cycle.py."""
