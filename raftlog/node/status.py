@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -19,6 +20,8 @@ from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.peer import Peer
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import NodeThread
+
+HOUR = 3600.0  # seconds
 
 
 def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeStatus:
@@ -47,6 +50,8 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeS
             configuration_committed=raft.configuration_index <= raft.commit_index,
             log_time=raft.log.last_log_time,
             log_time_ahead=raft.log_time_ahead / 1_000_000,
+            timeout_extension=round(raft.extension.at(now), 3),
+            elections=dict(Counter(cause.value for at, cause in raft.elections if now - at < HOUR)),
             protocol_violations=state.violations,
             waiting_proposals=len(state.proposals),
             has_read_lease=holds_lease(raft, now),

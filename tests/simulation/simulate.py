@@ -72,6 +72,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--leases", action=argparse.BooleanOptionalAction, help="by default, most seeds have them")
     parser.add_argument("--fault", choices=names_of("leases", "applications"), default="", help="no fault but this one")
     parser.add_argument("--learners", type=int, help="the most temporary learners at once; by default, up to 50")
+    parser.add_argument("--slow-disks", action=argparse.BooleanOptionalAction, help="by default, in some seeds")
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--trace", metavar="FILE", help="write every event of a single seed")
     parser.add_argument("--html", metavar="FILE", help="write the timeline of a history that is not linearizable")
@@ -115,6 +116,7 @@ def _reports(options: argparse.Namespace) -> Iterator[Report]:
             options.leases,
             options.fault,
             options.learners,
+            options.slow_disks,
         )
         for seed in options.seeds
     ]

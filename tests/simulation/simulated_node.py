@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.exceptions.storage import DiskFull, LogCompacted, LogDamaged, LogTruncated, StorageError, StorageFailed
 from raftlog.raft.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
+from raftlog.raft.consensus.extension import Cause
 from raftlog.raft.consensus.log import FetchEntries, UnstableEntries
 from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, InstallSnapshotResponse
 from raftlog.raft.consensus.raft import Raft
@@ -32,7 +33,6 @@ from raftlog.raft.log import Storage, open_storage
 from raftlog.raft.log.raft_log import load_raft_log
 from raftlog.raft.server.deferred import DeferredCalls, run
 from raftlog.raft.server.ports import PeerMessage
-from raftlog.raft.server.timers import count_arrivals
 from tests.simulation import repairing
 from tests.simulation.clock_faults import WallClock, check_log_time
 from tests.simulation.disk import Crashed, Killed, SimulatedDisk
@@ -100,6 +100,7 @@ class SimulatedNode(NodeCalls):
         self._inbox: deque[Callable[[], None]] = deque()
         self._inbox_scheduled = False
         self._waiting_for_writer: deque[PeerMessage] = deque()  # until the log's writer is idle
+        self._queued_requests: dict[str, list[PeerMessage]] = {}  # by peer, until the present sync has ended
         # When its next deadline wakes it. Only the event with the newest number does so.
         self._wake_at = INFINITY
         self._wake_number = 0
@@ -171,6 +172,7 @@ class SimulatedNode(NodeCalls):
             on_event=self._on_event,
             wall_clock=lambda: self.wall_clock.microseconds(simulation.now),
         )
+        self.state.disk = self.disk
         self.state.proposals.calls = self.machine.new_call_queue()
         self.state.check_log_time = partial(check_log_time, simulation, self.raft)
         self.state.lease.marks_of_transaction = simulation.workload.marks_of_transaction
@@ -180,6 +182,7 @@ class SimulatedNode(NodeCalls):
         if simulation.has_snapshots:
             self.snapshots.opened()
         self._inbox.clear()
+        self._queued_requests.clear()
         self._waiting_for_writer.clear()
         self._inbox_scheduled = self._apply_scheduled = False
         self._wake_at = INFINITY
@@ -270,6 +273,8 @@ class SimulatedNode(NodeCalls):
     def pause(self, seconds: float) -> None:
         self.paused_until = max(self.paused_until, self.simulation.now + seconds)
         self.simulation.trace("pause", self.node_id, round(seconds, 3))
+        if self.is_up:
+            self._when_free(lambda: self.raft.observe_delay(Cause.PAUSE, seconds, self.local_now()))
 
     def waits_no_more(self) -> None:
         """The disk is fast again, so it has done by now what the process waited for."""
@@ -326,17 +331,30 @@ class SimulatedNode(NodeCalls):
         if isinstance(message, AppendEntries) and message.lease is not None:
             self.leases.last_grant = message
         if self.simulation.now >= self.paused_until:
+            if self.simulation.now >= self.busy_until:
+                self.state.sync_began_at = INFINITY
             self.state.arrived(message, self.local_now())
-        self._when_free(lambda: self._receive(message))
+        if isinstance(message, REQUESTS) and self.simulation.now < self.busy_until:
+            self._queue_request(message)
+        else:
+            self._when_free(lambda: self._receive(message))
 
-    def _receive(self, message: PeerMessage) -> None:
-        state = self.state
+    def _queue_request(self, message: PeerMessage) -> None:
+        """As in a service thread, the requests that arrive during one sync share the next."""
+        if message.sender not in self._queued_requests:
+            self._queued_requests[message.sender] = []
+            self._when_free(lambda: self._receive(*self._queued_requests.pop(message.sender)))
+        self._queued_requests[message.sender].append(message)
+
+    def _receive(self, *messages: PeerMessage) -> None:
+        """Handle one answer, or requests of one peer."""
+        state, message = self.state, messages[0]
         self.senders[message.sender].connected = self.simulation.has_write_locks  # a new leader awaits its report
         is_request = isinstance(message, REQUESTS)
-        if state.must_wait([message]) or (is_request and state.log_writer_busy and self._waits(message.sender)):
-            self._waiting_for_writer.append(message)
+        if state.must_wait(messages) or (is_request and state.log_writer_busy and self._waits(message.sender)):
+            self._waiting_for_writer.extend(messages)
         elif is_request:
-            state.handle_requests(message.sender, [message], self._reply)
+            state.handle_requests(message.sender, messages, self._reply)
         else:
             self.simulation.learner_checks.received(self, message)
             state.handle_answers(message.sender, (message,))
@@ -376,6 +394,7 @@ class SimulatedNode(NodeCalls):
             if sender.is_due:
                 sender.is_due = self._pump(sender.peer)
         if self.disk.waited:
+            state.sync_began_at = self.local_now()
             self.busy_until = max(self.busy_until, self.simulation.now + self.disk.waited)
             self.disk.waited = 0.0
         self._set_wake()
@@ -438,7 +457,19 @@ class SimulatedNode(NodeCalls):
             self._later(DISK_FULL_RETRY, lambda: self._when_free(state.log_sync_work.notify))
         run(afterwards)
         while self._waiting_for_writer and not state.log_writer_busy:
-            self._receive(self._waiting_for_writer.popleft())
+            self._receive(*self._take_waiting())
+
+    def _take_waiting(self) -> list[PeerMessage]:
+        """Take the oldest message that has waited for the log's writer, and the requests that share its sync."""
+        first = self._waiting_for_writer.popleft()
+        taken, others = [first], deque[PeerMessage]()
+        for message in self._waiting_for_writer:
+            if message.sender == first.sender and isinstance(first, REQUESTS) and isinstance(message, REQUESTS):
+                taken.append(message)
+            else:
+                others.append(message)
+        self._waiting_for_writer = others
+        return taken
 
     # The state-machine thread
 
@@ -521,9 +552,10 @@ class SimulatedNode(NodeCalls):
         state = self.state
         afterwards: DeferredCalls = []
         with state.monitor:
-            count_arrivals(state)
+            state.count_arrivals()
             now = state.monitor.monotonic()
             if now >= min(state.next_deadline(), state.raft.election_deadline):
-                self.simulation.counters["disks stalled"] += now >= state.stall_deadline
+                was_stalled = state.disk_stalled
                 afterwards = state.tick(now)
+                self.simulation.counters["disks stalled"] += bool(state.disk_stalled and not was_stalled)
         run(afterwards)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from raftlog.raft.consensus.extension import Cause
 from raftlog.raft.consensus.messages import RaftMessage
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.deferred import DeferredCalls
 from raftlog.raft.server.monitor import Monitor, MonitorCondition
+from tests.simulation.disk import SimulatedDisk
 
 
 class WouldWait(AssertionError):
@@ -83,6 +85,14 @@ class SimulatedState(ConsensusState):
     """A ConsensusState that raises an error if a message breaks the protocol. It also checks log time."""
 
     check_log_time: Callable[[int], None]
+    disk: SimulatedDisk
+
+    def begin_sync(self) -> None:
+        self._waited_before = self.disk.waited
+
+    def end_sync(self) -> None:
+        """The time of a sync passes only after the step, when SimulatedNode sets `sync_began_at`."""
+        self.raft.observe_delay(Cause.SLOW_DISK, self.disk.waited - self._waited_before, self.monitor.monotonic())
 
     def step(self, message: RaftMessage, now: float) -> None:
         self.raft.step(message, now)

@@ -9,7 +9,8 @@ event by event.
 
 A run has two parts. While faults happen, the invariants of `safety.py`, `lease_checks.py` and `learner_checks.py` are
 checked after every step. Then everything is healed. Within a time limit, there must be a leader, all nodes must catch
-up, and all clients must get answers. At the end the history must be linearizable.
+up, and all clients must get answers. Some runs then have a third part, in which the cluster must make progress with
+slow disks (`slow_disks.py`). At the end the history must be linearizable.
 """
 
 from __future__ import annotations
@@ -47,11 +48,13 @@ from tests.simulation.profile import (
 )
 from tests.simulation.safety import Safety, Violation
 from tests.simulation.simulated_node import SimulatedNode
+from tests.simulation.slow_disks import run_with_slow_disks
 from tests.simulation.sql import faults as application_faults  # noqa: F401  it fills the registry
 from tests.simulation.workload import make_workload
 
 LIVENESS_BOUND: Final = 20.0  # virtual seconds after everything was healed
 LEASE_SHARE: Final = 0.8  # of all seeds
+SLOW_DISK_SHARE: Final = 0.2
 TRACE_TAIL: Final = 40
 MAX_STEPS_AT_ONCE: Final = 20_000
 
@@ -68,6 +71,7 @@ class Options:
     leases: bool | None = None  # None: the seed decides
     fault: str = ""  # one of lease_faults.py, if a run with leases is to have no other
     learners: int | None = None  # the most temporary learners at once, with "kv". None: the seed decides
+    slow_disks: bool | None = None  # whether slow_disks.py follows, with "kv". None: the seed decides
 
     def command(self, mutation: str = "") -> str:
         """The command that replays the run."""
@@ -81,6 +85,8 @@ class Options:
             parts.append(f"--fault {self.fault}")
         if self.learners is not None:
             parts.append(f"--learners {self.learners}")
+        if self.slow_disks is not None:
+            parts.append("--slow-disks" if self.slow_disks else "--no-slow-disks")
         if self.without:
             parts.append(f"--without {','.join(map(str, sorted(self.without)))}")
         if mutation:
@@ -337,7 +343,27 @@ class Simulation:
             self._run_with_faults()
             self.heal()
             self._converge()
+            if self._has_slow_disks:
+                run_with_slow_disks(self)
+                self.heal()
+                self._converge()
         self.workload.check_end()
+
+    @property
+    def _has_slow_disks(self) -> bool:
+        if self.options.slow_disks is not None:
+            return self.options.slow_disks
+        is_cheap = self.options.workload == "kv" and self.profile.learners <= 4
+        return is_cheap and self.rng("has slow disks").random() < SLOW_DISK_SHARE
+
+    def run_until(self, is_done: Callable[[], object], seconds: float) -> bool:
+        """Return False if the virtual seconds have passed first."""
+        deadline = self.now + seconds
+        while not is_done():
+            if self.now > deadline:
+                return False
+            self._next()
+        return True
 
     def _run_with_faults(self) -> None:
         faults, scale = deque(self.faults), self.profile.steps_per_event

@@ -5,7 +5,6 @@ import random
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
 from raftlog.raft.consensus.messages import AppendEntries, ReadIndexResponse
 from raftlog.raft.log import open_storage
-from raftlog.raft.server.timers import count_arrivals
 from tests.simulation.disk import SimulatedDisk
 from tests.simulation.simulation import Options, Simulation
 
@@ -48,9 +47,9 @@ def test_a_deposed_leader_that_campaigns_does_not_hold_up_its_followers_election
     follower = simulation.nodes[leader.peers[0]]
     follower.state.arrived(ReadIndexResponse(1, leader.node_id, follower.node_id, 1, 0), 1e9)
     heard_at = follower.raft.last_heard_at
-    count_arrivals(follower.state)
+    follower.state.count_arrivals()
     assert follower.raft.last_heard_at < 1e9
     heartbeat = AppendEntries(1, leader.node_id, follower.node_id, 0, 0, EntryBatch(1, [], []), 0, 1, "")
     follower.state.arrived(heartbeat, heard_at + 0.1)
-    count_arrivals(follower.state)
+    follower.state.count_arrivals()
     assert follower.raft.last_heard_at == heard_at + 0.1

@@ -247,3 +247,10 @@ def test_a_shrunk_run_still_fails():
         before, after = report.options, smaller.options
         assert (after.events, -len(after.without)) < (before.events, -len(before.without))
         assert simulate(smaller.options).trace_hash == smaller.trace_hash
+
+
+def test_the_check_of_progress_with_slow_disks_fails_with_fixed_timeouts(monkeypatch):
+    options = Options(seed=1, nodes=3, events=100, learners=0, slow_disks=True)
+    assert not simulate(options).violation
+    monkeypatch.setattr("raftlog.raft.consensus.extension.MAX_EXTENSION", 0.0)
+    assert "slow disks" in simulate(options).invariant

@@ -274,6 +274,11 @@ CONDITIONS: Final[dict[str, Condition]] = {
         "move that cluster's directory out of the storage.",
         is_up=True,
     ),
+    "frequent_elections": Condition(
+        "Elections are frequent: {detail}.",
+        "Each one interrupts writes. If you cannot remove the cause, raise RAFTLOG['ELECTION_TIMEOUT'].",
+        is_up=True,
+    ),
     "election": Condition("An election is in progress.", "It takes a second or two.", is_up=True),
     "readable": Condition(
         "Traffic is not encrypted, so anyone on the network can read every row that is written: {detail}.",

@@ -3,17 +3,26 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
 
 from raftlog.operations.status.conditions import CONDITIONS, describe_condition, readable_on_the_wire
 from raftlog.operations.status.reach import SILENCE, cause_of, reason_of
 from raftlog.operations.status.report import ClusterReport, MemberReport
+from raftlog.raft.consensus import extension
 from raftlog.raft.consensus.clocks import describe_clock_error, format_duration
 
 # Seconds without contact to the leader after which a member is not up, even if it responds to us.
 SILENT: Final = 2.0
 FAR_BEHIND: Final = 1_000  # entries
+FREQUENT_ELECTIONS: Final = 5  # in an hour
+LIKELY_CAUSES: Final[dict[str, str]] = {
+    extension.Cause.SLOW_DISK: "the disks are slow",
+    extension.Cause.PAUSE: "the nodes are paused by a CPU limit, by swapping or by an overloaded host",
+    extension.Cause.SILENCE: "the network loses or delays messages, or the leaders' hosts freeze",
+    extension.Cause.LOST_CONNECTION: "the leaders' processes are killed, or their connections are reset",
+}
 
 Found = dict[str, Any]  # as describe_condition() returns it
 Cause = tuple[str, str]  # a key of CONDITIONS, and the {detail} for its texts
@@ -34,6 +43,7 @@ def diagnose(report: ClusterReport, here: str) -> list[Found]:
     found += [each for each in _of_cluster(report) if not (is_any_alive and each["name"] == "no_majority")]
     found += _of_primary(report)
     found += _of_backups(report)
+    found += _of_elections(report)
     # Encryption matters only if there is no other trouble.
     if not found and (addresses := readable_on_the_wire(row.address for row in rows)):
         found.append(describe_condition("readable", detail=", ".join(addresses)))
@@ -193,6 +203,18 @@ def _of_primary(report: ClusterReport) -> Iterator[Found]:
         return
     for node_id, error in errors.items():
         yield describe_condition("cannot_commit", node_id, detail=f"{primary}: {error}")
+
+
+def _of_elections(report: ClusterReport) -> Iterator[Found]:
+    """Each node knows the elections since its start. Only the node that was slow knows why it was silent."""
+    counts = [Counter(row.elections) for row in report.members if row.elections]
+    most = max((each.total() for each in counts), default=0)
+    if most >= FREQUENT_ELECTIONS:
+        causes = sum(counts, Counter[str]())
+        causes[extension.Cause.SILENCE] //= len(counts)
+        cause = max(LIKELY_CAUSES, key=lambda each: causes[each])
+        detail = f"{most} in the last hour, probably because {LIKELY_CAUSES[cause]}"
+        yield describe_condition("frequent_elections", detail=detail)
 
 
 def _of_backups(report: ClusterReport) -> Iterator[Found]:

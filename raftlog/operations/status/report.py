@@ -87,6 +87,8 @@ class NodeStatus(Struct, kw_only=True):
     log_time: int = 0  # microseconds since the epoch
     # On a leader, how far log time is ahead of a majority's clocks, if log time is far ahead.
     log_time_ahead: float = 0.0
+    timeout_extension: float = 0.0  # the seconds that recent delays add to the election timeout
+    elections: dict[str, int] = {}  # those of the last hour that no leader has requested, by likely cause
     protocol_violations: int = 0
     waiting_proposals: int = 0
     has_read_lease: bool = False
@@ -157,6 +159,8 @@ class SelfReported(Struct, kw_only=True):
     cluster_id: str | None = None
     incarnation: str | None = None
     database: str | None = None
+    timeout_extension: float | None = None
+    elections: dict[str, int] | None = None
     backup: Section | None = None
     last_backup: Section | None = None
     certificate_expiry: dict[str, float] | None = None

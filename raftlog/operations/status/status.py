@@ -265,7 +265,7 @@ def _row(
         last_end=answer.last_end,
         reaches=answer.reaches or {},
         last_contact=seen_by_leader.last_contact,
-        silent=status is not None and (seen_by_leader.last_contact or 0) > SILENT,
+        silent=status is not None and (seen_by_leader.last_contact or 0) > SILENT + status.timeout_extension,
         round_trip=seen_by_leader.round_trip,
         clock_error=seen_by_leader.clock_error,
         has_wrong_clock=seen_by_leader.has_wrong_clock,

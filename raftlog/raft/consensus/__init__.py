@@ -11,6 +11,7 @@ seeded `random.Random`) are passed in. Nothing here is thread-safe, so the serve
 | configuration.py, quorum.py | members; majorities, also of joint configurations | §6 |
 | progress.py | a leader's view of one follower | §5.3 |
 | roles.py, timing.py | role transitions; deadlines | §5.1, §5.2, dissertation §6.2 |
+| delays.py, extension.py | timeouts that grow with observed delays | §5.6 |
 | request_vote.py | elections, pre-vote, the first election of a cluster | §5.2, §5.4.1, dissertation §9.6 |
 | append_entries.py, commit.py | replication; the commit rule | §5.3, §5.4.2 |
 | heartbeats.py, rounds.py | what every message of a leader proves | §5.2, dissertation §6.2 |

@@ -167,7 +167,7 @@ def _build(
         heartbeats.join_round(state, progress, now)
     prev_log_index, last_index, round_ = entries.first_index - 1, entries.last_index, progress.sent_round
     if entries.payloads:
-        progress.on_sent_entries(last_index, entries.payload_bytes, round_, now, state.settings.election_timeout)
+        progress.on_sent_entries(last_index, entries.payload_bytes, round_, now, state.timeout_for(progress))
     leader_commit = min(state.commit_index, last_index)
     progress.sent_commit = max(progress.sent_commit, min(leader_commit, primary.released_index(state)))
     return AppendEntries(
@@ -209,9 +209,8 @@ def on_append_entries_response(state: ServerState, message: AppendEntriesRespons
         last_of_term = message.conflict_term and state.log.last_index_of_term(message.conflict_term)
         next_index = last_of_term + 1 if last_of_term else message.conflict_index
         is_news = progress.on_refused(message.match_index, next_index, state.log.base.index)
-    settings = state.settings
     if not is_news and progress.lost_what_was_in_flight(
-        message.round, message.last_log_index, settings.max_append_bytes, now, settings.election_timeout
+        message.round, message.last_log_index, state.settings.max_append_bytes, now, state.timeout_for(progress)
     ):
         progress.on_lost()
     if frees_commits and state.commit_index == commit_index:

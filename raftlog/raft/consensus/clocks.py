@@ -87,7 +87,7 @@ def check_clocks(state: ServerState, now: float) -> None:
     middles = sorted(clocks[voter].middle for voter in voters if voter in clocks)
     # Running servers report their clocks soon. Until then, two clocks may disagree without a third to show which one is
     # wrong.
-    is_early = now < leadership.began_at + state.settings.election_timeout
+    is_early = now < leadership.began_at + state.election_timeout
     if not middles or (is_early and len(middles) < len(voters)):
         return
     state.majority_offset = majority_time(state, now) - round(now * SECOND)

@@ -22,7 +22,7 @@ def acknowledge_match(state: ServerState, peer: str, match_index: int, now: floa
     progress = state.progress[peer]
     if progress.state is ProgressState.SNAPSHOT and match_index >= max(state.log.base.index, 1):
         progress.become_probe()  # entries that were in flight have brought the follower there, so it needs no snapshot
-    rose = progress.on_success(match_index, now, state.settings.election_timeout)
+    rose = progress.on_success(match_index, now, state.timeout_for(progress))
     if rose:
         slow_followers.on_acknowledged(state, peer, progress, now)
         progress.is_spare = match_index <= state.commit_index

@@ -92,7 +92,7 @@ def _record_follower_state(state: ServerState, progress: Progress, message: Hear
     if asked_at is not None and message.clock:
         clocks.learn_clock(state.as_leader.clocks, message.sender, message.clock, asked_at, now)
         clocks.check_clocks(state, now)
-    if message.may_lead != progress.may_lead or now - progress.acked_at >= state.settings.election_timeout:
+    if message.may_lead != progress.may_lead or now - progress.acked_at >= state.timeout_for(progress):
         progress.may_lead, progress.ready_since = message.may_lead, now  # restarts the stabilization period
     if not message.may_lead and state.as_leader.transfer_to == message.sender:
         timeout_now.give_up_transfer(state, now, refused=True)

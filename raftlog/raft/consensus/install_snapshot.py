@@ -124,7 +124,7 @@ def compaction_floor(state: ServerState, now: float) -> int:
     for peer, progress in state.progress.items():
         if temporary_learners.is_silent(state, peer, now):
             continue
-        if progress.snapshot_index and now - progress.moved_at < state.settings.catch_up_timeout:
+        if progress.snapshot_index and now - progress.moved_at < state.catch_up_timeout_for(progress):
             floor = min(floor, max(progress.snapshot_index, progress.match_index))
     return max(floor, state.log.base.index)
 

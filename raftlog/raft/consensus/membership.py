@@ -69,7 +69,7 @@ def change_configuration(state: ServerState, target: Configuration, based_on: in
 
 def _postpone_temporary_learners(state: ServerState, now: float) -> None:
     """An uncommitted batch makes the leader refuse a change. The next batch must not overtake the operator's retry."""
-    state.as_leader.next_batch_at = now + 2 * state.settings.election_timeout
+    state.as_leader.next_batch_at = now + 2 * state.election_timeout
 
 
 def _is_current(state: ServerState, index: int) -> bool:
@@ -191,9 +191,9 @@ def _promote_or_abandon(state: ServerState, goal: Configuration, now: float) -> 
         return
     for peer in joining:
         progress = state.progress[peer]
-        if now >= progress.moved_at + state.settings.catch_up_timeout:
+        if now >= progress.moved_at + state.catch_up_timeout_for(progress):
             reason = (
-                f"{peer} made no progress for {state.settings.catch_up_timeout:g} s "
+                f"{peer} made no progress for {state.catch_up_timeout_for(progress):.3g} s "
                 f"(it has the log up to {progress.match_index} of {state.log.last_index})"
             )
             _abandon(state, reason, now)
@@ -210,7 +210,7 @@ def _is_caught_up(state: ServerState, progress: Progress, now: float) -> bool:
         return False
     if progress.match_index >= progress.catch_up_index:  # a round has ended, or none has begun
         if progress.catch_up_index:
-            progress.is_caught_up = now - progress.catch_up_began_at <= state.settings.election_timeout
+            progress.is_caught_up = now - progress.catch_up_began_at <= state.timeout_for(progress)
         progress.catch_up_index, progress.catch_up_began_at = state.log.last_index, now
     return progress.is_caught_up
 
@@ -245,8 +245,8 @@ def change_deadline(state: ServerState) -> float:
     if configuration.is_joint or not _may_advance(state):
         return inf  # advance() comes with answers, and with the tick that gives a transfer up
     joining = set(configuration.goal_voters) - set(configuration.voters)
-    moved_at = min((state.progress[peer].moved_at for peer in joining), default=inf)
-    return moved_at + state.settings.catch_up_timeout
+    progresses = [state.progress[peer] for peer in joining]
+    return min((each.moved_at + state.catch_up_timeout_for(each) for each in progresses), default=inf)
 
 
 # Servers that move

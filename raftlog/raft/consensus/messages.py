@@ -189,6 +189,15 @@ class TimeoutNow(Message, frozen=True, tag="tn"):
     """Leadership transfer: start an election at once (dissertation §3.10)."""
 
 
+class SyncNotice(Message, frozen=True, tag="sn"):
+    """A heartbeat or a RequestVote has arrived while the sender of this notice is waiting for its disk (delays.py).
+
+    The term is the request's. The notice acknowledges nothing and promises nothing.
+    """
+
+    seconds: float  # for which it has been waiting
+
+
 # Both requests of a leader are heartbeats (heartbeats.py).
 Heartbeat = AppendEntries | InstallSnapshot
 HeartbeatResponse = AppendEntriesResponse | InstallSnapshotResponse
@@ -200,4 +209,5 @@ RaftMessage = (
     | ReadIndexRequest
     | ReadIndexResponse
     | TimeoutNow
+    | SyncNotice
 )

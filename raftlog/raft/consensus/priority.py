@@ -14,8 +14,8 @@ Invariants:
 - Leadership never cycles, because priority only moves leadership upwards. Each failed attempt doubles the stabilization
   period.
 - Priority moves leadership only while membership is not changing, and only to a server that is ready: that server
-  reports that it may lead, has a correct clock, has responded within an election timeout, and has applied the entries
-  that this log held one election timeout ago.
+  reports that it may lead, has a correct clock and a fast disk, has responded within an election timeout, and has
+  applied the entries that this log held one election timeout ago.
 - Writes wait during a transfer, so a failed clock-related transfer is also followed by the stabilization period.
 - Other servers wait a little longer than the preferred one before campaigning (timing.py), in case the preferred one is
   down.
@@ -29,6 +29,7 @@ from math import inf
 from raftlog.raft.consensus.clocks import describe_clock_error
 from raftlog.raft.consensus.log_time import is_late
 from raftlog.raft.consensus.progress import Progress, ProgressState
+from raftlog.raft.consensus.quorum import VoteResult, vote_result
 from raftlog.raft.consensus.server_state import ServerState
 from raftlog.raft.consensus.timeout_now import give_up_transfer, transfer_leadership
 
@@ -126,6 +127,7 @@ def _is_ready(state: ServerState, progress: Progress, now: float) -> bool:
     leadership = state.as_leader
     return (
         _is_able(state, progress, now)
+        and not progress.extension.at(now)  # with a slow disk, it might hand leadership straight back
         and progress.match_index >= leadership.checked_index
         and progress.applied_index >= min(leadership.checked_index, state.last_applied)
     )
@@ -134,23 +136,45 @@ def _is_ready(state: ServerState, progress: Progress, now: float) -> bool:
 def best_successor(state: ServerState, now: float, among: Collection[str] | None = None) -> str:
     """Return the best voter in `among` (default: all) to take over leadership, or "" if none can.
 
-    A successor must be responsive and eligible. Candidates are ranked by fewest failed transfers, then by having every
-    committed entry, a correct clock, the highest priority and the longest log.
+    A successor must be responsive and eligible. Candidates are ranked by fewest failed transfers, then by a recent
+    response, the fastest disk, every committed entry, a correct clock, the highest priority and the longest log.
     """
     peers = set(state.configuration.voters) & state.progress.keys()
     if among is not None:
         peers &= set(among)
 
-    def rank(peer: str) -> tuple[int, bool, bool, int, int, str]:
+    def rank(peer: str) -> tuple[int, bool, float, bool, bool, int, int, str]:
         progress = state.progress[peer]
         has_committed = progress.match_index >= state.commit_index
         priority = state.configuration.priority_of(peer)
         has_right_clock = peer not in state.as_leader.wrong_clocks
-        return -progress.transfers_given_up, has_committed, has_right_clock, priority, progress.match_index, peer
+        speed = now - progress.heard_at < state.settings.election_timeout, -progress.extension.at(now)
+        return (
+            -progress.transfers_given_up,
+            *speed,
+            has_committed,
+            has_right_clock,
+            priority,
+            progress.match_index,
+            peer,
+        )
 
     return max((peer for peer in peers if _is_able(state, state.progress[peer], now)), key=rank, default="")
 
 
+def has_faster_majority(state: ServerState, seconds: float, now: float) -> bool:
+    """Whether a majority has clearly faster disks than this leader, whose write has taken `seconds` so far.
+
+    Each has stored what the leader has not, and its recent syncs have taken under a third of that time. With fewer such
+    followers, any other leader would wait for a slow disk too.
+    """
+    is_faster = {
+        peer: progress.match_index > state.log.stable_index and progress.extension.at(now) < seconds
+        for peer, progress in state.progress.items()
+    }
+    return vote_result(state.configuration, is_faster) is VoteResult.WON
+
+
 def _is_able(state: ServerState, progress: Progress, now: float) -> bool:
-    answers = progress.acked_round > 0 and now - progress.acked_at < state.settings.election_timeout
+    answers = progress.acked_round > 0 and now - progress.acked_at < state.timeout_for(progress)
     return answers and progress.may_lead and progress.state is not ProgressState.SNAPSHOT

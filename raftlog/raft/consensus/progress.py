@@ -21,6 +21,7 @@ from math import inf
 
 import msgspec
 
+from raftlog.raft.consensus.extension import Extension
 from raftlog.raft.consensus.log_base import NO_TRANSFER, Transfer
 from raftlog.raft.consensus.messages import LeaseRequest
 
@@ -112,6 +113,8 @@ class Progress:
     # made.
     timed_round: int = 0
     timed_at: float = 0.0
+    # What the follower's slow disk adds to the timeouts for it. Changes: delays.receive_sync_notice().
+    extension: Extension = field(default_factory=Extension)
     # Until then the follower lets no other server be elected (leases.py), by this leader's clock.
     lease_until: float = -inf
 

@@ -23,6 +23,7 @@ from raftlog.raft.consensus import (
     clocks,
     cluster_time,
     commit,
+    delays,
     install_snapshot,
     log_time,
     membership,
@@ -133,6 +134,7 @@ class Raft(ServerState):
             if now >= self.quorum_deadline:
                 reason = "no majority answered for an election timeout"
                 roles.become_follower(self, self.current_term, "", now, reason)
+                delays.back_off(self, now)
             elif now >= timeout_now.reelection_deadline(self):
                 timeout_now.stand_for_reelection(self, now)
             elif now >= log_time.new_term_deadline(self):
@@ -140,8 +142,12 @@ class Raft(ServerState):
             else:
                 temporary_learners.advance(self, now)
         elif now >= self.election_deadline:
-            reason = "lost the connection to the leader" if self.suspected_at > -inf else WHY_CAMPAIGN[self.role]
+            reason = "lost the connection to the leader" if self.suspects_leader else WHY_CAMPAIGN[self.role]
+            if self.role is Role.CANDIDATE and not self.as_candidate.reasons:  # a split vote is not a delay
+                delays.back_off(self, now)
             request_vote.start_pre_vote(self, now, reason)
+
+    observe_delay = delays.observe
 
     # Connections
 
@@ -205,6 +211,7 @@ class Raft(ServerState):
     is_silent_learner = temporary_learners.is_silent
     transfer_leadership = timeout_now.transfer_leadership
     best_successor = priority.best_successor
+    has_faster_majority = priority.has_faster_majority
     set_ineligible = priority.set_ineligible
 
     @property
@@ -379,4 +386,5 @@ _RECEIVERS: Final[dict[type, Callable[[ServerState, Any, float], None]]] = {
     messages.ReadIndexRequest: reads.receive_read_index_request,
     messages.ReadIndexResponse: reads.receive_read_index_response,
     messages.TimeoutNow: timeout_now.receive_timeout_now,
+    messages.SyncNotice: delays.receive_sync_notice,
 }

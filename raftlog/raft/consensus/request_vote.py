@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from math import inf
 
-from raftlog.raft.consensus import removal, roles, timing
+from raftlog.raft.consensus import delays, removal, roles, timing
 from raftlog.raft.consensus.clocks import learn_clock, own_clock
 from raftlog.raft.consensus.events import ElectionLost, IncarnationMismatch, VoteGranted
 from raftlog.raft.consensus.leases import holds_votes
@@ -125,6 +125,8 @@ def _decide(state: ServerState, now: float) -> None:
         if not pre_vote:
             retry_election_soon(state, now)
     elif pre_vote:
+        if len(state.configuration.all_voters) > 1:
+            delays.record_election(state, now)
         start_election(state, now)
     else:
         roles.become_leader(state, now)
@@ -154,8 +156,12 @@ def receive_request_vote(state: ServerState, message: RequestVote, now: float) -
     reason = _refusal_in_any_term(state, message, now)
     if not reason:
         if message.term > state.current_term and not message.pre_vote:
+            if not message.leadership_transfer:
+                delays.record_election(state, now)
             roles.become_follower(state, message.term, "", now, f"{message.sender} campaigns in term {message.term}")
         reason = _refusal(state, message)
+        if reason and message.pre_vote:
+            timing.confirm_silence(state, now)
     if not reason and not message.pre_vote:
         _grant_vote(state, message, now)
     granted = not reason
@@ -177,7 +183,7 @@ def receive_request_vote(state: ServerState, message: RequestVote, now: float) -
 
 def _grant_vote(state: ServerState, message: RequestVote, now: float) -> None:
     if state.voted_for != message.sender:
-        state.voted_for = message.sender
+        state.voted_for, state.voted_at = message.sender, now
         state.events.append(VoteGranted(state.current_term, message.sender))
     reset_election_deadline(state, now)
 
@@ -197,6 +203,10 @@ def _refusal_in_any_term(state: ServerState, message: RequestVote, now: float) -
         if not state.leader_id:
             return f"may still be bound by a lease of the leader of term {state.current_term}"
         return f"hears the leader {state.leader_id} of term {state.current_term}"
+    # A server with a fast disk times out while the others are still saving their votes, and would depose each winner.
+    is_rival = message.pre_vote and not state.leader_id and state.voted_for not in ("", message.sender)
+    if is_rival and now < state.voted_at + state.extension.at(now) / 2:
+        return f"waits for the election of {state.voted_for} in term {state.current_term}"
     return ""
 
 

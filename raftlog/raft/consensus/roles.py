@@ -105,7 +105,7 @@ def become_candidate(state: ServerState, now: float, *, leadership_transfer: boo
     set_role(state, Role.CANDIDATE)
     set_leader(state, "")
     set_term(state, state.current_term + 1)
-    state.voted_for = state.node_id
+    state.voted_for, state.voted_at = state.node_id, now
     state.candidacy = Candidacy(now, is_first_election=state.log.is_empty, leadership_transfer=leadership_transfer)
     state.events.append(events.BecameCandidate(state.current_term, state.log.last_index, state.log.last_term))
     reset_election_deadline(state, now)
@@ -169,7 +169,7 @@ def _refresh_progress(state: ServerState, before: Configuration, now: float) -> 
         if leaving.pop(node_id).incarnation != servers[node_id].incarnation:
             del state.progress[node_id]  # a new data directory, without the entries that the old one acknowledged
     if before.temporary_learners == state.configuration.temporary_learners:  # or batches would prolong it for ever
-        leadership.leaving_until = now + 2 * state.settings.election_timeout
+        leadership.leaving_until = now + 2 * state.election_timeout
     for node_id, server in before.temporary_learners.items():
         if servers.get(node_id) != server:  # it was removed, or has joined again from another address
             state.progress.pop(node_id, None)

@@ -9,6 +9,8 @@ from __future__ import annotations
 
 from math import inf
 
+from raftlog.raft.consensus import delays
+from raftlog.raft.consensus.extension import Cause
 from raftlog.raft.consensus.progress import Progress
 from raftlog.raft.consensus.quorum import majority_value
 from raftlog.raft.consensus.server_state import ServerState
@@ -21,7 +23,7 @@ def begin_round(state: ServerState, now: float) -> None:
     leadership.round_began_at = now
     leadership.rounds[leadership.round] = now
     # Responses to very old rounds prove nothing. Prune them here, because a single voter gets no responses that would.
-    rounds, long_ago = leadership.rounds, now - 2 * state.settings.election_timeout
+    rounds, long_ago = leadership.rounds, now - 2 * state.election_timeout
     while (oldest := next(iter(rounds))) < leadership.round and rounds[oldest] < long_ago:
         del rounds[oldest]
 
@@ -31,7 +33,10 @@ def count_acknowledged_round(state: ServerState, progress: Progress, round_: int
     rounds = state.as_leader.rounds
     progress.acked_round = round_
     progress.acked_at = max(progress.acked_at, rounds.get(round_, progress.acked_at))
+    before = state.as_leader.quorum_acked_at
     recount_quorum(state)
+    if (began_at := state.as_leader.quorum_acked_at) > before:
+        delays.observe(state, Cause.SILENCE, state.latest_now - began_at, state.latest_now)
 
 
 def recount_quorum(state: ServerState) -> None:

@@ -11,17 +11,20 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import InitVar, dataclass, field
 from math import inf
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from raftlog.exceptions.proposals import NotLeader
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.events import Event
+from raftlog.raft.consensus.extension import Cause, Extension
 from raftlog.raft.consensus.log import RaftLog
 from raftlog.raft.consensus.log_base import SnapshotWanted, Transfer
 from raftlog.raft.consensus.messages import AppendEntriesResponse, RaftMessage
 from raftlog.raft.consensus.progress import Progress
 from raftlog.raft.consensus.settings import RaftSettings
 from raftlog.raft.consensus.state import HardState, Role
+
+REMEMBERED_ELECTIONS: Final = 1_000
 
 
 class PeerClock(NamedTuple):
@@ -277,14 +280,20 @@ class ServerState:
         self.cluster_offset = self.cluster_offset_term = 0
         self.last_estimate = 0  # what cluster_time.estimate() has last returned
 
+        # What recent delays add to the timeouts, and the time and likely cause of the latest elections, for the status.
+        # Changes: delays.py.
+        self.extension = Extension()
+        self.elections: deque[tuple[float, Cause]] = deque(maxlen=REMEMBERED_ELECTIONS)
         # When an election is due; inf if this server may not campaign, or leads.
-        # Changes: timing.py, start_pre_vote(), become_leader(), learn_removal().
+        # Changes: timing.py, delays.py, start_pre_vote(), become_leader(), learn_removal().
         self.election_deadline = inf
         # When a message of the current leader last arrived, or -inf. Changes: hear_leader(), set_leader().
         self.last_heard_at = -inf
         # When the connection to the leader was lost; -inf otherwise. suspect_leader() sets this.
         # A new term clears this, and so does hear_leader() after half a heartbeat interval.
         self.suspected_at = -inf
+        # When this server last voted, for itself or another. Changes: become_candidate(), request_vote.py.
+        self.voted_at = -inf
         # Until then nobody gets this server's vote, itself included, except a server that the leader chose (leases.py).
         # Changes: leases.hold_votes(), and read_leases.py on a leader. Invariant: never decreases.
         self.votes_held_until = -inf
@@ -384,8 +393,28 @@ class ServerState:
         return self.last_applied < max(self.log.base.index, self.installing_index)
 
     @property
+    def suspects_leader(self) -> bool:
+        return self.suspected_at > -inf
+
+    @property
+    def election_timeout(self) -> float:
+        """The configured timeout with its present extension. No lease may use it (rule: adaptive timeouts)."""
+        return self.settings.election_timeout + self.extension.at(self.latest_now)
+
+    def extension_for(self, progress: Progress) -> float:
+        """The seconds that a leader adds to any wait for this follower."""
+        return max(self.extension.at(self.latest_now), progress.extension.at(self.latest_now))
+
+    def timeout_for(self, progress: Progress) -> float:
+        """Like `election_timeout`, for a wait for this follower."""
+        return self.settings.election_timeout + self.extension_for(progress)
+
+    def catch_up_timeout_for(self, progress: Progress) -> float:
+        return self.settings.catch_up_timeout + self.extension_for(progress)
+
+    @property
     def quorum_deadline(self) -> float:
         """When a leader steps down because no majority answers (dissertation §6.2); inf on others."""
         if self.leadership is None:
             return inf
-        return self.leadership.quorum_acked_at + self.settings.election_timeout
+        return self.leadership.quorum_acked_at + self.election_timeout

@@ -13,7 +13,8 @@ class RaftSettings:
     """
 
     # A follower that hears no leader asks for an election after a random time in [election_timeout, 2 ×
-    # election_timeout). A leader steps down if no majority answers for election_timeout.
+    # election_timeout). A leader steps down if no majority answers for election_timeout. Delays extend both
+    # (delays.py).
     election_timeout: float = 0.5
     heartbeat_interval: float = 0.1
     # A follower whose callers do not wait gets a newer commit_index this long after the commit. Entries may carry the
@@ -65,6 +66,11 @@ class RaftSettings:
         heartbeats.
         """
         return min(self.election_timeout, max(0.5, 5 * self.heartbeat_interval))
+
+    @property
+    def tolerated_delay(self) -> float:
+        """The seconds that a sync, a pause or a round trip may take without extending the timeouts."""
+        return self.election_timeout / 4
 
     @property
     def suspicion_jitter(self) -> float:

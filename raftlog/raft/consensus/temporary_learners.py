@@ -81,7 +81,7 @@ def request_leave(state: ServerState, node_id: str, now: float) -> None:
 
 def must_ask_to_join(state: ServerState, now: float) -> bool:
     """Whether this temporary learner may not be a member. The leader does not tell one that it has removed."""
-    return now - state.last_heard_at >= state.settings.election_timeout
+    return now - state.last_heard_at >= state.election_timeout
 
 
 # Silence
@@ -91,11 +91,16 @@ def is_silent(state: ServerState, peer: str, now: float) -> bool:
     """Whether this leader's `peer` is a temporary learner that has stopped responding, so that nothing waits for it."""
     if peer not in state.configuration.temporary_learners:
         return False
-    return now >= state.progress[peer].heard_at + SILENT_AFTER * state.settings.election_timeout
+    return now >= _after_silence(state, peer, SILENT_AFTER)
 
 
 def _removal_deadline(state: ServerState, peer: str) -> float:
-    return state.progress[peer].heard_at + REMOVED_AFTER * state.settings.election_timeout
+    return _after_silence(state, peer, REMOVED_AFTER)
+
+
+def _after_silence(state: ServerState, peer: str, election_timeouts: int) -> float:
+    progress = state.progress[peer]
+    return progress.heard_at + election_timeouts * state.settings.election_timeout + state.extension_for(progress)
 
 
 # Batches

@@ -42,7 +42,7 @@ def transfer_leadership(
     leadership.transfer_to = to
     release(state)
     # A holder that has died does not release its lease, and the election needs time after the lease has expired.
-    timeout = state.settings.election_timeout
+    timeout = state.timeout_for(state.progress[to])
     leadership.transfer_deadline = max(now + timeout, last_expiry(state) + timeout / 2)
     leadership.transfer_for_priority = for_priority
     leadership.timeout_now_sent = False
@@ -80,7 +80,7 @@ def give_up_transfer(state: ServerState, now: float, *, refused: bool = False) -
     leadership.timeout_now_sent = False
     if leadership.lease_is_over and state.settings.read_lease:
         # The target may still win its election, or another transfer may follow.
-        leadership.reelection_at = now + state.settings.election_timeout
+        leadership.reelection_at = now + state.election_timeout
     return True
 
 

@@ -62,17 +62,25 @@ def reset_election_deadline(state: ServerState, now: float) -> None:
         return
     timeout = state.settings.election_timeout
     state.election_deadline = now + timeout + timeout * state.rng.random() + timeout / 4 * steps_back(state)
+    if state.role is not Role.PRE_CANDIDATE:  # a pre-vote needs no disk, and a late answer counts for the next one
+        state.election_deadline += state.extension.at(now)
 
 
 def retry_election_soon(state: ServerState, now: float) -> None:
     """A vote was refused, so there is a rival. Try again soon, at a random time.
 
     If the rival wins, this server will hear from the rival. If the votes were split, there is no need to wait for an
-    election timeout: a pre-vote does no harm.
+    election timeout: a pre-vote does no harm. With slow disks, the other voters first need time to save their votes.
     """
     if may_campaign(state):
-        soon = now + state.settings.heartbeat_interval * state.rng.random()
+        soon = now + state.extension.at(now) / 2 + state.settings.heartbeat_interval * state.rng.random()
         state.election_deadline = min(state.election_deadline, soon)
+
+
+def confirm_silence(state: ServerState, now: float) -> None:
+    """Another server has not heard the leader either, so this one need not wait for its extended deadline."""
+    if state.leader_id and state.extension.at(now) and may_campaign(state):
+        state.election_deadline = min(state.election_deadline, now + state.settings.election_timeout)
 
 
 def hear_leader(state: ServerState, at: float) -> None:
@@ -106,5 +114,5 @@ def hears_leader(state: ServerState, now: float) -> bool:
     """Whether this server refuses votes because it hears a live leader (dissertation §4.2.3). A leader hears itself."""
     if state.role is Role.LEADER or holds_votes(state, now):
         return True
-    is_suspected = state.suspected_at > -inf
-    return bool(state.leader_id) and not is_suspected and now - state.last_heard_at < state.settings.election_timeout
+    is_recent = now - state.last_heard_at < state.settings.election_timeout  # one slow voter must not delay a failover
+    return bool(state.leader_id) and not state.suspects_leader and is_recent

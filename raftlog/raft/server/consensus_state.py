@@ -93,8 +93,6 @@ class ConsensusState(LogWriter):
         self.violations = 0
         # Every other member. Changes: RaftServer, inside the monitor.
         self.peers: Mapping[str, ports.Sender] = {}
-        # Peer -> a function that replies over that peer's newest inbound connection. Changes: handle_requests().
-        self.reply_routes: dict[str, Callable[[PeerMessage], None]] = {}
         self.log_sync_work = monitor.condition()
         self.apply_work = monitor.condition()
         self.files_work = monitor.condition()
@@ -142,7 +140,10 @@ class ConsensusState(LogWriter):
             self.save_hard_state()
             if self.raft.role is not Role.LEADER and not self.log_writer_busy:
                 while not self.disk_full and (work := self.take_log_work()) is not None:
-                    self.written(work, self.write(work))
+                    self.begin_sync()
+                    succeeded = self.write(work)
+                    self.end_sync()
+                    self.written(work, succeeded)
             deferred += self.process_ready(now)
         run(deferred)
 
@@ -291,7 +292,9 @@ class ConsensusState(LogWriter):
         """Make a changed term or vote durable before any message of that term is sent. Monitor: held."""
         hard_state = self.raft.unsaved_hard_state
         if hard_state is not None:
+            self.begin_sync()
             self._hard_state_store.save(hard_state)
+            self.end_sync()
             self.raft.hard_state_saved(hard_state)
 
     def process_ready(self, now: float, wake: Container[str] = ()) -> DeferredCalls:

@@ -4,20 +4,22 @@ Invariants:
 - Storage has one writer at a time (rule: one disk writer). On a follower, the writer is a service thread inside the
   monitor. On a leader, the writer is the log-sync thread, which sets `log_writer_busy` and writes outside the monitor.
 - Entries that could not be written to a full disk are written before all later ones.
-- A disk is stalled when a write takes longer than an election timeout. Followers cannot notice this because heartbeats
-  continue, so the leader transfers leadership itself.
+- A disk is stalled when a write takes longer than an election timeout while a majority's are clearly faster, or
+  longer than any timeout can be extended. Followers cannot notice this because heartbeats continue, so the leader
+  transfers leadership itself. Any other slow write only extends the timeouts (rule: adaptive timeouts).
 """
 
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import Literal, get_args
 
 from raftlog.exceptions.storage import DiskFull, StorageFailed
+from raftlog.raft.consensus.extension import MAX_EXTENSION, Cause
 from raftlog.raft.consensus.log import UnstableEntries
-from raftlog.raft.consensus.messages import AppendEntries, Heartbeat
+from raftlog.raft.consensus.messages import AppendEntries, Heartbeat, RequestVote, SyncNotice
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.log.interface import LogStore
 from raftlog.raft.server.measures import Measures
@@ -56,6 +58,14 @@ class LogWriter:
         # the problem in `disk_stalled`. end_log_write() clears both.
         self.log_write_began_at = inf
         self.disk_stalled = ""
+        self._disk_watched_at = -inf
+        # When the current write inside the monitor began, or inf. arrived() reads it without the monitor.
+        self.sync_began_at = inf
+        self.sync_notices: dict[str, float] = {}  # when arrived() last sent one to each peer
+        # When the step-down timer should next run, or inf. Any later time reveals a pause. Changes: timers.py.
+        self.timer_due_at = inf
+        # Peer -> a function that replies over that peer's newest inbound connection. Changes: handle_requests().
+        self.reply_routes: dict[str, Callable[[PeerMessage], None]] = {}
         # Why another voter should lead if it can, or "" for each cause: the scrubber has found damage, the database
         # server is down, a majority cannot commit on that server, long work delays apply, or the host is out of
         # service. Changes: prefer_other_leader().
@@ -80,6 +90,37 @@ class LogWriter:
             self.arrivals[message.sender] = at
         if isinstance(message, Heartbeat) and at > self.leader_arrivals.get(message.sender, -inf):
             self.leader_arrivals[message.sender] = at
+        if isinstance(message, (Heartbeat, RequestVote)):
+            self._announce_slow_sync(message, at)
+
+    def _announce_slow_sync(self, request: PeerMessage, now: float) -> None:
+        """Tell a peer why it gets no answer, because it could not otherwise tell a slow disk from a partition."""
+        settings, peer = self.raft.settings, request.sender
+        seconds = now - min(self.sync_began_at, self.log_write_began_at)
+        if seconds <= settings.tolerated_delay or (reply := self.reply_routes.get(peer)) is None:
+            return
+        if now >= self.sync_notices.get(peer, -inf) + settings.heartbeat_interval / 2:
+            self.sync_notices[peer] = now
+            reply(SyncNotice(request.term, self.raft.node_id, peer, seconds))
+
+    def count_arrivals(self) -> None:
+        """Count the leader's newest message from its arrival, even if unhandled. Monitor: held."""
+        leader_id = self.raft.leader_id
+        if (arrived_at := self.leader_arrivals.get(leader_id)) is not None:
+            self.raft.heard_from_leader(leader_id, arrived_at)
+
+    def begin_sync(self) -> None:
+        """This thread is about to write inside the monitor. Monitor: held."""
+        self.sync_began_at = self.monitor.monotonic()
+
+    def end_sync(self) -> None:
+        """Monitor: held."""
+        now = self.monitor.monotonic()
+        seconds, self.sync_began_at = now - self.sync_began_at, inf
+        if seconds > self.raft.settings.tolerated_delay:
+            self.timer_due_at += seconds  # the timer has waited for the monitor, which is not a pause
+            self.raft.observe_delay(Cause.SLOW_DISK, seconds, now)
+            self.count_arrivals()  # or this server would help to depose a leader that it has not had time to hear
 
     def must_wait(self, messages: Iterable[PeerMessage]) -> bool:
         """Whether these messages must wait until the log's writer has finished. Monitor: held.
@@ -89,7 +130,8 @@ class LogWriter:
         """
         if not self.log_writer_busy:
             return False
-        if self.disk_stalled and any(message.term > self.raft.current_term for message in messages):
+        is_slow = self.disk_stalled or self.monitor.monotonic() >= self.log_write_began_at + self._election_timeout
+        if is_slow and any(message.term > self.raft.current_term for message in messages):
             return True
         return any(isinstance(message, AppendEntries) for message in messages)
 
@@ -108,6 +150,8 @@ class LogWriter:
 
     def end_log_write(self, work: UnstableEntries | None, succeeded: bool) -> None:
         """Release the log after begin_log_write(), or after a compaction if `work` is None. Monitor: held."""
+        now = self.monitor.monotonic()
+        self.raft.observe_delay(Cause.SLOW_DISK, now - self.log_write_began_at, now)
         self.log_writer_busy = False
         self.log_write_began_at = inf
         if self.disk_stalled:
@@ -119,12 +163,20 @@ class LogWriter:
 
     @property
     def stall_deadline(self) -> float:
-        """When the current write counts as stalled, or inf if there is none or it already does. Monitor: held."""
-        return inf if self.disk_stalled else self.log_write_began_at + self._election_timeout
+        """When to check whether the current write has stalled, or inf if there is none or it has. Monitor: held."""
+        next_check_at = self._disk_watched_at + self.raft.settings.heartbeat_interval
+        return inf if self.disk_stalled else max(self.log_write_began_at + self._election_timeout, next_check_at)
 
     def watch_disk(self, now: float) -> None:
-        """Detect a stalled disk, so that a leader transfers leadership. Monitor: held."""
+        """Detect a slow disk, and a stalled one, so that a leader transfers leadership. Monitor: held."""
+        if self.disk_stalled:
+            return
+        seconds = now - self.log_write_began_at
+        self.raft.observe_delay(Cause.SLOW_DISK, seconds, now)
         if now < self.stall_deadline:
+            return
+        self._disk_watched_at = now
+        if seconds < MAX_EXTENSION and not self.raft.has_faster_majority(seconds, now):
             return
         self.disk_stalled = f"the disk is not responding: a write has taken over {self._election_timeout:g} s"
         text = f"{self.disk_stalled}. Check this host's disk; the node resumes when the write completes"

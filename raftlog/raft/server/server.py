@@ -87,7 +87,6 @@ class RaftServer:
         # start().
         self.is_applying: Callable[[], bool] = lambda: False
         self.check_space: Callable[[ports.RequiredSpace], str] = lambda space: ""  # see ports.Proposer
-        self._election_timeout = raft.settings.election_timeout
         self._max_payload_bytes = max_payload_bytes
         # The `callers` thread's queue of functions (None ends the thread) and of proposals. Any thread may add to them.
         self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
@@ -178,7 +177,8 @@ class RaftServer:
         if not self.failed.is_set():
             self._drain_write_lock(min(DRAIN_TIMEOUT, timeout / 3))
             self._release_lease(min(deadline, self.state.monitor.monotonic() + self.state.raft.settings.vote_hold))
-            self._hand_over(min(deadline, self.state.monitor.monotonic() + 2 * self._election_timeout))
+            wait = min(2 * self.state.raft.election_timeout, timeout / 2)
+            self._hand_over(min(deadline, self.state.monitor.monotonic() + wait))
         self._calls.put(None)
         self.state.stop("the node is stopping")
         for peer in list(self.peers.values()):
@@ -214,7 +214,7 @@ class RaftServer:
 
     def hand_over(self) -> None:
         """Transfer leadership if this node leads. Blocks for up to two election timeouts. Monitor: takes it."""
-        self._hand_over(self.state.monitor.monotonic() + 2 * self._election_timeout)
+        self._hand_over(self.state.monitor.monotonic() + 2 * self.state.raft.election_timeout)
 
     def _hand_over(self, deadline: float) -> None:
         """Transfer leadership to the best responsive voter, and wait until this node is no longer the leader."""

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
+from raftlog.raft.consensus.extension import Cause
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.deferred import run
 
@@ -29,8 +30,8 @@ def election_timer_main(state: ConsensusState, set_status: Callable[[str], None]
         with state.monitor:
             if state.stopping:
                 return
-            count_arrivals(state)
-            now = state.monitor.monotonic()
+            state.count_arrivals()
+            now = observe_pause(state)
             due_at = max(state.raft.election_deadline, ticked_at + SHORTEST_WAIT)
             if now < due_at:
                 set_status("waiting for the election deadline")
@@ -50,7 +51,7 @@ def step_down_timer_main(state: ConsensusState, set_status: Callable[[str], None
         with state.monitor:
             if state.stopping:
                 return
-            now = state.monitor.monotonic()
+            now = observe_pause(state)
             due_at = max(state.next_deadline(), ticked_at + SHORTEST_WAIT)
             if now >= state.raft.election_deadline:  # the election timer must count arrivals before a tick
                 due_at = max(due_at, now + SHORTEST_WAIT)
@@ -59,7 +60,8 @@ def step_down_timer_main(state: ConsensusState, set_status: Callable[[str], None
                 # Under load, this thread wakes by itself for delayed messages, so that commits need not wake the
                 # thread.
                 look_at = state.commit_notice_at if state.commit_notice_at > now else inf
-                state.step_down_timer_work.wait_until(min(due_at, look_at, now + longest_wait))
+                state.timer_due_at = min(due_at, look_at, now + longest_wait)
+                state.step_down_timer_work.wait_until(state.timer_due_at)
                 continue
             set_status("doing what is due")
             deferred = state.tick(now)
@@ -67,9 +69,12 @@ def step_down_timer_main(state: ConsensusState, set_status: Callable[[str], None
         run(deferred)
 
 
-def count_arrivals(state: ConsensusState) -> None:
-    """Count the leader's newest message from its arrival, even if unhandled (rule: one disk writer). Monitor: held."""
-    leader_id = state.raft.leader_id
-    arrived_at = state.leader_arrivals.get(leader_id)
-    if arrived_at is not None:
-        state.raft.heard_from_leader(leader_id, arrived_at)
+def observe_pause(state: ConsensusState) -> float:
+    """Extend the timeouts if this process has not been running, and return the time. Monitor: held.
+
+    After a pause, the timers may run before the messages that have arrived meanwhile are read.
+    """
+    now = state.monitor.monotonic()
+    state.raft.observe_delay(Cause.PAUSE, now - state.timer_due_at, now)
+    state.timer_due_at = max(state.timer_due_at, now)
+    return now

@@ -352,3 +352,14 @@ def test_a_drill_does_not_advise_emptying_the_hosts_of_production():
     drill["members"] = {"a": drill["members"]["a"]}
     report = report_of(settings(), a=drill, b=status("b", role="leader"), c=status("c"))
     assert [row.node_id for row in report.members] == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("count", "texts"), [(4, []), (5, ["5 in the last hour, probably because the disks are slow."])]
+)
+def test_frequent_elections_are_a_warning_that_names_the_likely_cause(count, texts):
+    silence = {"silence": count}
+    leader = status("b", role="leader", elections={"slow_disk": count})
+    report = report_of(settings(), a=status("a", elections=silence), b=leader, c=status("c", elections=silence))
+    found = [each["text"].partition(": ")[2] for each in report.conditions if each["name"] == "frequent_elections"]
+    assert (found, report.exit_code, report.voters_up) == (texts, 0, 3)

@@ -67,7 +67,7 @@ def test_the_quorum_deadline_counts_from_when_the_answered_round_began(three):
     three.deliver(heartbeat)
     (answer,) = three.wire
     three.deliver(answer)
-    assert raft.quorum_deadline == pytest.approx(sent_at + 0.5)
+    assert raft.quorum_deadline == pytest.approx(sent_at + 0.5 + 2 * 0.3)  # extended by two such round trips
 
 
 def test_a_leader_has_no_election_deadline_and_a_follower_no_quorum_deadline(three):

@@ -11,6 +11,7 @@ from raftlog.node.status import node_status
 from raftlog.raft.consensus import roles
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import CLIENT_KINDS, TRANSACTION, EntryBatch, Run, client_payload
+from raftlog.raft.consensus.extension import MAX_EXTENSION
 from raftlog.raft.consensus.log import RaftLog, UnstableEntries
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.messages import AppendEntriesResponse
@@ -184,9 +185,9 @@ def test_the_log_sync_thread_writes_the_entry_that_found_the_disk_full(cluster):
 
 @pytest.fixture
 def leader():
-    """A leader of two, without threads, whose log-sync thread has just begun to write."""
+    """A leader of three, without threads, whose log-sync thread has just begun to write."""
     monitor = ScriptedMonitor()
-    members = Configuration("c" * 32, {n: Server("", n * 32) for n in "ab"}, ("a", "b"))
+    members = Configuration("c" * 32, {n: Server("", n * 32) for n in "abc"}, ("a", "b", "c"))
     log = RaftLog()
     log.append(EntryBatch(1, [Run(1, 1, 0)], [encode_configuration(members)]))
     log.take_unstable(1 << 20)
@@ -217,7 +218,40 @@ def leader():
     return state
 
 
-def test_a_disk_counts_as_stalled_after_an_election_timeout(leader):
+@pytest.fixture
+def faster_followers(leader):
+    """They have stored the entry that the leader is writing."""
+    for progress in leader.raft.progress.values():
+        progress.match_index, progress.next_index = 2, 3
+
+
+def test_a_disk_that_is_no_slower_than_the_others_counts_as_stalled_only_at_the_bound(leader):
+    with leader.monitor:
+        for now in (1.0, 3.0, MAX_EXTENSION - 1):
+            leader.tick(now)
+            assert (leader.raft.role, leader.disk_stalled) == (Role.LEADER, "")
+            assert leader.next_deadline() > now
+        leader.tick(MAX_EXTENSION + 1)
+    assert leader.disk_stalled
+    assert leader.raft.role is Role.FOLLOWER
+
+
+def test_a_leader_keeps_its_term_while_its_followers_wait_for_their_disks(cluster):
+    leader = cluster.leader()
+    raft = cluster.raft(leader)
+    cluster.propose(leader, cluster.payloads(), timeout=30.0)
+    term, disks = raft.current_term, [disk for node_id, disk in cluster.log_stores.items() if node_id != leader]
+    for disk in disks:
+        disk.answers.clear()
+    outcomes = proposed_here(cluster, leader)
+    cluster.wait(lambda: raft.election_timeout > 7 * ELECTION_TIMEOUT, "the syncs have taken two election timeouts")
+    for disk in disks:
+        disk.answers.set()
+    cluster.wait(lambda: outcomes, "the write commits")
+    assert (outcomes[0].status, raft.role, raft.current_term) == (APPLIED, Role.LEADER, term)
+
+
+def test_a_disk_counts_as_stalled_after_an_election_timeout(leader, faster_followers):
     """A sync that is outstanding for less than an election timeout changes nothing, however often it happens."""
     with leader.monitor:
         assert leader.next_deadline() <= leader.stall_deadline == 1.0
@@ -231,7 +265,7 @@ def test_a_disk_counts_as_stalled_after_an_election_timeout(leader):
         assert leader.next_deadline() == pytest.approx(1.1), "the leader tries again soon to hand over"
 
 
-def test_a_stalled_disk_is_logged_outside_the_monitor(leader, caplog):
+def test_a_stalled_disk_is_logged_outside_the_monitor(leader, faster_followers, caplog):
     """The project's handler may write to that very disk, or send a mail."""
     with leader.monitor:
         leader.watch_disk(1.0)
@@ -239,7 +273,7 @@ def test_a_stalled_disk_is_logged_outside_the_monitor(leader, caplog):
     assert "is not responding" in caplog.text
 
 
-def test_messages_of_a_newer_term_wait_while_the_disk_stalls(leader):
+def test_messages_of_a_newer_term_wait_while_the_disk_stalls(leader, faster_followers):
     """The server would sync a newer term while it holds the monitor. So messages of a newer term must wait."""
     answer = AppendEntriesResponse(2, "b", "a", True, 1, 0, 0, 1, "b" * 32, 1, 0)
     newer = AppendEntriesResponse(3, "b", "a", False, 1, 0, 0, 1, "b" * 32, 1, 0)
@@ -266,10 +300,10 @@ def test_the_log_sync_thread_ends_after_the_disk_fails_in_a_compaction(leader, m
     log_sync_main(leader, print)  # the scripted monitor fails if this waits
 
 
-def test_a_disk_that_stalls_in_a_compaction_is_noticed_and_forgiven(leader):
+def test_a_disk_that_stalls_in_a_compaction_is_noticed_and_forgiven(leader, faster_followers):
     raft, seen = leader.raft, []
     leader.log_writer_busy, leader.log_write_began_at = False, float("inf")
-    raft.commit_index = raft.last_applied = raft.progress["b"].match_index = 1
+    raft.commit_index = raft.last_applied = 1
 
     def stall(base):
         with leader.monitor:

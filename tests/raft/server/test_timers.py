@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from raftlog.raft.server.log_writer import LogWriter
 from raftlog.raft.server.timers import LONGEST_WAIT, SHORTEST_WAIT, election_timer_main, step_down_timer_main
 from tests.raft.server.scripted import ScriptedMonitor
 
@@ -19,6 +20,11 @@ class Core:
     def __init__(self):
         self.election_deadline = 1.0
         self.elections = []
+        self.pauses = []
+
+    def observe_delay(self, cause, seconds, now):
+        if seconds > 0:
+            self.pauses.append((seconds, len(self.elections)))
 
     def heard_from_leader(self, leader_id, at):
         self.election_deadline = max(self.election_deadline, at + 1.0)
@@ -34,10 +40,12 @@ class State(SimpleNamespace):
     def __init__(self):
         super().__init__(monitor=ScriptedMonitor(), raft=Core(), stopping=False, leader_arrivals={})
         self.raft.settings = SimpleNamespace(heartbeat_interval=0.1)
-        self.deadline = float("inf")
+        self.deadline = self.timer_due_at = float("inf")
         self.commit_notice_at = float("-inf")
         self.election_timer_work = self.monitor.condition()
         self.step_down_timer_work = self.monitor.condition()
+
+    count_arrivals = LogWriter.count_arrivals
 
     def next_deadline(self):
         return self.deadline
@@ -98,3 +106,10 @@ def test_the_step_down_timer_checks_by_itself_once_after_a_commit(state):
     state.monitor.steps = [state.at(0.01), state.stop]
     step_down_timer_main(state, lambda doing: None)
     assert state.monitor.waited_for == [0.01, 0.01 + LONGEST_WAIT]
+
+
+def test_a_timer_that_wakes_late_reports_the_pause_before_it_acts(state):
+    state.deadline, state.raft.election_deadline = 1.0, 9.0
+    state.monitor.steps = [state.at(2.0), state.stop]
+    step_down_timer_main(state, lambda doing: None)
+    assert state.raft.pauses == [(2.0 - LONGEST_WAIT, 0)]

@@ -1,0 +1,110 @@
+"""Timeouts grow with the delays that a server observes, and shrink again. Leases never do."""
+
+import pytest
+
+from raftlog.raft.consensus import leases, temporary_learners
+from raftlog.raft.consensus.extension import HALF_LIFE, HALVINGS, MAX_EXTENSION, Cause
+from raftlog.raft.consensus.messages import SyncNotice
+from raftlog.raft.consensus.state import Role
+from tests.raft.consensus.cluster import cluster_of
+
+
+@pytest.fixture
+def three():
+    return cluster_of("a", "b", "c")
+
+
+def observe(cluster, node_ids, seconds, cause=Cause.SLOW_DISK):
+    for node_id in node_ids:
+        cluster.rafts[node_id].observe_delay(cause, seconds, cluster.now)
+
+
+def announce(cluster, sender, seconds):
+    cluster.deliver_anyway(SyncNotice(cluster.rafts["a"].current_term, sender, "a", seconds))
+
+
+def test_the_timeout_rises_at_once_up_to_a_bound_and_falls_in_steps(three):
+    raft = three.rafts["b"]
+    for seconds, timeout in [(0.1, 0.5), (1.0, 3.5), (0.2, 3.5), (100.0, 0.5 + MAX_EXTENSION)]:
+        observe(three, "b", seconds)
+        assert raft.election_timeout == timeout
+    assert raft.extension.at(three.now + HALF_LIFE + 1) == MAX_EXTENSION / 2
+    assert raft.extension.at(three.now + HALVINGS * HALF_LIFE + 1) == 0
+
+
+def test_a_pause_of_all_hosts_causes_no_election(three):
+    term = three.rafts["a"].current_term
+    three.now += 3
+    observe(three, "abc", 3, Cause.PAUSE)
+    three.run(10, step=0.05)
+    assert (three.leader.node_id, three.leader.current_term) == ("a", term)
+
+
+def test_a_leader_without_a_majority_still_steps_down_and_then_waits_twice_as_long(three):
+    raft = three.rafts["a"]
+    observe(three, "a", 0.5)
+    three.partition(["a"], ["b"], ["c"])
+    three.run(1.7)
+    assert raft.role is Role.LEADER
+    three.run(0.4)
+    assert (raft.role, raft.election_timeout) == (Role.FOLLOWER, 4.0)
+
+
+def test_leases_and_promises_keep_their_configured_length():
+    cluster = cluster_of("a", "b", "c", read_lease=True)
+    observe(cluster, "abc", 5)
+    cluster.run(1)
+    assert cluster.now < leases.lease_end(cluster.rafts["a"]) < cluster.rafts["b"].votes_held_until <= cluster.now + 0.5
+
+
+def test_a_notice_is_not_an_answer(three):
+    three.partition(["a"], ["b"], ["c"])
+    began_at = three.now
+    while three.rafts["a"].role is Role.LEADER and three.now < began_at + 2 * MAX_EXTENSION:
+        three.run(0.2, step=0.1)
+        announce(three, "b", three.now - began_at)
+    assert three.now - began_at == pytest.approx(MAX_EXTENSION + 0.5, abs=0.4)
+
+
+def test_one_slow_follower_extends_only_the_waits_for_itself(three):
+    raft = three.rafts["a"]
+    announce(three, "c", 2)
+    assert raft.election_timeout == 0.5
+    assert raft.best_successor(three.now) == "b"
+    assert [raft.catch_up_timeout_for(raft.progress[peer]) for peer in "bc"] == [30, 36]
+    assert temporary_learners._after_silence(raft, "c", 20) == pytest.approx(raft.progress["c"].heard_at + 16)
+    raft.transfer_leadership("c", three.now)
+    assert raft.as_leader.transfer_deadline == three.now + 6.5
+
+
+def test_only_a_clearly_faster_majority_is_a_reason_to_hand_over(three):
+    raft = three.rafts["a"]
+    assert not raft.has_faster_majority(1.0, three.now)
+    raft.log.stable_index -= 1
+    assert raft.has_faster_majority(1.0, three.now)
+    announce(three, "c", 0.4)
+    assert not raft.has_faster_majority(1.0, three.now)
+    assert raft.has_faster_majority(1.3, three.now)
+
+
+@pytest.mark.parametrize("newest", "bc")
+def test_one_follower_with_a_long_timeout_does_not_delay_a_failover(three, newest):
+    three.cut("a", "b" if newest == "c" else "c")
+    three.propose("a", "x")
+    three.settle()
+    observe(three, "b", 5)
+    three.partition(["a"], ["b", "c"])
+    three.run(2.5)
+    assert three.leader.node_id == newest
+
+
+def test_elections_are_recorded_with_their_cause_but_transfers_are_not(three):
+    raft = three.rafts["c"]
+    raft.elections.clear()
+    three.do("a", lambda leader: leader.transfer_leadership("b", three.now))
+    three.run(0.3)
+    assert (raft.leader_id, list(raft.elections)) == ("b", [])
+    observe(three, "c", 0.2)
+    three.partition(["b"], ["a", "c"])
+    three.run(3)
+    assert {cause for _, cause in raft.elections} == {Cause.SLOW_DISK}

@@ -1,0 +1,63 @@
+"""Slows the disks of all voters, or of a majority, and checks progress while that lasts (rule: adaptive timeouts)."""
+
+from __future__ import annotations
+
+import random
+from typing import TYPE_CHECKING, Final
+
+from raftlog.raft.consensus.entries import OPEN_SESSION, client_payload
+from raftlog.raft.consensus.extension import Extension
+from raftlog.raft.consensus.quorum import majority_of
+from raftlog.raft.server.ports import APPLIED, Outcome
+from tests.simulation.safety import Violation
+
+if TYPE_CHECKING:
+    from tests.simulation.simulated_node import SimulatedNode
+    from tests.simulation.simulation import Simulation
+
+MAX_SYNC: Final = 2.0  # seconds
+WRITES: Final = 4
+# A new segment or a compaction takes several syncs, and simulated segments hold only a few entries.
+SYNCS_PER_WRITE: Final = 15
+SYNCS_PER_FAILOVER: Final = 15
+MARGIN: Final = 3.0  # seconds
+MAX_NEW_TERMS: Final = 2  # for a transfer to a faster disk, and one for the priorities of the run
+
+
+def run_with_slow_disks(simulation: Simulation) -> None:
+    """The cluster must have settled. Raises Violation."""
+    rng = simulation.rng("slow disks")
+    configuration = simulation.safety.configuration
+    voters = [simulation.nodes[node_id] for node_id in configuration.voters]
+    seconds = rng.choice((0.8, MAX_SYNC, rng.uniform(0.2, MAX_SYNC)))
+    slow = rng.sample(voters, rng.choice((len(voters), majority_of(len(voters)))))
+    for node in slow:
+        node.disk.latency = seconds
+    members = [node for node in voters if simulation.is_member(node)]
+    for node in members:
+        node.raft.extension = Extension()  # as if the earlier faults were long ago
+    simulation.count("runs with slow disks")
+    simulation.trace("slow disks", seconds, *(node.node_id for node in slow))
+
+    term = max(node.raft.current_term for node in members)
+    for _ in range(WRITES):
+        _write(simulation, rng.choice(members), rng, MARGIN + SYNCS_PER_WRITE * seconds)
+    new_terms = max(node.raft.current_term for node in members) - term
+    simulation.counters["new terms with slow disks"] += new_terms
+    if new_terms > MAX_NEW_TERMS:
+        raise Violation("slow disks keep their leader", f"{new_terms} terms for {WRITES} writes")
+
+    leader = simulation.leader()
+    if leader is not None and simulation.tolerates(configuration, without=leader) and rng.random() < 0.5:
+        members.remove(leader)
+        simulation.network.cut |= {(leader.node_id, peer) for peer in leader.peers}
+        leader.crash(power=rng.random() < 0.5)
+        simulation.count("failovers with slow disks")
+        _write(simulation, rng.choice(members), rng, MARGIN + (SYNCS_PER_FAILOVER + SYNCS_PER_WRITE) * seconds)
+
+
+def _write(simulation: Simulation, node: SimulatedNode, rng: random.Random, timeout: float) -> None:
+    outcomes: list[Outcome] = []
+    node.propose(client_payload(OPEN_SESSION, rng.randbytes(16), 0, 0, b""), timeout, outcomes.extend)
+    if not simulation.run_until(lambda: outcomes, timeout) or outcomes[0].status != APPLIED:
+        raise Violation("progress with slow disks", f"a write through {node.node_id} took over {timeout:.1f} s")
