@@ -70,7 +70,9 @@ class LearnerChecks:
         return self._terms[raft.current_term]
 
     def _is_silent(self, node: SimulatedNode, record: _TermRecord, peer: str) -> bool:
-        return _has_passed(node, self._simulation.profile.silent_after, record.heard_at.get(peer, inf))
+        progress = node.raft.progress.get(peer)
+        extension = node.raft.extension_for(progress) if progress else 0.0
+        return _has_passed(node, self._simulation.profile.silent_after, record.heard_at.get(peer, inf) + extension)
 
     # What a leader receives
 

@@ -356,14 +356,10 @@ class Simulation:
         is_cheap = self.options.workload == "kv" and self.profile.learners <= 4
         return is_cheap and self.rng("has slow disks").random() < SLOW_DISK_SHARE
 
-    def run_until(self, is_done: Callable[[], object], seconds: float) -> bool:
-        """Return False if the virtual seconds have passed first."""
-        deadline = self.now + seconds
-        while not is_done():
-            if self.now > deadline:
-                return False
+    def run_until(self, is_done: Callable[[], object], max_seconds: float) -> None:
+        deadline = self.now + max_seconds
+        while not is_done() and self.now <= deadline:
             self._next()
-        return True
 
     def _run_with_faults(self) -> None:
         faults, scale = deque(self.faults), self.profile.steps_per_event
@@ -411,7 +407,9 @@ class Simulation:
                 self.after(0.05, partial(self.restart, node))
 
     def _converge(self) -> None:
-        bound = LIVENESS_BOUND
+        # The faults may have extended the wait for an election, and then that for a lost message.
+        extensions = [node.raft.extension.at(node.local_now()) for node in self.nodes_in_order if node.is_up]
+        bound = LIVENESS_BOUND + 2 * max(extensions, default=0.0)
         if self.profile.learners:
             bound += self.profile.removed_after * max(node.settings.election_timeout for node in self.permanent_nodes)
         deadline = self.now + bound
@@ -420,7 +418,7 @@ class Simulation:
             if self.now >= check_at:
                 check_at = self.now + 0.05
             if self.now > deadline:
-                raise Violation("liveness", f"{bound} s after the last fault, {self._why_unsettled()}")
+                raise Violation("liveness", f"{bound:.0f} s after the last fault, {self._why_unsettled()}")
             self._next()
 
     def _is_settled(self) -> bool:

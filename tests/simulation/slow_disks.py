@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 
 MAX_SYNC: Final = 2.0  # seconds
 WRITES: Final = 4
-# A new segment or a compaction takes several syncs, and simulated segments hold only a few entries.
-SYNCS_PER_WRITE: Final = 15
+# A new segment or a compaction takes several syncs, and a simulated node may need both for each entry that it lacks.
+SYNCS_PER_WRITE: Final = 25
 SYNCS_PER_FAILOVER: Final = 15
 MARGIN: Final = 3.0  # seconds
 MAX_NEW_TERMS: Final = 2  # for a transfer to a faster disk, and one for the priorities of the run
@@ -58,6 +58,11 @@ def run_with_slow_disks(simulation: Simulation) -> None:
 
 def _write(simulation: Simulation, node: SimulatedNode, rng: random.Random, timeout: float) -> None:
     outcomes: list[Outcome] = []
+    simulation.run_until(lambda: node.is_up, timeout)
+    lives = node.lives
     node.propose(client_payload(OPEN_SESSION, rng.randbytes(16), 0, 0, b""), timeout, outcomes.extend)
-    if not simulation.run_until(lambda: outcomes, timeout) or outcomes[0].status != APPLIED:
+    simulation.run_until(lambda: outcomes or node.lives != lives, timeout)
+    if node.lives != lives:  # an earlier fault had scheduled a crash
+        _write(simulation, node, rng, timeout)
+    elif not outcomes or outcomes[0].status != APPLIED:
         raise Violation("progress with slow disks", f"a write through {node.node_id} took over {timeout:.1f} s")
