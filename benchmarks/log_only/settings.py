@@ -4,4 +4,4 @@ from benchmarks.site.settings import *  # noqa: F403
 from tests.torture.disk_faults import meet_faults
 
 INSTALLED_APPS = ["raftlog", "benchmarks.log_only"]
-meet_faults()  # only if benchmarks.slow_follower asks for it
+meet_faults()  # only if a benchmark asks for it
