@@ -7,6 +7,7 @@ DATA_DIR/incoming contains three files. `part` holds the bytes received so far, 
 from __future__ import annotations
 
 import contextlib
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -14,6 +15,7 @@ import msgspec
 
 from raftlog.raft.log.access import create_private
 from raftlog.raft.log.filesystem import RealFileSystem
+from raftlog.raft.log.large_files import Flusher, flush_file, remove_in_steps
 from raftlog.snapshots.file import (
     Progress,
     SnapshotHeader,
@@ -44,6 +46,7 @@ class Incoming:
         self._directory = directory
         self._part, self._about, self.snapshot = (directory / name for name in ("part", "about", "snapshot"))
         self.about = NOTHING  # the contents of the `about` file; written by load(), begin() and drop()
+        self._flusher = Flusher(partial(flush_file, self._part))
 
     def load(self) -> None:
         """Find the bytes that an earlier process received."""
@@ -69,6 +72,11 @@ class Incoming:
     def append(self, data: bytes) -> None:
         with self._part.open("ab") as file:
             file.write(data)
+        try:
+            self._flusher.wrote(len(data))
+        except OSError:
+            self.drop()  # the bytes may be only in the page cache, and no later sync would report that
+            raise
 
     def complete(self, on_progress: Progress = ignore_progress) -> SnapshotHeader:
         """Verify and sync the fully received file. If it is corrupt, remove it and raise SnapshotError."""
@@ -87,7 +95,7 @@ class Incoming:
     def drop(self) -> None:
         """Remove everything."""
         for path in (self._part, self._about, self.snapshot):
-            path.unlink(missing_ok=True)
+            remove_in_steps(path)
         if self._directory.exists():
             RealFileSystem().sync_directory(str(self._directory))
         self.about = NOTHING

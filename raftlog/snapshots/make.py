@@ -21,6 +21,7 @@ from raftlog.conf import load_settings
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log.access import create_private
+from raftlog.raft.log.large_files import open_flushed, remove_in_steps
 from raftlog.snapshots.engine import snapshot_engine
 from raftlog.snapshots.file import (
     Position,
@@ -79,7 +80,7 @@ def make_snapshot(
             stack.enter_context(contents_kept(data_dir))
             rows, server = engine.make(alias, part, started, lambda done, total: on_progress(done, 2 * total))
             position, base = begun[-1]
-            file = stack.enter_context(part.open("r+b"))
+            file = stack.enter_context(open_flushed(part, "r+b"))
             database_bytes = file.seek(0, 2)
             pack_files(Media(data_dir, settings.MEDIA_ROOT), position.index, file)
             size = file.seek(0, 2)
@@ -102,7 +103,7 @@ def make_snapshot(
         rename_durably(part, target)
     except BaseException:
         with contextlib.suppress(OSError):
-            part.unlink(missing_ok=True)
+            remove_in_steps(part)
         raise
     return header
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import SnapshotError
+from raftlog.raft.log.large_files import remove_in_steps
 from raftlog.raft.server.component import request
 from raftlog.snapshots import tally
 from raftlog.snapshots.file import Progress, SnapshotHeader
@@ -171,8 +172,8 @@ class SnapshotServer:
         """Make snapshots when peers ask for them, and remove those without readers. Body of the thread."""
         shutil.rmtree(self._directory, ignore_errors=True)  # left by an earlier process
         while True:
+            self._remove_unread()
             with self._lock:
-                self._remove_unread()
                 if not self._is_making and not self._stopping:
                     set_status("waiting for a snapshot request")
                     self._lock.wait(WAIT)
@@ -224,21 +225,27 @@ class SnapshotServer:
 
     def _check_room(self) -> None:
         """Remove the oldest snapshots beyond the limit. Raises SnapshotError if the disk has no room for another."""
+        surplus = []
         with self._lock:
             while len(self._snapshots) >= MAX_SNAPSHOTS:
-                self._remove(min(self._snapshots.values(), key=lambda snapshot: (snapshot.is_in_use, snapshot.index)))
+                oldest = min(self._snapshots.values(), key=lambda snapshot: (snapshot.is_in_use, snapshot.index))
+                surplus.append(self._snapshots.pop(oldest.id))
+        for snapshot in surplus:
+            self._remove_file(snapshot)
         require_space("making a snapshot", [(self._directory, self._size().bytes)])
 
     def _remove_unread(self) -> None:
-        """Called with _lock held."""
         now = clock.monotonic()
-        for snapshot in list(self._snapshots.values()):
-            if now - snapshot.read_at > (KEEP if snapshot.readers else LINGER):
-                self._remove(snapshot)
+        unread = []
+        with self._lock:
+            for snapshot in list(self._snapshots.values()):
+                if now - snapshot.read_at > (KEEP if snapshot.readers else LINGER):
+                    unread.append(self._snapshots.pop(snapshot.id))
+        for snapshot in unread:
+            self._remove_file(snapshot)
 
-    def _remove(self, snapshot: Snapshot) -> None:
-        """Called with _lock held. A puller that still reads it gets SnapshotError."""
-        del self._snapshots[snapshot.id]
-        snapshot.path.unlink(missing_ok=True)
+    def _remove_file(self, snapshot: Snapshot) -> None:
+        """Called without _lock, because this can take seconds. A puller that still reads the file gets an error."""
+        remove_in_steps(snapshot.path)
         fields = log_fields("snapshot_removed", index=snapshot.index)
         logger.info("the snapshot at entry %d was removed", snapshot.index, extra=fields)

@@ -14,6 +14,7 @@ import shutil
 import stat
 import tempfile
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -23,6 +24,8 @@ from django.utils.module_loading import import_string
 
 from raftlog.raft.log.access import own_as_directory
 from raftlog.raft.log.filesystem import RealFileSystem, sync_file
+from raftlog.raft.log.large_files import flush_file, open_flushed
+from raftlog.raft.server.background_flush import flushing_in_background
 from raftlog.uploads.change import CHUNK_BYTES, LOST_AND_FOUND, TEMPORARY, parents_of
 
 DIRECTORY: Final = "files"  # in DATA_DIR
@@ -97,7 +100,7 @@ class Media:
         path = self.contents / str(content)
         with contextlib.suppress(FileNotFoundError):  # an attempt before a crash may have made it read-only
             path.chmod(stat.S_IMODE(path.stat().st_mode) | stat.S_IWUSR)
-        with open(os.open(path, os.O_WRONLY | os.O_CREAT, 0o666), "wb") as file:
+        with open_flushed(os.open(path, os.O_WRONLY | os.O_CREAT, 0o666), "wb") as file:
             if file.seek(0, os.SEEK_END) < offset:
                 raise OSError(f"{path} has lost data: run `manage.py raft repair --database --from-peers`")
             file.seek(offset)
@@ -217,7 +220,8 @@ def _link(source: Path, target: Path) -> None:
         try:
             os.link(source, temporary)
         except OSError:
-            shutil.copy2(source, temporary)
+            with flushing_in_background(partial(flush_file, temporary)):
+                shutil.copy2(source, temporary)
             with temporary.open("rb") as file:
                 own_as_directory(file.fileno(), str(temporary))
                 with contextlib.suppress(PermissionError):

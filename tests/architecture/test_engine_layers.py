@@ -34,7 +34,7 @@ LAYERS: dict[str, list[set[str]]] = {
         {"capture"},
         {"connection", "tables"},
         {"schema", "locks"},
-        {"sql", "db_config"},
+        {"sql", "db_config", "flush"},
     ],
 }
 

@@ -2,6 +2,7 @@
 
 from raftlog.snapshots.incoming import NOTHING, About, Incoming
 from raftlog.utils.backoff import RateLimit
+from tests.flushes import STEP, record_flushes, sizes_of
 
 
 def test_the_rate_limit_delays_bytes_and_saves_up_no_idle_time():
@@ -26,3 +27,12 @@ def test_a_file_continues_for_the_same_snapshot_and_starts_over_for_another(tmp_
     assert again.received == 40
     again.begin(About(snapshot="8-abc", index=8, bytes=100))
     assert again.received == 0
+
+
+def test_a_file_is_flushed_while_it_arrives(tmp_path, monkeypatch):
+    flushes = record_flushes(monkeypatch)
+    incoming = Incoming(tmp_path)
+    incoming.begin(About(snapshot="7-abc", index=7, bytes=3 * STEP))
+    for _ in range(5):
+        incoming.append(bytes(STEP // 2))
+    assert sizes_of(tmp_path / "part", flushes) == {STEP, 2 * STEP}

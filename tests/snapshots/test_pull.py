@@ -299,7 +299,7 @@ def test_a_peer_makes_another_snapshot_if_the_first_was_removed(cluster):
             with server._lock:
                 for snapshot in list(server._snapshots.values()):
                     gone.append(snapshot.id)
-                    server._remove(snapshot)
+                    server._remove_file(server._snapshots.pop(snapshot.id))
 
     cluster.before_request = before
     lose_database(cluster, follower)

@@ -22,6 +22,7 @@ import contextlib
 import os
 import sqlite3
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -31,10 +32,13 @@ from raftlog.apply.dispatch import REBUILD_ADVICE
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.table_schema import TableSchema, quoted
 from raftlog.backends.sqlite3.connection.side import connect, file_uri
+from raftlog.backends.sqlite3.flush import flush_database
 from raftlog.backends.sqlite3.schema.computed import has_computed_keys
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.log.access import create_private, make_database
+from raftlog.raft.log.large_files import Flusher, flush_file, remove_in_steps
+from raftlog.raft.server.background_flush import flushing_in_background
 from raftlog.snapshots.file import (
     Contents,
     Position,
@@ -67,11 +71,11 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
         source.execute("BEGIN")
         started(read_position(source, name, sqlite3.OperationalError))
         require_space("making a snapshot", [(path, _size_in_bytes(source))])
-        # The file is synced as a whole when it is complete, and thrown away if it never is.
+        # The file is made durable when it is complete, and thrown away if it never is.
         with _connect_bare(path, "rwc") as target:
             target.execute("PRAGMA journal_mode = OFF")
             target.execute("PRAGMA synchronous = OFF")
-            _copy(source, target, on_progress)
+            _copy(source, target, partial(flush_file, path), on_progress)
         source.execute("ROLLBACK")
         target = stack.enter_context(contextlib.closing(connect(alias, path, "rw")))
         # The copy has inherited the source's WAL mode. A snapshot must be readable without a second file.
@@ -108,13 +112,9 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
             with contextlib.suppress(sqlite3.OperationalError):  # another connection is open, so the WAL stays
                 target.execute("PRAGMA journal_mode = DELETE").fetchall()
         _sync_fully(target)
-        _copy(_with_page_size_of(alias, target, source, path, stack), target, on_progress)
+        _copy(_with_page_size_of(alias, target, source, path, stack), target, partial(_flush, name), on_progress)
         if is_file:
-            target.execute("PRAGMA journal_mode = WAL").fetchall()
-            # The WAL is as large as the snapshot now. This frees the WAL's space, unless a reader still needs the old
-            # state.
-            target.execute("PRAGMA busy_timeout = 0")
-            target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+            _checkpoint(target, name, readers_timeout_ms=0)
         return read_position(target, name, sqlite3.OperationalError)
 
 
@@ -167,7 +167,8 @@ def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
             on_progress(min(copy.stat().st_size, size), 2 * size)
 
         target.set_progress_handler(report, PROGRESS_STEPS)
-        target.execute("VACUUM INTO ?", (str(copy),))
+        with flushing_in_background(partial(flush_file, copy)):
+            target.execute("VACUUM INTO ?", (str(copy),))
         target.set_progress_handler(None, 0)
         source = stack.enter_context(contextlib.closing(connect(alias, copy, "ro")))
         if table := _renumbered_table(source, Path(name)):
@@ -177,9 +178,8 @@ def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
             )
         target.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
         _sync_fully(target)
-        _copy(source, target, lambda done, total: on_progress(total + done, 2 * total))
-        target.execute(f"PRAGMA busy_timeout = {READERS_TIMEOUT_MS}")
-        target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        _copy(source, target, partial(_flush, name), lambda done, total: on_progress(total + done, 2 * total))
+        _checkpoint(target, name, READERS_TIMEOUT_MS)
         return before, _size_in_bytes(target)
 
 
@@ -218,13 +218,31 @@ def space_to_install(alias: str, size: Size) -> list[Need]:
     return [(Path(name), growth + wal_bytes + staged_bytes)]
 
 
-def _copy(source: sqlite3.Connection, target: sqlite3.Connection, on_progress: Progress) -> None:
+def _copy(
+    source: sqlite3.Connection, target: sqlite3.Connection, flush: Callable[[], None], on_progress: Progress
+) -> None:
     (page_size,) = source.execute("PRAGMA page_size").fetchone()
+    flusher = Flusher(flush)
 
     def report(status: int, remaining: int, total: int) -> None:
+        if status == sqlite3.SQLITE_OK:  # neither blocked, nor committed already
+            flusher.wrote(STEP_PAGES * page_size)
         on_progress((total - remaining) * page_size, total * page_size)
 
     source.backup(target, pages=STEP_PAGES, progress=report)
+
+
+def _checkpoint(target: sqlite3.Connection, name: str, readers_timeout_ms: int) -> None:
+    """Empty the WAL, which is as large as the database after a copy, unless a reader still needs the old state."""
+    with flushing_in_background(partial(_flush, name)):  # any statement may start an automatic checkpoint
+        target.execute("PRAGMA journal_mode = WAL").fetchall()
+        target.execute(f"PRAGMA busy_timeout = {readers_timeout_ms}")
+        target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+
+
+def _flush(name: str) -> None:
+    if not _is_in_memory(name):
+        flush_database(name)
 
 
 def _size_in_bytes(connection: sqlite3.Connection, pages: str = "page_count") -> int:
@@ -261,8 +279,12 @@ def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iter
         with _connect_bare(path, "ro") as source, _connect_bare(staged, "rw") as target:
             require_space("restoring a snapshot", [(staged, _size_in_bytes(source))])
             target.execute("PRAGMA synchronous = OFF")
-            _copy(source, target, on_progress)
-        with contextlib.closing(connect(alias, staged, "rw")) as target:
+            _copy(source, target, partial(flush_file, staged), on_progress)
+        with (
+            flushing_in_background(partial(flush_file, staged)),
+            flushing_in_background(partial(flush_file, f"{staged}-journal")),
+            contextlib.closing(connect(alias, staged, "rw")) as target,
+        ):
             target.execute("PRAGMA journal_mode = DELETE").fetchall()
             for table in _tables_with_computed_keys(target):
                 try:
@@ -281,7 +303,7 @@ def _scratch(path: Path) -> Iterator[Path]:
 
     def remove() -> None:
         for suffix in ("", "-wal", "-shm", "-journal"):
-            Path(f"{path}{suffix}").unlink(missing_ok=True)
+            remove_in_steps(Path(f"{path}{suffix}"))
 
     remove()
     try:
@@ -304,11 +326,12 @@ def _with_page_size_of(
     if mode != "wal" or wanted == given:
         return source
     converted = path.with_name(f"{path.name}.pages")
-    stack.callback(converted.unlink, missing_ok=True)
+    stack.callback(remove_in_steps, converted)
     create_private(converted)
     with contextlib.closing(connect(alias, path, "ro")) as snapshot:
         snapshot.execute(f"PRAGMA page_size = {wanted}")
-        snapshot.execute("VACUUM INTO ?", (str(converted.absolute()),))
+        with flushing_in_background(partial(flush_file, converted)):
+            snapshot.execute("VACUUM INTO ?", (str(converted.absolute()),))
     converted_copy = stack.enter_context(contextlib.closing(connect(alias, converted, "ro")))
     if table := _renumbered_table(converted_copy, path):
         raise SnapshotError(

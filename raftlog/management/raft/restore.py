@@ -33,7 +33,6 @@ from __future__ import annotations
 
 import contextlib
 import shlex
-import tempfile
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -73,6 +72,7 @@ from raftlog.operations.backup.store import BackupStore
 from raftlog.operations.backup.unfinished import has_restored_log, incarnations_to_replace, is_installed
 from raftlog.operations.status.conditions import STOP, raft_step
 from raftlog.raft.log.data_directory import METADATA
+from raftlog.raft.log.large_files import temporary_file
 from raftlog.snapshots.file import SnapshotHeader, check_signature, read_header
 from raftlog.snapshots.signing import signing_keys
 from raftlog.snapshots.unreplicated import inspect_database
@@ -153,7 +153,7 @@ def source(
             plan = plan_restore(history, goal, keys, earlier)
             show_plan(settings, plan, goal, output)
             directory.mkdir(parents=True, exist_ok=True)
-            entries = stack.enter_context(tempfile.TemporaryFile(dir=directory))
+            entries = stack.enter_context(temporary_file(directory))
             with output.progress("fetch the archive", counts=(MofNCompleteColumn,)) as on_progress:
                 fetch_entries(plan, keys, entries, on_progress)
         except UnreachableGoal as error:

@@ -12,12 +12,12 @@ import contextlib
 import io
 import os
 import shutil
-import tempfile
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final
 
 from raftlog.conf import Settings
 from raftlog.operations.backup.errors import DamagedFile, KeyUnavailable
+from raftlog.raft.log.large_files import temporary_file
 from raftlog.snapshots.file import AGE_HEADER
 
 _SETTING: Final = "RAFTLOG['BACKUP_ENCRYPTION_KEYS']"
@@ -135,13 +135,13 @@ class _Transfer:
         """The owner of the target flushes it."""
 
 
-def _temporary_file(size: int, settings: Settings) -> BinaryIO:
+def _temporary_file(size: int, settings: Settings) -> contextlib.AbstractContextManager[BinaryIO]:
     """Put a large file on the disk of DATA_DIR, because the system's temporary directory may be in memory."""
     if size <= _MAX_BYTES_IN_MEMORY:
         return io.BytesIO()
     data_dir = settings.data_dir.absolute()
     directory = next(each for each in (data_dir, *data_dir.parents) if each.exists())
-    return tempfile.TemporaryFile(dir=directory)
+    return temporary_file(directory)
 
 
 def _import_pyrage() -> Any:

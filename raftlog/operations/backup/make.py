@@ -29,6 +29,7 @@ from raftlog.operations.backup.store import BackupStore, Contains, Listing
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log import open_for_reading
 from raftlog.raft.log.filesystem import RealFileSystem
+from raftlog.raft.log.large_files import remove_in_steps
 from raftlog.raft.log.raft_log import load_raft_log, with_stored_time
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.consensus_state import ConsensusState
@@ -134,9 +135,9 @@ def back_up_to_storage(
     path = directory / "snapshot-new"
     with ExitStack() as stack:
         stack.callback(lock.release)
-        stack.callback(path.unlink, missing_ok=True)
+        stack.callback(remove_in_steps, path)
         for left in directory.glob("snapshot-*"):
-            left.unlink()
+            remove_in_steps(left)
         header = make_snapshot(settings.database, path, describe, on_progress=on_progress)
         stored = StoredSnapshot.new(header)
         store.save(stored, stack.enter_context(path.open("rb")))

@@ -13,7 +13,8 @@ import hashlib
 import io
 import os
 import posixpath
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final, TypeVar, cast
 
@@ -26,6 +27,7 @@ from raftlog.operations.backup import encryption, listing, local_files
 from raftlog.operations.backup.credentials import describe_error
 from raftlog.operations.backup.errors import BackupError, DamagedFile
 from raftlog.raft.log.access import create_private
+from raftlog.raft.log.large_files import Flusher, flush_file, open_flushed
 from raftlog.snapshots.file import Progress, ignore_progress
 from raftlog.snapshots.published import HOW_TO_KEEP_PRIVATE, bucket_of, why_storage_is_published
 
@@ -79,7 +81,7 @@ class BackupStorage:
         def copy() -> None:
             create_private(target)
             try:
-                with target.open("wb") as file:
+                with open_flushed(target, "wb") as file:
                     self._download(path, file, on_progress)
             except BaseException:
                 target.unlink(missing_ok=True)
@@ -193,15 +195,21 @@ class BackupStorage:
         SFTPStorage and FTPStorage fail if another connection creates a directory just after they have found it missing.
         That can happen once for each level of the path.
         """
+        flusher = Flusher(partial(self._flush_if_local, path))
         for _ in path.split("/"):
             try:
-                return self._connected().save(path, _Upload(content, path))
+                return self._connected().save(path, _Upload(content, path, flusher))
             except Exception as error:
                 if content.closed or content.tell() > 0 or not _may_be_existing_directory(error):
                     raise
             self.close()
             self._delete(path)
-        return self._connected().save(path, _Upload(content, path))
+        return self._connected().save(path, _Upload(content, path, flusher))
+
+    def _flush_if_local(self, path: str) -> None:
+        storage = self._connected()
+        if isinstance(storage, FileSystemStorage):
+            flush_file(storage.path(path))
 
     def _check_stored(self, path: str, content: BinaryIO) -> None:
         size = content.seek(0, os.SEEK_END)
@@ -253,10 +261,16 @@ class BackupStorage:
 class _Upload(File):  # type: ignore[type-arg]  # generic only in the stubs
     """The whole of a file, which stays open even if the storage closes it, as FTPStorage does."""
 
-    def __init__(self, content: BinaryIO, name: str) -> None:
+    def __init__(self, content: BinaryIO, name: str, flusher: Flusher) -> None:
         super().__init__(content, name)
         self.size = content.seek(0, os.SEEK_END)
         content.seek(0)
+        self._flusher = flusher
+
+    def chunks(self, chunk_size: int | None = None) -> Iterator[bytes]:
+        for chunk in super().chunks(chunk_size):
+            yield chunk
+            self._flusher.wrote(len(chunk))
 
     def close(self) -> None:
         pass

@@ -19,6 +19,7 @@ from raftlog.snapshots import make as snapshots
 from raftlog.snapshots.file import BLOCK_BYTES
 from tests.backends.conftest import ALIAS, make_database
 from tests.backends.sqlite3.snapshots import replicated, set_applied_index, snapshot_of
+from tests.flushes import record_flushes, sizes_of
 
 __all__ = ["make_database", "replicated"]  # fixtures
 
@@ -212,3 +213,16 @@ def test_a_backup_that_would_fill_the_disk_is_refused(replicated, tmp_path, monk
     with pytest.raises(SnapshotError, match=r"needs about 67,\d{3},\d{3} bytes .* only 1,234 are free"):
         snapshot_of(replicated, tmp_path / "snapshot")
     assert not list(tmp_path.glob("snapshot*"))
+
+
+@pytest.mark.slow
+def test_a_snapshot_is_flushed_while_it_is_made_and_installed(replicated, tmp_path, monkeypatch):
+    replicated.run("INSERT INTO parent (name, rank) VALUES (hex(zeroblob(2000000)), 2)")
+    flushes = record_flushes(monkeypatch)
+    monkeypatch.setattr(sqlite, "STEP_PAGES", 16)
+    snapshot_of(replicated, tmp_path / "snapshot")
+    assert len(sizes_of(tmp_path / "snapshot", flushes)) > 4
+    flushes.clear()
+    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+    for name in ("db.sqlite3", "db.sqlite3-wal"):
+        assert [each.st_ino for each in flushes].count((tmp_path / name).stat().st_ino) > 10

@@ -13,6 +13,7 @@ from raftlog.conf import load_settings
 from raftlog.operations.backup import encryption
 from raftlog.operations.backup.errors import BackupError, DamagedFile, KeyUnavailable
 from raftlog.snapshots.file import AGE_HEADER, SnapshotError, read_header
+from tests.flushes import STEP, record_flushes
 from tests.operations.backup.storage_backends import backup_storage
 
 KEY, OTHER_KEY = str(Identity.generate()), str(Identity.generate())
@@ -126,3 +127,9 @@ def test_the_keys_can_come_from_the_environment_and_are_masked(settings, monkeyp
     loaded = load_settings()
     assert loaded.backup_encryption_keys == [OTHER_KEY, KEY]
     assert KEY not in repr([loaded, loaded.backup_encryption_keys, SafeExceptionReporterFilter().get_safe_settings()])
+
+
+def test_the_encrypted_copy_is_flushed_while_it_is_written(settings, monkeypatch):
+    flushes = record_flushes(monkeypatch)
+    backup_storage(settings, keys=[KEY], files={}).save(PATH, io.BytesIO(bytes(5 * STEP)))
+    assert len(flushes) >= 3

@@ -14,6 +14,7 @@ from raftlog.management.raft import check_host
 from raftlog.operations.backup.errors import BackupError, DamagedFile
 from raftlog.operations.backup.storage import BackupStorage
 from raftlog.raft.log.filesystem import RealFileSystem
+from tests.flushes import STEP, record_flushes, sizes_of
 from tests.operations.backup.storage_backends import Remote, backup_storage
 
 ROWS = b"rows" * 100
@@ -181,3 +182,12 @@ def test_check_host_does_not_wait_for_a_storage_that_hangs(settings):
     for thread in set(threading.enumerate()) - threads:
         thread.join()
     assert "did not answer within 0.01 seconds" in detail
+
+
+def test_a_local_file_is_flushed_while_it_is_saved_and_fetched(settings, tmp_path, monkeypatch):
+    flushes = record_flushes(monkeypatch)
+    storage = backup_storage(settings, FileSystemStorage, location=tmp_path)
+    storage.save("shop/a", io.BytesIO(bytes(5 * STEP)))
+    storage.fetch("shop/a", tmp_path / "copy")
+    assert len(sizes_of(tmp_path / "shop/a", flushes)) >= 3
+    assert len(sizes_of(tmp_path / "copy", flushes)) >= 3

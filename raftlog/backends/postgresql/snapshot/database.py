@@ -41,6 +41,8 @@ from raftlog.backends.postgresql.snapshot.scratch import scratch_database
 from raftlog.backends.postgresql.snapshot.sql_dump import load, write_view_rows
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.log.access import create_private
+from raftlog.raft.log.large_files import flush_file
+from raftlog.raft.server.background_flush import flushing_in_background
 from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, read_position
 from raftlog.snapshots.space import Need, Size
 from raftlog.sql.files import load_sql
@@ -97,7 +99,7 @@ def _write_dump(connection: psycopg.Connection[Any], alias: str, path: Path, on_
         table_locks.check_pg_dump(connection)
         on_progress(min(path.stat().st_size, size), size)
 
-    with path.open("ab") as file:
+    with path.open("ab") as file, flushing_in_background(partial(flush_file, path)):
         file.truncate(0)
         arguments = (*_DUMP_OPTIONS, *extension_tables.write_rows(connection, file), f"--snapshot={snapshot}")
         run_pg_dump(connection, alias, *arguments, to=file, meanwhile=meanwhile)
@@ -183,7 +185,10 @@ def make_durable(alias: str) -> int:
 def dump(alias: str, target: Path) -> None:
     """Write the whole database to a file for pg_restore. The file is not a snapshot. Raises SnapshotError, OSError."""
     create_private(target)
-    with snapshot_session(alias, f"DATABASES[{alias!r}] could not be dumped") as connection:
+    with (
+        snapshot_session(alias, f"DATABASES[{alias!r}] could not be dumped") as connection,
+        flushing_in_background(partial(flush_file, target)),
+    ):
         run_pg_dump(connection, alias, "--format=custom", f"--file={target}")
 
 
@@ -282,6 +287,7 @@ def _restore(
     Returns the snapshot's position, and the schemas with the old content.
     """
     connection.execute("BEGIN READ WRITE; SET LOCAL client_min_messages = warning")
+    connection.execute("SET LOCAL backend_flush_after = 256")  # pages, which is the maximum (rule: large files)
     connection.execute(_SQL["create_placeholders"])
     try:
         with connection.transaction():
