@@ -34,6 +34,7 @@ class About(msgspec.Struct, frozen=True):
     snapshot: str
     index: int
     bytes: int
+    peer: str = ""  # the member that has it, if that is known
 
 
 NOTHING: Final = About("", 0, 0)

@@ -10,7 +10,8 @@ thread then does the following, outside the monitor:
 5. Remove the file.
 
 Received bytes survive lost connections, restarts and crashes. If a peer does not respond, the thread asks the next
-one, and starts over if that peer has a different snapshot.
+one, and starts over if that peer has a different snapshot. A change of leader does not interrupt a pull, unless the new
+leader's log begins after the snapshot.
 
 The leader waits for this node only while it reports progress. Making, checking and installing a snapshot include long
 steps that count no bytes, so the node reports that it is busy during those.
@@ -156,8 +157,9 @@ class Puller:
                     self._has_failed(str(error))
                 wanted_at = self._state.monitor.monotonic()
 
-    def _set_step(self, step: str, *, is_busy: bool = False) -> None:
-        self._report(Transfer(is_busy=is_busy), is_due=True)
+    def _set_step(self, step: str, index: int = 0, *, is_busy: bool = False) -> None:
+        """`index` tells a new leader from where to keep its log."""
+        self._report(Transfer(index, is_busy=is_busy), is_due=True)
         self._step = step
         self._set_status(f"{step} {self._source}".strip())
 
@@ -205,6 +207,7 @@ class Puller:
         """Raises SnapshotError, OSError or _Overtaken if no peer supplies one, or local rows must not be replaced."""
         self._set_step("reading the tables before they are replaced by a snapshot", is_busy=not self._problem)
         self._refuse_edits()
+        wanted = self._resuming(wanted)
         problems = []
         for peer in self._sources(wanted):
             self._source = peer
@@ -220,6 +223,13 @@ class Puller:
             return
         raise SnapshotError("; ".join(problems) or "no peer is known")
 
+    def _resuming(self, wanted: SnapshotWanted) -> SnapshotWanted:
+        """Prefer the snapshot of which a part has arrived, even if its source no longer leads."""
+        about = self._incoming.about
+        if not (about.peer and self._incoming.received) or about.index < wanted.resumable_index:
+            return wanted
+        return wanted._replace(peer=about.peer, minimum_index=min(about.index, wanted.minimum_index))
+
     def _fetch(self, peer: str, wanted: SnapshotWanted) -> tuple[About, SnapshotHeader]:
         """Pull a snapshot from one peer, make it durable, and record the outcome."""
         began, outcome = self._state.monitor.monotonic(), FAILED
@@ -227,7 +237,7 @@ class Puller:
             about = self._open(peer, wanted)
             began = self._state.monitor.monotonic()  # excludes the time the peer took to create it
             self._receive(peer, about)
-            self._set_step("verifying the snapshot of", is_busy=True)
+            self._set_step("verifying the snapshot of", about.index, is_busy=True)
             header = self._incoming.complete(lambda done, total: self._report(Transfer(about.index, done, total, True)))
             outcome = DONE
         except (_Overtaken, _Stopping):
@@ -239,8 +249,9 @@ class Puller:
 
     def _sources(self, wanted: SnapshotWanted) -> list[str]:
         with self._state.monitor:
-            others = sorted(self._state.raft.configuration.servers.keys() - {self._node_id, wanted.peer})
-        return [wanted.peer, *others] if wanted.peer else others
+            raft = self._state.raft
+            peers = [wanted.peer, raft.leader_id, *sorted(raft.configuration.servers)]  # a new node knows no servers
+        return [peer for peer in dict.fromkeys(peers) if peer not in ("", self._node_id)]
 
     def _request(self, peer: str, name: str, **arguments: Any) -> Any:
         """Send a request to a peer, retrying if necessary. Raises RequestFailed, TransportError."""
@@ -262,13 +273,13 @@ class Puller:
                 peer, "snapshot_open", minimum_index=wanted.minimum_index, snapshot=self._incoming.about.snapshot
             )
             if answer["snapshot"]:
-                about = About(answer["snapshot"], answer["index"], answer["bytes"])
+                about = About(answer["snapshot"], answer["index"], answer["bytes"], peer)
                 self._incoming.begin(about)
                 self.check_space(answer)
                 return about
             if answer["done"] != done:
                 done, busy_until = answer["done"], monotonic() + answer["total"] / SLOWEST
-            self._report(Transfer(0, done, answer["total"], monotonic() < busy_until), is_due=True)
+            self._report(Transfer(wanted.minimum_index, done, answer["total"], monotonic() < busy_until), is_due=True)
             self._check_wanted(wanted.minimum_index)
             self._pause(POLL)
 
@@ -277,8 +288,8 @@ class Puller:
         wanted = snapshots.wanted(self._state)
         if wanted is None:
             raise _Overtaken("the log has caught up without it")
-        if index < wanted.minimum_index:
-            raise _Overtaken(f"it ends at entry {index}, but entry {wanted.minimum_index} is now needed")
+        if index < wanted.resumable_index:
+            raise _Overtaken(f"it ends at entry {index}, but entry {wanted.resumable_index} is now needed")
 
     def _receive(self, peer: str, about: About) -> None:
         monotonic, incoming = self._state.monitor.monotonic, self._incoming
@@ -292,7 +303,7 @@ class Puller:
             received,
             extra=log_fields("snapshot_pulling", node=self._node_id, index=about.index, peer=peer, bytes=about.bytes),
         )
-        self._set_step("pulling a snapshot from")
+        self._set_step("pulling a snapshot from", about.index)
         before, began = received, monotonic()
         limit = RateLimit(self._bytes_per_second, began)
         while received < about.bytes:
@@ -322,7 +333,7 @@ class Puller:
 
     def _install(self, header: SnapshotHeader) -> None:
         """Install the downloaded snapshot. Raises _Overtaken, SnapshotError."""
-        self._set_step("installing the snapshot of", is_busy=True)
+        self._set_step("installing the snapshot of", header.index, is_busy=True)
         self._refuse_edits(rescan=True)
         try:
             self._continue_log_after(header)

@@ -163,7 +163,7 @@ class Snapshots:
             self._pull = None
             return
         pull = self._pull
-        if pull is not None and pull.minimum_index >= wanted.minimum_index:
+        if pull is not None and pull.minimum_index >= wanted.resumable_index:
             return
         now = node.simulation.now
         if pull is None and now < self._wait_until:

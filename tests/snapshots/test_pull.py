@@ -58,6 +58,28 @@ def hold(cluster, node_id, after):
     return waits, resume
 
 
+def change_leader(cluster, follower):
+    leader = cluster.leader()
+    other = next(node_id for node_id in cluster.servers if node_id not in (leader, follower))
+
+    def other_leads():
+        if cluster.leaders() == [leader]:
+            with contextlib.suppress(NotLeader, ValueError):
+                cluster.servers[leader].state.call_locked(lambda raft, now: raft.transfer_leadership(other, now))
+        return cluster.leaders() == [other]
+
+    cluster.wait(other_leads, "another one leads")
+    return other
+
+
+def stop_while_held(cluster, follower, resume):
+    stopping = threading.Thread(target=cluster.stop, args=[follower])
+    stopping.start()
+    cluster.wait(lambda: cluster.pullers[follower]._stopping.is_set(), "it is told to stop")
+    resume.set()
+    stopping.join(60)
+
+
 def offsets(cluster, node_id):
     return [offset for asker, _, offset in cluster.chunks if asker == node_id]
 
@@ -177,11 +199,7 @@ def test_received_bytes_survive_a_restart(cluster):
     waits, resume = hold(cluster, follower, after=5)
     lose_database(cluster, follower)
     assert waits.wait(60)
-    stopping = threading.Thread(target=cluster.stop, args=[follower])
-    stopping.start()
-    cluster.wait(lambda: cluster.pullers[follower]._stopping.is_set(), "it is told to stop")
-    resume.set()
-    stopping.join(60)
+    stop_while_held(cluster, follower, resume)
     received = len(offsets(cluster, follower))
     cluster.start(follower)
     wait_healed(cluster, follower)
@@ -211,22 +229,40 @@ def test_a_change_of_leader_does_not_stop_a_pull(cluster):
     waits, resume = hold(cluster, follower, after=5)
     lose_database(cluster, follower)
     assert waits.wait(60)
-    leader = cluster.leader()
-    other = next(node_id for node_id in cluster.servers if node_id not in (leader, follower))
-
-    def other_leads():
-        if cluster.leaders() == [leader]:
-            with contextlib.suppress(NotLeader, ValueError):
-                cluster.servers[leader].state.call_locked(lambda raft, now: raft.transfer_leadership(other, now))
-        return cluster.leaders() == [other]
-
-    cluster.wait(other_leads, "another one leads")
+    change_leader(cluster, follower)
     resume.set()
     cluster.write(5)
     wait_healed(cluster, follower)
     assert len(cluster.machines[follower].installed) == 1
     found = offsets(cluster, follower)
     assert found == sorted(set(found))
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_pull_is_finished_although_a_new_leader_offers_a_newer_snapshot(cluster, restarts):
+    follower = cluster.followers()[0]
+    cluster.stop(follower)
+    cluster.write(50)
+    cluster.wait_equal()
+    cluster.compact(*cluster.servers)
+    waits, resume = hold(cluster, follower, after=5)
+    cluster.start(follower)
+    assert waits.wait(60)
+    index = cluster.pullers[follower].status()["index"]
+    cluster.write(5)
+    others = cluster.servers.keys() - {follower}
+    cluster.wait(lambda: all(cluster.raft(each).last_applied > index for each in others), "the others are ahead")
+    if restarts:
+        stop_while_held(cluster, follower, resume)
+    leader = change_leader(cluster, follower)
+    if restarts:
+        cluster.start(follower)
+    else:
+        cluster.wait(lambda: cluster.raft(follower).wanted_snapshot.peer == leader, "the new offer has arrived")
+        resume.set()
+    wait_healed(cluster, follower)
+    assert cluster.machines[follower].installed == [index]
+    assert offsets(cluster, follower).count(0) == 1
 
 
 def test_a_puller_asks_another_peer_if_the_first_is_gone(cluster):
@@ -417,9 +453,14 @@ def test_a_step_of_making_that_counts_no_bytes_is_progress_for_a_time_that_grows
     monkeypatch.setattr(cluster.snapshot_servers[leader], "_make_snapshot", make_slowly)
     cluster.start(follower)
     progress = cluster.raft(leader).progress[follower]
-    cluster.wait(lambda: progress.transfer == (0, 1 << 39, 1 << 40, True), "the leader hears that it is busy")
+    cluster.wait(
+        lambda: progress.transfer == (progress.snapshot_index, 1 << 39, 1 << 40, True),
+        "the leader hears that it is busy",
+    )
     total[0] = 2
-    cluster.wait(lambda: progress.transfer == (0, 1, 2, False), "a small snapshot counts as stuck")
+    cluster.wait(
+        lambda: progress.transfer == (progress.snapshot_index, 1, 2, False), "a small snapshot counts as stuck"
+    )
     resume.set()
     wait_healed(cluster, follower)
     cluster.wait(lambda: not cluster.raft(follower).transfer.is_busy, "it is no longer busy")

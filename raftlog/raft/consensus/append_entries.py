@@ -241,9 +241,10 @@ def receive_append_entries(state: ServerState, message: AppendEntries, now: floa
     if not message.is_commit_notice:
         read_leases.receive_grant(state, message.lease)
     # 5. "If leaderCommit > commitIndex, set commitIndex = min(leaderCommit, index of last new entry)"
-    state.snapshot_offer = None  # the logs agree here, so this server needs entries only
     # Acknowledge only what the message covers. Entries that were compacted here may reach beyond the leader's log.
     last_new_index = max(message.entries.last_index, message.prev_log_index)
+    if last_new_index:  # a new leader's heartbeat may name index 0, at which all logs agree
+        state.snapshot_offer = None  # this server needs entries only
     state.commit_index = max(state.commit_index, min(message.leader_commit, last_new_index))
     if message.removed_index:
         removal.learn_removal(state, message.removed_index, now)

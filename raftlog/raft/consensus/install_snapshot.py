@@ -8,6 +8,7 @@ Invariants:
 - An offer is a heartbeat: it carries the term and round, and the response counts for check-quorum and reads.
 - While a follower is making progress with pulling and then catching up, the leader keeps its log from the offered index
   on (compaction_floor). The log therefore continues from the follower's snapshot, and no second one is needed.
+- A follower finishes the snapshot that it began under an earlier leader, if this leader's log can continue from it.
 - A server whose database is behind the base of its own log also needs a snapshot, with or without an offer.
 """
 
@@ -80,6 +81,7 @@ def next_offer(state: ServerState, peer: str, progress: Progress, now: float) ->
         recovery_id=progress.recovery_id,
         recovery_index=progress.recovery_index,
         removed_index=removal.removed_index(state, peer),
+        resumable_index=state.log.base.index,
     )
 
 
@@ -92,6 +94,8 @@ def on_install_snapshot_response(state: ServerState, message: InstallSnapshotRes
         transfer = Transfer(message.snapshot_index, message.received_bytes, message.total_bytes, message.is_busy)
         if transfer != progress.transfer or transfer.is_busy:  # any change is progress
             progress.transfer, progress.moved_at = transfer, now
+        if max(state.log.base.index, 1) <= transfer.snapshot_index < progress.snapshot_index:
+            progress.snapshot_index = transfer.snapshot_index  # an earlier leader offered it
         # An answer to an older offer may name an older base, which this log no longer holds.
         if message.match_index >= max(state.log.base.index, 1):
             progress.become_probe()
@@ -139,15 +143,25 @@ def receive_install_snapshot(state: ServerState, message: InstallSnapshot, now: 
         return
     heartbeats.follow(state, message, now)
     removal.learn_removal(state, message.removed_index, now)
-    if state.log.matches(message.base_index, message.base_term):
+    if (match_index := _index_to_continue_from(state, message)) is not None:
         state.snapshot_offer = None
-        _answer(state, message, message.base_index if message.base_index <= state.log.stable_index else 0)
+        _answer(state, message, match_index if match_index <= state.log.stable_index else 0)
         return
-    offer = SnapshotWanted(message.sender, message.snapshot_index)
+    offer = SnapshotWanted(message.sender, message.snapshot_index, message.resumable_index)
     if offer != state.snapshot_offer:
         state.events.append(SnapshotNeeded(state.current_term, message.sender, message.snapshot_index))
     state.snapshot_offer = offer
     _answer(state, message, 0)
+
+
+def _index_to_continue_from(state: ServerState, message: InstallSnapshot) -> int | None:
+    """An entry of this log after which the leader can send entries, or None if this server needs a snapshot."""
+    if state.log.matches(message.base_index, message.base_term):
+        return message.base_index
+    # A temporary learner has restored an older snapshot. Its last entry is committed, so the leader has it (§5.4).
+    if max(message.resumable_index, 1) <= state.log.base.index < message.base_index:
+        return state.log.base.index
+    return None
 
 
 def _answer(state: ServerState, message: InstallSnapshot, match_index: int) -> None:
@@ -177,9 +191,11 @@ def snapshot_wanted(state: ServerState) -> SnapshotWanted | None:
     offer = state.snapshot_offer
     if not state.lacks_database:
         return offer
-    peer = state.leader_id or (offer.peer if offer is not None else "")
-    offered_index = offer.minimum_index if offer is not None else 0
-    return SnapshotWanted(peer, max(offered_index, state.log.base.index, state.installing_index))
+    required = max(state.log.base.index, state.installing_index)
+    if offer is None:
+        return SnapshotWanted(state.leader_id, required, required)
+    peer = state.leader_id or offer.peer
+    return SnapshotWanted(peer, max(offer.minimum_index, required), max(offer.resumable_index, required))
 
 
 def restore_snapshot(state: ServerState, base: LogBase, now: float) -> bool:

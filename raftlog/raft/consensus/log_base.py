@@ -33,11 +33,13 @@ class SnapshotWanted(NamedTuple):
     """This server needs a snapshot of the database: pull one, then call restore_snapshot() and applied_to().
 
     peer: the server that offered the snapshot, or the leader. This is "" if neither is known: any server will do.
-    minimum_index: the snapshot must hold the entries up to here, because the log of the leader begins after them.
+    minimum_index: a new snapshot must hold the entries up to here, because the leader keeps its log from there on.
+    resumable_index: a snapshot that this server has already begun to pull is still useful if it reaches this entry.
     """
 
     peer: str
     minimum_index: int
+    resumable_index: int
 
 
 class Transfer(NamedTuple):

@@ -147,12 +147,15 @@ class InstallSnapshot(Message, frozen=True, tag="is"):
     recovery_id: int = 0
     recovery_index: int = 0
     removed_index: int = 0
+    # The leader's log can continue from here, so the peer may finish an older snapshot that it has already begun. This
+    # is below base_index only for a temporary learner.
+    resumable_index: int = 0
 
 
 class InstallSnapshotResponse(Message, frozen=True, tag="isr"):
     round: int
     incarnation: str
-    # base_index if the follower has stored that entry, so that AppendEntries can continue from there; otherwise 0.
+    # A stored entry from which AppendEntries can continue (base_index, or the end of an older snapshot), or 0.
     match_index: int
     last_log_index: int
     # For display, as in AppendEntriesResponse.

@@ -144,6 +144,7 @@ class Progress:
 
     # In SNAPSHOT: the least index that a snapshot must have. The leader keeps its log from there on, and from
     # match_index on once that is higher, until the follower has caught up. Then commit.py sets this to 0.
+    # install_snapshot.py lowers it to the index of a snapshot that the follower is already pulling.
     snapshot_index: int = 0
 
     # From the follower's last answer: the snapshot that the follower pulls, the end of the follower's log, what the

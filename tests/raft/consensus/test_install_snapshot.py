@@ -45,7 +45,7 @@ def test_a_follower_whose_entries_are_gone_is_offered_a_snapshot_and_nothing_els
     cluster = left_behind()
     leader, follower = cluster.rafts["a"], cluster.rafts["c"]
     assert leader.progress["c"].state is ProgressState.SNAPSHOT
-    assert follower.wanted_snapshot == SnapshotWanted("a", leader.last_applied)
+    assert follower.wanted_snapshot == SnapshotWanted("a", leader.last_applied, leader.log.base.index)
     assert any(isinstance(event, SnapshotOffered) for event in cluster.events["a"])
     assert [type(event) for event in cluster.events["c"]].count(SnapshotNeeded) == 1  # not one at each heartbeat
     cluster.sent.clear()
@@ -385,9 +385,9 @@ def test_a_server_whose_database_is_lost_votes_and_takes_entries_but_is_never_a_
     cluster.partition("abc")
     cluster.disks["b"].database = 0
     b = cluster.restart("b")
-    assert b.wanted_snapshot == SnapshotWanted("", b.log.base.index)
+    assert b.wanted_snapshot == SnapshotWanted("", b.log.base.index, b.log.base.index)
     cluster.run(0.3)
-    assert b.wanted_snapshot == SnapshotWanted("a", b.log.base.index)
+    assert b.wanted_snapshot == SnapshotWanted("a", b.log.base.index, b.log.base.index)
     cluster.propose("a", "more")
     cluster.settle()
     assert b.log.last_index == cluster.rafts["a"].log.last_index

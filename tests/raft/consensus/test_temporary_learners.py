@@ -1,9 +1,11 @@
 """Temporary learners join and leave by themselves, and never affect the voters (rule: temporary learners)."""
 
 import pytest
+from msgspec.structs import replace
 
 from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.exceptions.proposals import ConfigurationChangeRefused, LeaderBusy
+from raftlog.raft.consensus.append_entries import receive_append_entries
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.log_base import Transfer
 from raftlog.raft.consensus.membership import ConcurrentChange
@@ -203,3 +205,62 @@ def test_the_next_batch_yields_to_a_change_that_an_uncommitted_one_has_delayed(c
     change(cluster, target(*"ab"), based_on)
     assert cluster.leader.configuration.is_joint
     assert learners(cluster) == "x"
+
+
+def pulling_across_an_election(cluster, *, is_reported=True, is_compacted=False):
+    """x begins to pull a snapshot from a. After another write, b takes over. Returns the snapshot."""
+    ask_to_join(cluster, "x")
+    cluster.run(1, STEP)
+    snapshot = cluster.snapshot("a")
+    if is_reported:
+        cluster.rafts["x"].transfer = Transfer(snapshot.index, is_busy=True)
+    write(cluster)
+    cluster.run(0.3, STEP)
+    cluster.apply("b")
+    if is_compacted:
+        cluster.compact("b")
+    cluster.do("a", lambda raft: raft.transfer_leadership("b", cluster.now))
+    cluster.run(1, STEP)
+    assert cluster.rafts["x"].wanted_snapshot.peer == "b"
+    return snapshot
+
+
+@pytest.mark.parametrize("is_reported", [True, False])
+def test_a_new_leader_continues_from_the_snapshot_of_its_predecessor(cluster, is_reported):
+    snapshot = pulling_across_an_election(cluster, is_reported=is_reported)
+    learner = cluster.rafts["x"]
+    assert learner.wanted_snapshot.resumable_index <= snapshot.index
+    cluster.restore("x", snapshot)
+    cluster.run(0.5, STEP)
+    assert learner.wanted_snapshot is None
+    assert learner.commit_index == cluster.leader.log.last_index
+
+
+def test_a_new_leader_keeps_its_log_for_the_snapshot_of_its_predecessor(cluster):
+    snapshot = pulling_across_an_election(cluster)
+    assert cluster.compact("b") == snapshot.index < cluster.leader.last_applied
+
+
+def test_a_snapshot_from_before_the_log_of_the_new_leader_is_useless(cluster):
+    snapshot = pulling_across_an_election(cluster, is_compacted=True)
+    cluster.restore("x", snapshot)
+    cluster.run(0.5, STEP)
+    assert cluster.rafts["x"].wanted_snapshot.resumable_index > snapshot.index
+
+
+def test_a_heartbeat_at_the_start_of_the_log_withdraws_no_offer(cluster):
+    ask_to_join(cluster, "x")
+    cluster.run(1, STEP)
+    empty = next(
+        each for each in reversed(cluster.sent) if isinstance(each, AppendEntries) and not each.entries.payloads
+    )
+    heartbeat = replace(
+        empty,
+        recipient="x",
+        recipient_incarnation="directory-x",
+        prev_log_index=0,
+        prev_log_term=0,
+        entries=replace(empty.entries, first_index=1),
+    )
+    receive_append_entries(cluster.rafts["x"], heartbeat, cluster.now)
+    assert cluster.rafts["x"].wanted_snapshot
