@@ -364,7 +364,7 @@ class Node:
         )
         service.on_learner_removed = self._forget
         self.describe = partial(describe_applied, service.state)
-        self.readiness = Readiness(settings, service)
+        self.readiness = Readiness(settings, service, self._peers.ask)
         self.activity = ActivityMonitor(service, self._peers.ask, settings.database)
         if isinstance(machine, DatabaseStateMachine):
             service.state.check_entry = partial(check_entry, vendor=vendor_of(self.settings))

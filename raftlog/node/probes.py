@@ -23,6 +23,7 @@ from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.coordinator.reads import ReadDone
 from raftlog.raft.server.threads import in_background
 from raftlog.raft.transport.consumers import ASGIApplication, Receive, Send
+from raftlog.utils import clock
 
 TIMEOUT: Final = 2.5  # seconds for a probe
 METRICS_TIMEOUT: Final = 5.0  # seconds; longer because the node queries its peers first
@@ -42,7 +43,8 @@ class Probes:
     """An ASGI application that serves PATHS and passes all others to `fallback`. Runs on one event loop.
 
     `status`, `not_ready_reasons`, `not_live_reasons` and `metrics` may block, and are called in other threads. `read`
-    starts a fresh read without blocking, and raises NodeUnavailable.
+    starts a fresh read without blocking, and raises NodeUnavailable. `allowed_delay` does not block, and returns for
+    how many seconds a probe may repeat its previous answer while a check is late.
     """
 
     def __init__(
@@ -53,6 +55,7 @@ class Probes:
         status: Callable[[], NodeStatus],
         not_ready_reasons: Callable[[], list[NotReadyReason]],
         not_live_reasons: Callable[[], list[NotReadyReason]],
+        allowed_delay: Callable[[], float],
         metrics: Callable[[], str],
         read: Callable[[ReadDone], None],
     ) -> None:
@@ -65,6 +68,7 @@ class Probes:
         }
         self._metrics = SharedCall(metrics)
         self._read = read
+        self._allowed_delay = allowed_delay
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or scope["path"] not in PATHS:
@@ -83,14 +87,20 @@ class Probes:
         await send({"type": "http.response.body", "body": b"" if scope["method"] == "HEAD" else body})
 
     async def _probe(self, scope: Scope) -> Response:
-        try:
-            reasons = await self._probes[scope["path"]].result(TIMEOUT)
-        except TimeoutError:
-            reasons = [NotReadyReason("timeout", f"the node or its database did not respond within {TIMEOUT:g} s")]
+        reasons = await self._reasons_of(self._probes[scope["path"]])
         answer = {"ok": not reasons, "problems": list(dict.fromkeys(each.name for each in reasons))}
         if self._may_see_details(scope):
             answer["details"] = [each.text for each in reasons]
         return 503 if reasons else 200, "application/json", json.dumps(answer)
+
+    async def _reasons_of(self, check: SharedCall[list[NotReadyReason]]) -> list[NotReadyReason]:
+        try:
+            return await check.result(TIMEOUT)
+        except TimeoutError:
+            delay = self._allowed_delay()
+            if delay and check.last_result is not None and clock.monotonic() < check.began_at + TIMEOUT + delay:
+                return check.last_result
+            return [NotReadyReason("timeout", f"the node or its database did not respond within {TIMEOUT:g} s")]
 
     async def _scrape(self, scope: Scope) -> Response:
         if not self._may_see_details(scope):
@@ -133,10 +143,15 @@ class SharedCall(Generic[Result]):
     def __init__(self, function: Callable[[], Result]) -> None:
         self._function = function
         self._running: asyncio.Future[Result] | None = None
+        self.began_at = -math.inf  # of the newest call
+        self.last_result: Result | None = None  # of the call before that one, unless it raised an exception
 
     async def result(self, timeout: float) -> Result:
         """Raises TimeoutError after `timeout` seconds, and whatever the function raises."""
         if self._running is None or self._running.done():
+            previous = self._running
+            self.last_result = previous.result() if previous and not previous.exception() else None
+            self.began_at = clock.monotonic()
             self._running = asyncio.wrap_future(in_background("probe", self._function))
         async with asyncio.timeout(timeout):
             return await asyncio.shield(self._running)

@@ -4,26 +4,38 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
+from functools import partial
+from math import inf
 from typing import Any, Final, NamedTuple
 
+import msgspec
 from django.db import Error as DatabaseError
 from django.db import connections
 
 from raftlog.apply.port import port_of
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
+from raftlog.node.shared_trouble import HostCondition, affects_all_hosts, is_full_disk
 from raftlog.operations.status.diagnosis import name_of
 from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.consensus.extension import Cause
+from raftlog.raft.coordinator.reads import IS_BEHIND
 from raftlog.raft.log.markers import CREATED_ALONE, DRAINED, OPEN_WORK, REQUESTS, STOPPING, is_marked, mark
-from raftlog.raft.server.component import Component, request
+from raftlog.raft.server.component import AskPeer, Component, request
 from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.threads import in_background
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.staleness import local_reads
 
 logger = logging.getLogger("raftlog.node")
 
 READ_TIMEOUT: Final = 1.5  # seconds for the leader to confirm a read, and for this host to catch up with that read
+PEER_TIMEOUT: Final = 0.6  # seconds for the members to describe their hosts; a probe has time for both
+HOST_CONDITION: Final = "host_condition"  # the request for that
+# A follower syncs inside the monitor, so each step of a check can wait for another sync (rule: adaptive timeouts).
+EXTENSIONS_PER_CHECK: Final = 4
+MAX_DELAY: Final = 30.0  # seconds
 IS_DRAINED: Final = "is drained, so it fails its readiness probe. To end that, run `manage.py raft drain --undo` there"
 
 
@@ -52,11 +64,15 @@ def _cannot_commit(status: NodeStatus) -> list[NotReadyReason]:
 class Readiness(Component):
     """The marker in the data directory decides whether the host is drained, so that this state survives a restart."""
 
-    def __init__(self, settings: Settings, service: RaftServer) -> None:
+    def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self._settings = settings
         self._service = service
+        self._ask = ask
         self.is_stopping = False  # `raft run` sets this when it is asked to stop
+        # What the latest check has found.
+        self._knows_faster_host = False
+        self._has_failed_to_read = False
 
     def start(self) -> None:
         mark(self._settings.data_dir, REQUESTS)
@@ -111,6 +127,17 @@ class Readiness(Component):
         fallen behind. This therefore does what a request does: the method waits for a fresh read and queries the
         database.
         """
+        if reasons := self._out_of_service_reasons(status):
+            return reasons
+        self._knows_faster_host = self._has_faster_member(status)
+        reasons = reasons_in(status) or self._try_fresh_read()
+        self._has_failed_to_read = bool(reasons)
+        if reasons and not self._is_excused(reasons, status):
+            return reasons
+        return self._try_database()
+
+    def _out_of_service_reasons(self, status: NodeStatus) -> list[NotReadyReason]:
+        """Return the reasons that count whatever the state of the other hosts is."""
         if self.is_stopping:
             return [NotReadyReason("stopping", "this node is stopping")]
         if status.drained:
@@ -119,7 +146,67 @@ class Readiness(Component):
             return [NotReadyReason("not_a_member", "this node is not a member of a cluster yet")]
         if reason := self._describe_separate_cluster():
             return [NotReadyReason("separate_cluster", f"this node {reason}")]
-        return reasons_in(status) or _cannot_commit(status) or self._try_fresh_read() or self._try_database()
+        reasons = reasons_in(status)
+        # Full disks can prevent an election. In that case, the peers' answers show whether there is a majority.
+        if any(each.name != "no_leader" and not is_full_disk(each.text) for each in reasons):
+            return reasons
+        if commit_failures := _cannot_commit(status):
+            return reasons + commit_failures
+        return []
+
+    def _is_excused(self, reasons: list[NotReadyReason], status: NodeStatus) -> bool:
+        """Whether the cause is a full disk or a long entry, and no other host is better."""
+        state = self._service.state
+        own = self.host_condition(status)
+        is_applying = reasons[0].text.startswith(IS_BEHIND) and state.apply_pace.began_at < inf
+        if not (own.has_full_disk or is_applying):
+            return False
+        # The status is from before the read, so a healthy host has had the time to apply its commit index.
+        missing_index = max(status.commit_index, status.last_applied + 1) if is_applying else 0
+        hosts = {self._node_id: own, **self._ask_members(status, PEER_TIMEOUT + self.allowed_delay())}
+        return affects_all_hosts(state.raft.configuration, hosts, missing_index)
+
+    def _ask_members(self, status: NodeStatus, timeout: float) -> dict[str, HostCondition]:
+        """Return the conditions of the other members that answer in time."""
+        asked = {
+            in_background("asks-member", partial(self._ask, peer, HOST_CONDITION, {}, timeout)): peer
+            for peer in status.members.keys() - {self._node_id}
+        }
+        answers = [each for each in wait(asked, timeout).done if each.exception() is None]
+        return {asked[each]: msgspec.convert(each.result(), HostCondition) for each in answers}
+
+    def host_condition(self, status: NodeStatus) -> HostCondition:
+        """Monitor: takes it."""
+        state = self._service.state
+        with state.monitor:
+            raft = state.raft
+            # A leader confirms no read before it has committed an entry of its term, which full disks can prevent.
+            has_working_leader = bool(raft.leader_id) and raft.log.matches(raft.commit_index, raft.current_term)
+        return HostCondition(
+            last_applied=status.last_applied,
+            has_full_disk=any(map(is_full_disk, status.problems)),
+            is_slow=self._has_failed_to_read or self._slow_disk_extension() > 0,
+            can_serve=has_working_leader and not self._out_of_service_reasons(status),
+        )
+
+    def allowed_delay(self) -> float:
+        """Return the seconds that slow disks on all hosts add to the time limits of a check. Monitor: not needed."""
+        state = self._service.state
+        if self.is_stopping or state.reasons_not_to_lead["drained"] or not state.raft.leader_id:
+            return 0.0
+        if self._knows_faster_host:
+            return 0.0
+        return min(EXTENSIONS_PER_CHECK * self._slow_disk_extension(), MAX_DELAY)
+
+    def _slow_disk_extension(self) -> float:
+        state = self._service.state
+        extension = state.raft.extension
+        return extension.at(state.monitor.monotonic()) if extension.cause is Cause.SLOW_DISK else 0.0
+
+    def _has_faster_member(self, status: NodeStatus) -> bool:
+        if not self._slow_disk_extension():
+            return False
+        return any(host.can_serve and not host.is_slow for host in self._ask_members(status, PEER_TIMEOUT).values())
 
     def not_live_reasons(self) -> list[NotReadyReason]:
         """Return why this process should be restarted, or []. Monitor: takes it, and so blocks if the node hangs.
@@ -132,7 +219,9 @@ class Readiness(Component):
     def _try_fresh_read(self) -> list[NotReadyReason]:
         refusal: Future[str] = Future()
         try:
-            self._service.read_here(READ_TIMEOUT, lambda index, reason: refusal.set_result(reason))
+            self._service.read_here(
+                READ_TIMEOUT + self.allowed_delay(), lambda index, reason: refusal.set_result(reason)
+            )
             reason = refusal.result()
         except RaftlogError as error:
             reason = str(error)

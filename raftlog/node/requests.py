@@ -29,7 +29,8 @@ from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.exceptions.storage import LogCompacted, LogTruncated
 from raftlog.node.metrics import exposition
 from raftlog.node.node import Node
-from raftlog.node.readiness import NotReadyReason
+from raftlog.node.readiness import HOST_CONDITION, NotReadyReason
+from raftlog.node.shared_trouble import HostCondition
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.backup.committed_log import CommittedLog
 from raftlog.operations.backup.make import CONTAINS_ENTRY, DESCRIBE_ENTRY
@@ -70,6 +71,10 @@ class NodeRequests:
     @request("readiness")
     def _readiness(self, arguments: dict[str, Any]) -> list[str]:
         return [each.text for each in self.not_ready_reasons()]
+
+    @request(HOST_CONDITION)
+    def _host_condition(self, arguments: dict[str, Any]) -> HostCondition:
+        return self._node.readiness.host_condition(self._node.status())
 
     @request("metrics")
     def metrics(self, arguments: dict[str, Any]) -> str:

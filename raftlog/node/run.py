@@ -101,6 +101,7 @@ def _run(
         status=node.status,
         not_ready_reasons=answers.not_ready_reasons,
         not_live_reasons=node.readiness.not_live_reasons,
+        allowed_delay=node.readiness.allowed_delay,
         metrics=lambda: answers.metrics({}),
         read=partial(node.service.read, settings.proposal_timeout),
     )

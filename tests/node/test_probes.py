@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import queue
 import threading
 
 import pytest
@@ -20,11 +21,12 @@ async def project(scope, receive, send):
     await send({"body": b"the project"})
 
 
-def make(token="", problems=(), not_ready_reasons=list, read=None):
+def make(token="", problems=(), not_ready_reasons=list, read=None, allowed_delay=float):
     parts = {
         "status": lambda: NodeStatus(problems=problems),
         "not_ready_reasons": not_ready_reasons,
         "not_live_reasons": list,
+        "allowed_delay": allowed_delay,
         "metrics": lambda: "metrics",
     }
     return Probes(project, token=token, read=read, **parts)
@@ -113,3 +115,23 @@ def test_probes_share_one_check_that_hangs_and_recover_when_it_ends(monkeypatch)
 def test_a_web_server_can_wait_for_a_fresh_read(refusal, status):
     application = make(read=lambda done: threading.Timer(0.01, done, (7, refusal)).start())
     assert get(application, FRESH)[0] == status
+
+
+@pytest.mark.parametrize(("previous", "status"), [([], 200), ([NotReadyReason("disk_full", DISK_FULL)], 503)])
+def test_a_late_check_repeats_the_previous_answer_only_for_the_allowed_delay(monkeypatch, previous, status):
+    results = queue.SimpleQueue()
+    delays = iter([60, 0.001])
+
+    async def main():
+        application = make(not_ready_reasons=results.get, allowed_delay=lambda: next(delays))
+        results.put(previous)
+        answer = await request(application, READYZ)
+        assert answer[0] == status
+        monkeypatch.setattr(probes, "TIMEOUT", 0.01)
+        assert await request(application, READYZ) == answer
+        assert await request(application, READYZ) == (503, '{"ok": false, "problems": ["timeout"]}')
+        monkeypatch.setattr(probes, "TIMEOUT", 60)
+        asyncio.get_running_loop().call_soon(results.put, [])
+        assert (await request(application, READYZ))[0] == 200
+
+    asyncio.run(main())

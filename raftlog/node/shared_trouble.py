@@ -1,0 +1,50 @@
+"""Decides whether a host stays ready because no other host is better (docs/reference/metrics.md).
+
+All hosts apply the same entries and store the same data, so a long entry or a full disk usually affects them all. If
+they all failed their probes, the load balancer would refuse even the pages that make no query.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+import msgspec
+
+from raftlog.raft.consensus.configuration import Configuration
+from raftlog.raft.consensus.quorum import VoteResult, vote_result
+
+# The log's problem, and the errors of SQLite, PostgreSQL and the operating system while an entry is applied.
+_FULL_DISK: Final = re.compile(
+    r"the disk is full|apply: .*(database or disk is full|No space left on device|quota exceeded)",
+    re.DOTALL | re.IGNORECASE,
+)
+
+
+class HostCondition(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node tells a peer that compares itself with the other hosts."""
+
+    last_applied: int = 0
+    has_full_disk: bool = False
+    is_slow: bool = False  # it waits for slow disks, or its latest check could not read in time
+    can_serve: bool = True  # it has a working leader, and nothing that is never excused, such as draining
+
+
+def is_full_disk(problem: str) -> bool:
+    return _FULL_DISK.match(problem) is not None
+
+
+def affects_all_hosts(configuration: Configuration, hosts: Mapping[str, HostCondition], missing_index: int) -> bool:
+    """Whether a majority has the trouble, and no other host could take the requests.
+
+    A node that is cut off hears of no better host either, which is why the majority must have answered.
+
+    Args:
+        hosts: This host and the members that have answered.
+        missing_index: A committed entry that this host has not applied in time, or 0.
+    """
+    is_affected = {name: host.has_full_disk or host.last_applied < missing_index for name, host in hosts.items()}
+    if any(host.can_serve and not is_affected[name] for name, host in hosts.items()):
+        return False
+    return vote_result(configuration, is_affected) is VoteResult.WON
