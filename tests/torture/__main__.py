@@ -18,7 +18,7 @@ from raftlog.exceptions import RaftlogError
 from raftlog.utils import clock
 from tests.torture.options import READS, Options
 from tests.torture.run import WORKLOADS, torture, workload_of
-from tests.torture.schedule import BY_NAME
+from tests.torture.schedule import ALL_HOST_FAULTS, BY_NAME
 
 ON_POSTGRESQL = ("orm", "fresh-reads", "mixed", "random-commands", "scheduled")
 LINE_INTERVAL = 10.0  # seconds between two lines of progress where there is no terminal
@@ -37,6 +37,9 @@ which do not cut the connections to the servers. The workload orm then runs at R
 and advisory locks. No advisory lock may have two holders whose connections both work. Every few minutes, the primary's
 server keeps running but cannot commit. The other hosts must then write on a new primary within 15 s or, if all servers
 share the fault, leadership may move at most twice a minute. Filling a server's disk needs root.
+
+With --all-hosts, every sixth round slows the disks of all logs, or keeps pausing all hosts, for 30 to 40 s. A write
+must be acknowledged in the last 20 s of each. Add --default-timeouts, because some workloads shorten PROPOSAL_TIMEOUT.
 
 Network namespaces (--network netns; root on Linux) lose what is cut; proxies hold it back. No fault touches the machine
 itself: disks fill up, slow down and fail by a file system that their settings put in place (disk_faults.py).
@@ -89,6 +92,8 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("--workload", choices=WORKLOADS, default="commands", help="what clients do")
     made.add_argument("--engine", choices=("sqlite", "postgresql"), default="sqlite", help="see below")
     made.add_argument("--mutation", default="", help="a bug that must be found; see --list-mutations")
+    made.add_argument("--all-hosts", action="store_true", help="add faults that strike all hosts at once; see below")
+    made.add_argument("--default-timeouts", action="store_true", help="for elections and proposals")
     made.add_argument("--no-leases", action="store_true", help="with RAFTLOG['LEASES'] = False")
     made.add_argument("--reads", type=int, default=READS, help=f"that fresh-reads checks at least (default {READS})")
     made.add_argument("--tls", action="store_true", help="use wss:// between the nodes (requires netns)")
@@ -127,6 +132,8 @@ def main(arguments: list[str] | None = None) -> int:
         kinds=tuple(given.faults.split(",")) if given.faults else (),
         workload=given.workload,
         engine=given.engine,
+        all_hosts=given.all_hosts,
+        default_timeouts=given.default_timeouts,
         tls=given.tls,
         leases=not given.no_leases,
         reads=given.reads,
@@ -136,7 +143,7 @@ def main(arguments: list[str] | None = None) -> int:
     workload = workload_of(options)
     if options.mutation and options.mutation not in workload.mutations:
         made.error(f"--mutation: this workload has {', '.join(workload.mutations) or 'none'}; see --list-mutations")
-    if unknown := [name for name in options.kinds if name not in workload.kinds]:
+    if unknown := [name for name in options.kinds if name not in (*workload.kinds, *ALL_HOST_FAULTS)]:
         made.error(f"--faults: {', '.join(unknown)} not known to this workload; it has {', '.join(workload.kinds)}")
     # SIGTERM must end what was started, too: as an exception, like Ctrl-C.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(2))

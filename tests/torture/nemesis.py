@@ -22,7 +22,8 @@ from tests.torture.disks import Disks
 from tests.torture.machines import Machines
 from tests.torture.network import Network
 from tests.torture.proxy import Pair
-from tests.torture.schedule import BY_NAME, SICK_PRIMARY_KINDS, Fault
+from tests.torture.schedule import ALL_HOST_FAULTS, BY_NAME, SICK_PRIMARY_KINDS, Fault
+from tests.torture.throttling import Throttling
 
 if TYPE_CHECKING:
     from tests.postgresql_server import PostgresqlServer
@@ -85,6 +86,7 @@ class Nemesis:
         self._clients = clients
         self._servers = servers
         self._sick_primaries = sick_primaries
+        self._throttling = Throttling(cluster, servers, self._rng)
         self._names = list(cluster.nodes)
         self._minority = (len(self._names) - 1) // 2
         self.strikes: list[Strike] = []  # all of the run
@@ -95,6 +97,7 @@ class Nemesis:
         self._ends: dict[str, Callable[[str], object]] = {
             "pause_client": clients.resume,
             "pause": lambda name: cluster[name].resume(),
+            "throttle_all": self._throttling.end,
             "kill": self._restart,
             "server_killed": lambda name: servers[name].start(),
             "server_paused": lambda name: servers[name].resume(),
@@ -130,7 +133,7 @@ class Nemesis:
             return "pause_client"
         if BY_NAME[kind] in SICK_PRIMARY_KINDS:
             return "sick_primary"
-        if kind in CLIENT_FAULTS or kind in ("older_disk", "clone", "snapshot", "transfer"):
+        if kind in CLIENT_FAULTS or kind in ("older_disk", "clone", "snapshot", "transfer", "throttle_all"):
             return kind
         if kind.startswith("server_"):
             return kind.removesuffix("_leader")
@@ -161,7 +164,7 @@ class Nemesis:
             return (next(name for name in names if name != leader),)
         if kind in ("kill_majority", "pause_majority"):
             return tuple(names[: self._minority + 1])
-        if kind in ("kill_all", "no_majority"):
+        if kind in ("kill_all", "no_majority", *ALL_HOST_FAULTS):
             return tuple(self._names)
         if kind in ("kill_minority", "split"):
             return tuple(names[: max(1, self._minority)])
@@ -193,6 +196,10 @@ class Nemesis:
         for name in strike.victims:
             self._cluster[name].pause()
 
+    def _start_throttle_all(self, strike: Strike, rng: random.Random) -> None:
+        for name in strike.victims:
+            self._throttling.start(name, strike.started_at)
+
     def _start_worker(self, strike: Strike, rng: random.Random) -> None:
         worker_faults.start(self._cluster[strike.victims[0]], strike.kind, during_call=rng.random() < 0.75)
 
@@ -215,7 +222,9 @@ class Nemesis:
         self._disks.fill(strike.victims[0], also_reserved=rng.random() < 0.5)
 
     def _start_disk_slow(self, strike: Strike, rng: random.Random) -> None:
-        self._disks.slow(strike.victims[0], rng.choice((0.02, 0.1, 0.4, 1.5)))
+        seconds = rng.choice((0.8, 1.5, 2.0) if strike.kind == "disk_slow_all" else (0.02, 0.1, 0.4, 1.5))
+        for name in strike.victims:
+            self._disks.slow(name, seconds)
 
     def _start_disk_stall(self, strike: Strike, rng: random.Random) -> None:
         self._disks.stall(strike.victims[0])
@@ -283,6 +292,7 @@ class Nemesis:
         """End faults whose time is over, and find nodes and clients that ended by themselves. Call it often."""
         now = clock.monotonic()
         self._find_dead_processes()
+        self._throttling.tick(now)
         for strike in list(self.active):
             if strike.ends_at <= now:
                 self._heal(strike)

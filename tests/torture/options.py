@@ -24,6 +24,8 @@ class Options:
     reads: int = READS  # that "fresh-reads" checks at least
     mutation: str = ""  # one of the workload's
     directory: Path | None = None  # None: a temporary directory, which stays only after a violation
+    all_hosts: bool = False  # whether to add the faults that strike all hosts at once
+    default_timeouts: bool = False  # instead of `election_timeout` and the workload's timeouts
     election_timeout: float = 0.5
     segment_bytes: int = 1 << 20
 
@@ -38,10 +40,13 @@ class Options:
             parts.append(f"--workload {self.workload}")
         if self.engine != "sqlite":
             parts.append(f"--engine {self.engine}")
-        if self.tls:
-            parts.append("--tls")
-        if not self.leases:
-            parts.append("--no-leases")
+        flags = {
+            "--all-hosts": self.all_hosts,
+            "--default-timeouts": self.default_timeouts,
+            "--tls": self.tls,
+            "--no-leases": not self.leases,
+        }
+        parts += [flag for flag, is_set in flags.items() if is_set]
         if self.reads != READS:
             parts.append(f"--reads {self.reads}")
         if self.mutation:

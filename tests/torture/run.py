@@ -28,7 +28,7 @@ from tests.torture.random_commands import RandomCommands
 from tests.torture.reads import Reads
 from tests.torture.recorded import Commands, Orm
 from tests.torture.report import Report
-from tests.torture.schedule import Round, Schedule
+from tests.torture.schedule import ALL_HOST_FAULTS, Round, Schedule
 from tests.torture.scheduled import Scheduled
 from tests.torture.sick_host import SickHost
 from tests.torture.workload import Workload
@@ -49,6 +49,7 @@ WORKLOADS: dict[str, type[Workload]] = {
 }
 START_TIMEOUT = 120.0  # seconds, for the first leader
 RECOVERY_TIMEOUT = 90.0  # seconds, from the end of all faults of a round to an acknowledged command
+PROGRESS_TIMEOUT = 20.0  # seconds before the end of a fault of all hosts, in which a command must be acknowledged
 APPLY_TIMEOUT = 180.0  # seconds, at the end, until every node has applied everything
 STOP_TIMEOUT = 30.0  # seconds, at the end, for the nodes to stop as asked
 POLL = 0.05  # seconds
@@ -64,6 +65,14 @@ def workload_of(options: Options) -> type[Workload]:
 
         return postgresql_workload.WORKLOADS[options.workload]
     return WORKLOADS[options.workload]
+
+
+def settings_of(options: Options) -> dict[str, object]:
+    """Return the timeouts and the workload's other keys of RAFTLOG."""
+    settings = {"ELECTION_TIMEOUT": options.election_timeout, **workload_of(options).settings}
+    if options.default_timeouts:
+        return {key: value for key, value in settings.items() if not key.endswith("_TIMEOUT")}
+    return settings
 
 
 def torture(options: Options, tell: Tell) -> Report:
@@ -112,10 +121,9 @@ class _Run:
             options={
                 "CLUSTER": "torture",
                 "MEMBERS": {name: url.replace("ws:", scheme) for name, url in network.members.items()},
-                "ELECTION_TIMEOUT": options.election_timeout,
                 "SEGMENT_BYTES": options.segment_bytes,
                 "LEASES": options.leases,
-                **workload.settings,
+                **settings_of(options),
             },
             node_options=network.node_options(),
         )
@@ -180,7 +188,10 @@ class _Run:
 
     def _rounds(self, end: float) -> None:
         options, workload = self._options, self._workload
-        for round in Schedule(options.seed, options.nodes, options.kinds or workload.kinds, workload.fault_seconds):
+        kinds = options.kinds or workload.kinds
+        if options.all_hosts:
+            kinds += ALL_HOST_FAULTS
+        for round in Schedule(options.seed, options.nodes, kinds, workload.fault_seconds):
             # Faults that last long are few, so each kind comes once, however short the run.
             is_due = workload.fault_seconds and round.number <= len(options.kinds or workload.kinds)
             if clock.monotonic() >= end and workload.is_finished() and not is_due:
@@ -203,8 +214,15 @@ class _Run:
         for fault in round.faults:
             self._wait(began + fault.starts)
             self._nemesis.strike(fault)
+        acknowledged_at = 0.0
         while self._nemesis.active:
+            acknowledged_at = self._workload.last_acknowledged()  # before _proceed() ends the fault
             self._proceed()
+        last = self._nemesis.strikes[-1]
+        if last.kind in ALL_HOST_FAULTS and acknowledged_at < last.ended_at - PROGRESS_TIMEOUT:
+            self._report.violations.append(
+                f"no command was acknowledged in the last {PROGRESS_TIMEOUT:g} s of {last.kind} in round {round.number}"
+            )
         self._nemesis.await_stops(self._proceed, lambda since: self._workload.last_acknowledged() > since + 5.0)
         self._await_whole()
 

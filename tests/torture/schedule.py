@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 import math
 import random
+from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
@@ -24,6 +25,7 @@ class Kind:
     cost: int
     title: str
     at_leader: bool = False
+    shortest: float = 0.3  # seconds
     longest: float = 6.0  # seconds
 
 
@@ -65,6 +67,13 @@ KINDS: Final = (
     Kind("pause_holder", 0, "SIGSTOP of the client that holds the write lock, then SIGCONT", longest=8.0),
     Kind("isolate_holder", 1, "the node of the client that holds the write lock cut off from all others"),
 )
+# These strike all hosts at once, with --all-hosts or --faults. The cluster must keep committing meanwhile.
+ALL_HOST_KINDS: Final = (
+    Kind("disk_slow_all", -2, "syncs of 0.8 to 2 s on all hosts", shortest=30.0, longest=40.0),
+    Kind("throttle_all", -2, "SIGSTOP and SIGCONT of all hosts, as under a CPU limit", shortest=30.0, longest=40.0),
+)
+ALL_HOST_FAULTS: Final = tuple(kind.name for kind in ALL_HOST_KINDS)
+ALL_HOST_SPACING: Final = 6  # rounds from one of them to the next
 # Only the workload `sick-host` has these.
 SICK_HOST_KINDS: Final = (
     Kind("apply_blocked", 1, "another program keeps a node from applying the log"),
@@ -105,7 +114,15 @@ SICK_PRIMARY_KINDS: Final = (
 SICK_PRIMARY_SPACING: Final = 90.0
 BY_NAME: Final = {
     kind.name: kind
-    for kind in (*KINDS, *SICK_HOST_KINDS, *LEASE_KINDS, *WORKER_KINDS, *SERVER_KINDS, *SICK_PRIMARY_KINDS)
+    for kind in (
+        *KINDS,
+        *ALL_HOST_KINDS,
+        *SICK_HOST_KINDS,
+        *LEASE_KINDS,
+        *WORKER_KINDS,
+        *SERVER_KINDS,
+        *SICK_PRIMARY_KINDS,
+    )
 }
 COMMON: Final = tuple(kind.name for kind in KINDS)
 
@@ -132,7 +149,7 @@ class Round:
 class Schedule:
     """An endless iterator of rounds. Every kind of fault comes once before any comes a second time.
 
-    The sick primaries take their own turns, between the others.
+    The sick primaries and the faults of all hosts take their own turns, between the others.
     """
 
     def __init__(self, seed: int, nodes: int, kinds: tuple[str, ...] = COMMON, lasts: float = 0.0) -> None:
@@ -141,7 +158,8 @@ class Schedule:
         self._rng = random.Random(f"torture/{seed}/{nodes}")
         self._minority = (nodes - 1) // 2
         sick_primaries = [name for name in kinds if BY_NAME[name] in SICK_PRIMARY_KINDS]
-        self._kinds = tuple(name for name in kinds if name not in sick_primaries)
+        self._on_all_hosts = deque(name for name in kinds if name in ALL_HOST_FAULTS)
+        self._kinds = tuple(name for name in kinds if name not in (*sick_primaries, *ALL_HOST_FAULTS))
         self._sick_primaries = itertools.cycle(sick_primaries)
         # The least number of seconds that must pass before the next of those.
         self._sick_primary_in = math.inf if not sick_primaries else SICK_PRIMARY_SPACING if self._kinds else 0.0
@@ -154,9 +172,12 @@ class Schedule:
 
     def __next__(self) -> Round:
         self._number += 1
-        if self._sick_primary_in <= 0 or not self._kinds:
+        if self._sick_primary_in <= 0 or not (self._kinds or self._on_all_hosts):
             return self._round_of_sick_primary()
-        round = self._usual_round()
+        if self._on_all_hosts and (self._number % ALL_HOST_SPACING == 1 or not self._kinds):
+            round = self._round_on_all_hosts()
+        else:
+            round = self._usual_round()
         self._sick_primary_in -= max(fault.starts + fault.lasts for fault in round.faults) + round.quiet_period
         return round
 
@@ -165,6 +186,11 @@ class Schedule:
         fault = Fault(kind.name, max(0.0, self._sick_primary_in), kind.longest, self._rng.randrange(1 << 30))
         self._sick_primary_in = SICK_PRIMARY_SPACING
         return Round(self._number, (fault,), 0.0)
+
+    def _round_on_all_hosts(self) -> Round:
+        fault = self._fault(self._on_all_hosts[0])
+        self._on_all_hosts.rotate(-1)
+        return Round(self._number, (fault,), self._rng.uniform(0.5, 2.5))
 
     def _usual_round(self) -> Round:
         rng = self._rng
@@ -184,7 +210,7 @@ class Schedule:
         return self._deck.pop()
 
     def _fault(self, name: str) -> Fault:
-        lasts = self._lasts or self._rng.uniform(0.3, BY_NAME[name].longest)
+        lasts = self._lasts or self._rng.uniform(BY_NAME[name].shortest, BY_NAME[name].longest)
         return Fault(name, self._rng.uniform(0.0, 1.5), lasts, self._rng.randrange(1 << 30))
 
     def _cost(self, name: str) -> int:

@@ -8,7 +8,7 @@ import pytest
 
 from tests.torture import nemesis as module
 from tests.torture.nemesis import Nemesis
-from tests.torture.schedule import BY_NAME, COMMON, Fault, Schedule
+from tests.torture.schedule import ALL_HOST_FAULTS, BY_NAME, COMMON, Fault, Schedule
 
 
 class Node:
@@ -245,3 +245,19 @@ def test_a_pause_outlasts_a_stutter_of_the_same_node(world, now):
         assert cluster["a"].is_paused
     advance(nemesis, now, 2.0)
     assert not cluster["a"].is_paused
+
+
+@pytest.mark.parametrize("kind", ALL_HOST_FAULTS)
+def test_a_fault_of_all_hosts_reaches_each_and_is_healed(world, now, monkeypatch, kind):
+    monkeypatch.setattr("tests.torture.throttling.signal_workers", lambda node, number: None)
+    cluster, recorder, nemesis = world
+    nemesis.strike(fault(kind, 5.0))
+    nemesis.tick()
+    assert all(node.is_paused or recorder.disks[node.node_id, "disk_slow"] >= 0.8 for node in cluster)
+    advance(nemesis, now, 6.0)
+    assert is_whole(cluster, recorder)
+
+
+def test_the_faults_of_all_hosts_come_alone_and_in_turn():
+    rounds = list(itertools.islice(Schedule(1, 3, COMMON + ALL_HOST_FAULTS), 24))
+    assert tuple(fault.kind for round in rounds[::6] for fault in round.faults) == 2 * ALL_HOST_FAULTS

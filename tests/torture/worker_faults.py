@@ -34,16 +34,16 @@ def start(node: NodeProcess, kind: str, *, during_call: bool) -> None:
     if during_call:
         (node.directory / kind).touch()
     else:
-        _signal_workers(node, SIGNALS[kind])
+        signal_workers(node, SIGNALS[kind])
 
 
 def end(node: NodeProcess) -> None:
     for kind in SIGNALS:
         (node.directory / kind).unlink(missing_ok=True)
-    _signal_workers(node, signal.SIGCONT)
+    signal_workers(node, signal.SIGCONT)
 
 
-def _signal_workers(node: NodeProcess, number: int) -> None:
+def signal_workers(node: NodeProcess, number: int) -> None:
     """The workers are the children of the node's fork server."""
     if node.process is not None and node.is_running:
         for pid in _children_of(_children_of({node.process.pid})):
