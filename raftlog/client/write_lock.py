@@ -9,7 +9,9 @@ from __future__ import annotations
 import os
 import threading
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Final, TypeVar
 
 from msgspec.structs import replace
@@ -31,6 +33,18 @@ MAX_REQUESTS: Final = 48  # concurrent lock requests per process; further thread
 RETRY_INTERVAL: Final = 0.05  # seconds between attempts to reach a node that is restarting
 
 Result = TypeVar("Result")
+
+_is_for_commands: ContextVar[bool] = ContextVar("raftlog_claims_for_commands", default=False)
+
+
+@contextmanager
+def claiming_for_commands() -> Iterator[None]:
+    """Identify the claims in this block as the command worker's (rule: fair queue)."""
+    token = _is_for_commands.set(True)
+    try:
+        yield
+    finally:
+        _is_for_commands.reset(token)
 
 
 def despite_restart(ask: Callable[[], Result], timeout: float) -> Result:
@@ -179,7 +193,9 @@ class ClusterWriteLocks:
             session = propose.lasting_session()
             sequence = session.reserve()
             key = proposal_key(session.session_id, sequence)
-            claim = WriteLockClaim(key, owner(), timeout, leader_timeout, is_schema_lock)
+            claim = WriteLockClaim(
+                key, owner(), timeout, leader_timeout, is_schema_lock, is_for_commands=_is_for_commands.get()
+            )
             held = HeldWriteLock(session, sequence, claim)
             if claim.is_schema_lock:  # the claim must not keep other proposals unacknowledged
                 session.forget(sequence)

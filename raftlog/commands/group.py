@@ -20,6 +20,7 @@ from raftlog.apply.metadata.sessions import read_sessions
 from raftlog.apply.port import Blocked, GroupPort, port_of
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord
 from raftlog.client.handling import Retry, handling_of
+from raftlog.client.write_lock import claiming_for_commands
 from raftlog.commands import codec, schedule_table
 from raftlog.commands.context import CommandContext
 from raftlog.commands.failures import encode_failure
@@ -107,7 +108,7 @@ class Group:
     def _attempt(self) -> Report:
         try:
             with hook_threads.expecting():
-                with transaction.atomic(using=self._connection.alias):
+                with claiming_for_commands(), transaction.atomic(using=self._connection.alias):
                     self._run_calls()
                 for hooks, key in self._hooks:
                     hook_threads.submit(hooks, key)

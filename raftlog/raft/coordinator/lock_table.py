@@ -20,6 +20,7 @@ from raftlog.raft.coordinator.visibility import CHANGE_ROWS
 LEASE: Final = 3.0  # seconds that a claim lasts without being listed again
 RECONNECT_WITHIN: Final = 0.5  # the same, for a holder whose node has disconnected
 HOLD_LIMIT: Final = 0.5  # seconds after which an entry that is held back is refused, so that its caller can queue
+WRITERS_FACTOR: Final = 4  # the worker overtakes writers once they have had this many times as long as it delayed them
 ENDED: Final = 64  # keys that are remembered after their entry has ended the lock
 MAX_HELD: Final = 4_096  # payloads held back
 MAX_HELD_BYTES: Final = 64 << 20
@@ -83,6 +84,9 @@ class LockTable:
         # The nodes whose first request a new leader waits for, and until when.
         self._awaited: set[str] = set()
         self._awaited_until = inf
+        # When the command worker got the lock, if it was the last to get it, and from when it may overtake again.
+        self._worker_granted_at: float | None = None
+        self._worker_overtakes_at = -inf
 
     @property
     def has_work(self) -> bool:
@@ -102,6 +106,7 @@ class LockTable:
     def start_over(self, awaited: Iterable[str] = (), until: float = inf) -> None:
         """Reset after a leadership change. Nodes resend their claims and the entries that were held back."""
         self.holder, self._last_key = None, b""
+        self._worker_granted_at, self._worker_overtakes_at = None, -inf
         self.requests.clear()
         self.held_back.clear()
         self._ended.clear()
@@ -150,15 +155,26 @@ class LockTable:
                 self.holder = None
 
     def grant(self, last_index: int, now: float) -> LockRequest | None:
-        """If the lock is free, grant it to the oldest claim at the log's `last_index`, and return that claim."""
+        """If the lock is free, grant it to the next claim at the log's `last_index`, and return that claim."""
         for request in self.requests.values():
             request.queued_index = min(request.queued_index, last_index)
         if self.is_closed or not self.requests:
             return None
+        chosen = self._choose(now)
+        chosen.since, chosen.index = now, last_index
+        self.holder, self._last_key = chosen, chosen.claim.key
+        self._worker_granted_at = now if chosen.claim.is_for_commands else None
+        return chosen
+
+    def _choose(self, now: float) -> LockRequest:
+        """Return the oldest claim, or the worker's, whose calls have already waited in a queue (rule: fair queue)."""
         oldest = next(iter(self.requests.values()))
-        oldest.since, oldest.index = now, last_index
-        self.holder, self._last_key = oldest, oldest.claim.key
-        return oldest
+        if self._worker_granted_at is not None:
+            delay = now - max(self._worker_granted_at, oldest.made_at)
+            self._worker_overtakes_at = now + WRITERS_FACTOR * delay
+        if now <= self._worker_overtakes_at:
+            return oldest
+        return next((each for each in self.requests.values() if each.claim.is_for_commands), oldest)
 
     def granted_to(self, node_id: str) -> dict[bytes, int]:
         """Return the key of each of the node's claims that holds its lock, and the index at which it was granted."""

@@ -29,6 +29,8 @@ class WriteLockClaim(msgspec.Struct, array_like=True, frozen=True):
     granted_at: int = 0
     # Seconds that the claim has waited when its node sends it. They decide the claim's place in the queue.
     waited: float = 0.0
+    # Whether the command worker makes the claim, on behalf of all waiting calls.
+    is_for_commands: bool = False
 
 
 class ClaimStatus(enum.IntEnum):

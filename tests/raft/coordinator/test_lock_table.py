@@ -1,6 +1,7 @@
 """The leader's table with the cluster's write lock, in virtual time."""
 
 import pytest
+from msgspec.structs import replace
 
 from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, RESERVE, SCHEMA, TRANSACTION
 from raftlog.raft.coordinator.lock_table import HOLD_LIMIT, LEASE, RECONNECT_WITHIN, LockTable
@@ -160,3 +161,18 @@ def test_the_lock_of_a_node_that_has_died_passes_on_within_a_second():
     table.node_lost("b", 0.0)
     table.expire(0.75)  # the rest of the second is for the next holder's commit
     assert table.grant(7, 0.75).node_id == "c"
+
+
+@pytest.mark.parametrize(("group_time", "expected"), [(0.01, "CwCwCwCw"), (0.25, "CwwwCwww"), (3.0, "CwwwwwwC")])
+def test_the_command_worker_overtakes_writers_for_a_bounded_share_of_the_time(group_time, expected):
+    table, now, order = LockTable(), 0.0, ""
+    for sequence in range(1, 7):
+        report(table, f"writer {sequence}", claim(OTHERS, sequence))
+    for _ in expected:
+        for_commands = replace(claim(MINE, 1 + order.count("C")), is_for_commands=True)
+        table.update("a", [for_commands], lambda claim: True, now)
+        holder = table.grant(7, now)
+        order += "C" if holder.claim.is_for_commands else "w"
+        now += group_time if holder.claim.is_for_commands else 0.4
+        report(table, holder.node_id)
+    assert order == expected
