@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import threading
+from unittest.mock import Mock
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
@@ -18,6 +19,7 @@ from raftlog.contrib.locks import acquire as attempt
 from raftlog.contrib.locks import api, renew, tables
 from raftlog.contrib.locks.lease import Lease
 from raftlog.contrib.locks.models import Claim, NewestToken
+from raftlog.contrib.locks.renew import Renewer
 from raftlog.exceptions import CommandTimedOut, InsideTransaction, NotProposed
 from raftlog.exceptions.commands import CommandCrashed, NotMigrated
 from raftlog.exceptions.proposals import NodeUnavailable
@@ -294,6 +296,17 @@ def test_a_lock_is_requested_again_after_a_fault_of_the_worker(lock_node, monkey
     monkeypatch.setattr(proposing, "propose", propose)
     with raftlog.lock("x", timeout=30):
         assert (errors, HELD.count()) == ([], 1)
+
+
+def test_a_renewal_may_wait_for_seconds_but_ends_before_any_lock_expires(monkeypatch):
+    renewer, timeouts = Renewer(), []
+    monkeypatch.setattr(renewer, "_wake", lambda: None)
+    monkeypatch.setattr(renewer, "_propose", lambda command, timeout, ttls: timeouts.append(timeout))
+    due, other = Mock(owner="due", ttl=30, remaining=15), Mock(owner="other", ttl=3, remaining=2.5)
+    for lease in (due, other):
+        renewer.keep(lease)
+        renewer._renew({"due": due})
+    assert timeouts == [7, 1.5]
 
 
 def test_an_error_that_waiting_cannot_fix_is_raised_at_once(lock_node):

@@ -17,7 +17,7 @@ from raftlog.utils.log_fields import log_fields
 logger = logging.getLogger("raftlog.locks")
 
 RETRY_INTERVAL: Final = 0.2  # seconds after a renewal or release that failed
-LONGEST_WAIT: Final = 2.0  # seconds for the answer to one renewal or release
+USUAL_WAIT: Final = 2.0  # seconds for the answer to one renewal or release
 SHORTEST_WAIT: Final = 0.2
 ANSWER_GRACE: Final = 1.0  # seconds that a proposal may take beyond its timeout
 
@@ -128,8 +128,11 @@ class Renewer:
         sent_at = clock.monotonic()
         ttls = {owner: microseconds(lease.ttl) for owner, lease in due.items()}
         # A missing answer blocks this thread for another ANSWER_GRACE, which must still leave time to report a loss.
-        left = min(lease.remaining for lease in due.values()) - ANSWER_GRACE
-        held = self._propose(commands.renew, min(LONGEST_WAIT, left), ttls=ttls)
+        with self._changed:
+            left = min((lease.remaining for lease, _ in self._kept.values()), default=0.0) - ANSWER_GRACE
+        # A call is not started after its timeout, so short attempts would all fail while the worker waits for writers.
+        timeout = max(left / 2, min(USUAL_WAIT, left))
+        held = self._propose(commands.renew, timeout, ttls=ttls)
         if held is None:
             return
         for owner, lease in due.items():
@@ -148,7 +151,7 @@ class Renewer:
             owners = sorted(self._given_up)
             if not owners or now < self._retry_at:
                 return
-        timeout = SHORTEST_WAIT if self._kept else LONGEST_WAIT
+            timeout = min([USUAL_WAIT, *(renew_at - now for _, renew_at in self._kept.values())])
         if self._propose(commands.release, timeout, owners=owners) is None:
             return
         with self._changed:
@@ -184,4 +187,4 @@ class Renewer:
 renewer = Renewer()
 if hasattr(os, "register_at_fork"):  # not on Windows
     os.register_at_fork(after_in_child=renewer._start_over)
-atexit.register(renewer.flush, LONGEST_WAIT)
+atexit.register(renewer.flush, USUAL_WAIT)
