@@ -21,6 +21,7 @@ MAX_SAVEPOINTS: Final = 32
 # then.
 _WATCH_CLIENT: Final = "SET LOCAL client_connection_check_interval = 250"
 _CHECK_DEFERRED: Final = "SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED"
+_LOCK_TIMEOUT: Final = "SELECT extract(epoch FROM current_setting('lock_timeout')::interval)::float"
 _BLOCKS_OTHERS: Final = (
     "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))"
 )
@@ -44,13 +45,17 @@ class PostgreSQLGroup(GroupPort):
     @contextmanager
     def limiting_lock_waits(self, wait_until: float) -> Iterator[None]:
         session = self._current.session
-        limit = LockWaitLimit(self, session, wait_until)
+        limit = LockWaitLimit(self, session, wait_until, self._lock_timeout)
         session.connection.check_locks = limit.check
         try:
             with self._wrapper.execute_wrapper(limit.execute):
                 yield
         finally:
             session.connection.check_locks = None
+
+    def _lock_timeout(self) -> float:
+        with self._request():
+            return float(self._current.session.fetch_value(_LOCK_TIMEOUT))
 
     def end_call(self, position: int) -> None:
         current = self._current

@@ -23,9 +23,10 @@ from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.commands")
 
-# The longest wait for one lock, in seconds and as a share of `deadlock_timeout`.
+# The longest wait for a lock whose holder stays the same, in seconds and as a share of `deadlock_timeout`.
 MAX_WAIT: Final = 0.9
-MAX_TOTAL_WAIT: Final = 5.0  # seconds for all locks of one attempt at a call
+MAX_WAIT_IN_QUEUE: Final = 2.0  # seconds for each further holder, once the lock's queue has advanced
+MAX_TOTAL_WAIT: Final = 4.0  # seconds for all locks of one attempt at a call
 LONG_TRANSACTION: Final = 5.0  # seconds after which a blocker is unlikely to end within MAX_WAIT
 OBSERVER_TIMEOUT: Final = 2  # seconds in which the server must answer the second connection
 RECONNECT_AFTER: Final = 0.5  # seconds
@@ -35,7 +36,6 @@ _SQL: Final = load_sql(__name__)
 class LockWait(NamedTuple):
     """A statement's wait for one lock. Times are in seconds."""
 
-    duration: float
     deadlock_timeout: float
     is_deadlock: bool
     blocker_pid: int  # 0 for a prepared transaction
@@ -52,24 +52,32 @@ class LockWait(NamedTuple):
 class LockWaitLimit:
     """The limit of one attempt at a call. See GroupPort.limiting_lock_waits()."""
 
-    def __init__(self, port: GroupPort, session: Session, wait_until: float) -> None:
+    def __init__(self, port: GroupPort, session: Session, wait_until: float, read_timeout: Callable[[], float]) -> None:
         self._port = port
         self._session = session
         self._wait_until = wait_until
+        self._read_timeout = read_timeout  # returns the present `lock_timeout`, in seconds
         self._has_own_timeout = False
         self._has_cancelled = False  # the current statement
         self._reconnect_at = 0.0
+        # The process that the current statement waits for, and until when it may.
+        self._holder: int | None = None
+        self._holder_deadline = 0.0
 
     def execute(self, execute: Callable[..., Any], sql: Any, *arguments: Any) -> Any:
         """Django's execute wrapper. Raises Blocked instead of the error of a cancelled statement."""
-        self._has_own_timeout |= "lock_timeout" in str(sql).lower()
-        self._has_cancelled = False
+        may_set_timeout = "lock_timeout" in str(sql).lower()
+        self._has_own_timeout |= may_set_timeout
+        self._has_cancelled, self._holder = False, None
         try:
-            return execute(sql, *arguments)
+            result = execute(sql, *arguments)
         except Exception:
             if self._has_cancelled:
                 raise Blocked from None
             raise
+        if may_set_timeout:  # waiting for a timeout that cannot be reached would only delay the other calls
+            self._has_own_timeout = 0 < self._read_timeout() < MAX_TOTAL_WAIT
+        return result
 
     def check(self, elapsed: float) -> None:
         """Cancel the running statement if it may wait no longer. `elapsed` is the seconds since the previous check.
@@ -107,7 +115,18 @@ class LockWaitLimit:
             return False
         if self._has_own_timeout:
             return True
-        return wait.duration < MAX_WAIT * min(wait.deadlock_timeout, 1.0) and wait.blocker_age < LONG_TRANSACTION
+        if wait.blocker_pid != self._holder:
+            self._holder_deadline = clock.monotonic() + self._time_for_new_holder(wait)
+            self._holder = wait.blocker_pid
+        return clock.monotonic() < self._holder_deadline
+
+    def _time_for_new_holder(self, wait: LockWait) -> float:
+        """A cancelled statement loses its place in the lock's queue, so it waits longer in one that advances."""
+        if self._holder is not None:
+            return MAX_WAIT_IN_QUEUE
+        if wait.blocker_age >= LONG_TRANSACTION:
+            return 0.0
+        return MAX_WAIT * min(wait.deadlock_timeout, 1.0)
 
     def _observer(self) -> WatchedConnection:
         connection = self._session.connection

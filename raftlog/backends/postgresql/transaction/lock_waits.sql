@@ -10,7 +10,6 @@ WITH RECURSIVE blockers (pid) AS (
     SELECT unnest(pg_blocking_pids(pid)) FROM blockers
 )
 SELECT
-    coalesce(extract(epoch FROM clock_timestamp() - l.waitstart), 0)::float,
     extract(epoch FROM current_setting('deadlock_timeout')::interval)::float,
     %(pid)s IN (SELECT pid FROM blockers),
     b.pid,
@@ -20,5 +19,5 @@ FROM pg_locks l, blockers b
 LEFT JOIN pg_stat_activity a ON a.pid = b.pid
 WHERE l.pid = %(pid)s AND NOT l.granted AND b.pid <> %(pid)s
 -- Prefer the session that holds up the others to one that is only ahead in the lock's queue.
-ORDER BY cardinality(pg_blocking_pids(b.pid)), a.xact_start
+ORDER BY cardinality(pg_blocking_pids(b.pid)), a.xact_start, b.pid
 LIMIT 1;

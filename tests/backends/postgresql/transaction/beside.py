@@ -48,6 +48,6 @@ def uncommitted(before, after=lambda: None):
         future.result(60)
 
 
-def wait_for_lock_wait():
+def wait_for_lock_wait(waiters=1):
     with postgresql.connect(connection.settings_dict) as observer:
-        wait_until(lambda: observer.execute(_WAITERS).rowcount)
+        wait_until(lambda: observer.execute(_WAITERS).rowcount >= waiters)

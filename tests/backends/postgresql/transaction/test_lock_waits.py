@@ -4,9 +4,10 @@ import time
 from contextlib import suppress
 
 import pytest
-from django.db import OperationalError, transaction
+from django.db import OperationalError, connection, transaction
 from django.db.models import F
 
+from raftlog.backends.postgresql.transaction.lock_waits import MAX_TOTAL_WAIT, MAX_WAIT
 from raftlog.commands.failures import decode_failure
 from raftlog.exceptions.commands import CommandBlocked
 from raftlog.raft.server.calls import Call
@@ -142,6 +143,36 @@ def test_a_function_can_limit_its_own_wait(caller, declare, sql, expected):
 
     with uncommitted(restock):
         assert caller.together(caller.call(commands.get_or_add, name="bolt"), caller.call(look)) == [False, expected]
+
+
+@pytest.mark.parametrize("value", ["'10s'", "0"])
+def test_a_timeout_that_cannot_be_reached_does_not_lengthen_the_wait(leader, caller, declare, value):
+    @declare
+    def careful():
+        with connection.cursor() as cursor:
+            cursor.execute(f"SET LOCAL lock_timeout = {value}")
+        restock()
+
+    with uncommitted(restock):
+        report = attempt(leader, caller.call(careful))
+    (call,) = report.calls
+    assert report.lock_waits[call.key] < MAX_TOTAL_WAIT / 2
+
+
+def test_a_call_keeps_its_place_in_a_queue_that_advances(leader, caller):
+    @transaction.atomic
+    def hold():
+        Item.objects.select_for_update().get(name="nail")
+        time.sleep(MAX_WAIT / 3)
+
+    payload = caller.call(commands.take_blindly, name="nail", quantity=1)
+    with uncommitted(hold):
+        holders = [in_thread(hold) for _ in range(6)]
+        wait_for_lock_wait(len(holders))
+    report = attempt(leader, payload)
+    for holder in holders:
+        holder.result(60)
+    assert (report.calls, stocks()) == ([], [4, 5])
 
 
 def test_a_call_yields_in_a_deadlock(declare):
