@@ -129,7 +129,7 @@ class Failure(msgspec.Struct, array_like=True, frozen=True):
     text: str
     traceback: str = ""
     state: bytes = b""  # of a declared exception (commands/exception_state.py)
-    is_transient: bool = False  # whether the worker has ended, or the leader's release could not run the call
+    is_transient: bool = False  # whether the cause may pass, so that a scheduled call is retried
     retry_at: int = 0  # the log time of a scheduled call's next attempt, or 0 if there is none
 
 

@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from raftlog.apply.failures import Failure, describe_failure, read_failure, storable, type_name
 from raftlog.commands.exception_state import encode_state, rebuild
 from raftlog.commands.reporting import report_exception
+from raftlog.commands.transient import is_transient
 from raftlog.conf import load_settings
 from raftlog.exceptions import CommandFailed, CommandNotSupported, CommandTimedOut, IdempotencyKeyReused
 from raftlog.exceptions.commands import CommandBlocked, CommandCrashed, NotMigrated
@@ -76,6 +77,8 @@ def describe(
         text = "".join(traceback.format_exception(type(error), error, frames))
         failure = replace(failure, traceback=storable(text[-MAX_TRACEBACK:]))
     elif isinstance(error, CommandNotSupported):
+        failure = replace(failure, is_transient=True)
+    if is_scheduled and is_transient(error):
         failure = replace(failure, is_transient=True)
     if failure.name in _KEPT and not is_scheduled:
         return msgspec.msgpack.encode(failure), None

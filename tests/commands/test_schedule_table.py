@@ -6,7 +6,7 @@ import logging
 import threading
 
 import pytest
-from django.db import connection, connections, transaction
+from django.db import DatabaseError, connection, connections, transaction
 from django.db.models.signals import pre_delete
 from django.utils import timezone, translation
 
@@ -19,6 +19,8 @@ from raftlog.exceptions.commands import CommandCrashed
 from raftlog.models import ScheduledCall
 from tests.apply.warehouse.commands import add_item, take
 from tests.apply.warehouse.models import Item
+from tests.backends import postgresql
+from tests.marks import LONG_POSTGRESQL
 from tests.waiting import wait_until
 
 SECOND = datetime.timedelta(seconds=1)
@@ -244,6 +246,50 @@ def test_an_argument_that_the_leader_lacks_is_a_transient_failure(leader, now):
     ScheduledCall.objects.update(body=codec.encode_command(add_item.name, {"name": "tea", "colour": "green"}))
     travel(leader, 0)
     assert count_states("default", leader.log_time) == (0, 1, 0)
+
+
+@pytest.mark.parametrize("is_wrapped", [False, True])
+def test_a_call_that_is_due_before_its_migration_runs_after_it(leader, now, declare, is_wrapped):
+    @declare
+    def reads():
+        try:
+            connection.cursor().execute("SELECT remark FROM warehouse_item")
+        except DatabaseError as error:
+            if is_wrapped:
+                raise LookupError from error
+            raise
+
+    reads.using(run_after=now).schedule()
+    travel(leader, 0)
+    assert count_states("default", leader.log_time) == (0, 1, 0)
+    with connection.schema_editor() as editor:
+        editor.execute("ALTER TABLE warehouse_item ADD remark text")
+    travel(leader, 1)
+    assert not ScheduledCall.objects.exists()
+
+
+@pytest.mark.parametrize("leader", [LONG_POSTGRESQL], indirect=True)
+@pytest.mark.parametrize("when", ["in the function", "after the function", "another database"])
+def test_a_call_that_loses_its_connection_is_retried(leader, now, declare, when):
+    faults = [when]
+
+    @declare
+    def adds():
+        Item.objects.create(name="tea")
+        if not faults:
+            return
+        faults.clear()
+        with connection.wrap_database_errors, postgresql.connect(connection.settings_dict) as other:
+            victim = other.cursor() if when == "another database" else connection.cursor()
+            victim.execute("SELECT pg_backend_pid()")
+            other.execute("SELECT pg_terminate_backend(%s, 10000)", victim.fetchone())
+        if when == "in the function":
+            Item.objects.count()
+
+    adds.using(run_after=now).schedule()
+    travel(leader, 0)
+    travel(leader, 1)
+    assert (names(), ScheduledCall.objects.count()) == (["tea"], 0)
 
 
 def test_the_functions_own_exception_is_final_whatever_its_class(leader, now, declare):
