@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 from django.db import connections, transaction
@@ -26,6 +26,11 @@ from raftlog.raft.server.calls import Call
 RETRY_PAUSES: Final = (1, 2, 4, 8, 15, 30, 60, 180) + (300,) * 11
 
 _TABLE: Final = ScheduledCall._meta.db_table.encode()
+
+
+class DueRow(NamedTuple):
+    command: str
+    call: Call
 
 
 # Applications
@@ -79,11 +84,21 @@ def next_time(alias: str) -> float:
     return inf if earliest is None else earliest
 
 
-def due_calls(alias: str, log_time: int, limit: int, excluded: Iterable[Call] = ()) -> list[Call]:
+def due_calls(alias: str, log_time: int, limit: int) -> list[Call]:
+    return [row.call for row in due_rows(alias, log_time, limit)]
+
+
+def due_rows(
+    alias: str, log_time: int, limit: int, excluded: Iterable[Call] = (), excluded_commands: Iterable[str] = ()
+) -> list[DueRow]:
     """Return the earliest calls that are due. A call's sequence number is the key of the call's row."""
     keys = [client_header(call.payload).sequence for call in excluded]
-    rows = _waiting(alias).filter(run_after__lte=log_time).exclude(pk__in=keys).values_list("pk", "body")[:limit]
-    return [Call(client_payload(COMMAND, NO_SESSION, pk, 0, bytes(body))) for pk, body in rows]
+    rows = _waiting(alias).filter(run_after__lte=log_time).exclude(pk__in=keys).exclude(command__in=excluded_commands)
+    due = []
+    for pk, command, body in rows.values_list("pk", "command", "body")[:limit]:
+        payload = client_payload(COMMAND, NO_SESSION, pk, 0, bytes(body))
+        due.append(DueRow(command, Call(payload)))
+    return due
 
 
 def _waiting(alias: str) -> QuerySet[ScheduledCall]:

@@ -16,6 +16,7 @@ from raftlog.models import ScheduledCall
 from raftlog.node.worker import scheduler
 from tests.apply.warehouse.commands import add_item, take
 from tests.apply.warehouse.models import Item
+from tests.backends.postgresql.transaction.beside import in_thread
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.slow
@@ -145,3 +146,36 @@ def test_a_call_that_waits_in_the_queue_is_reported_as_overdue(raft_cluster, mon
 def test_a_node_that_has_just_stopped_leading_counts_no_calls(raft_cluster):
     cluster = raft_cluster(nodes=3)
     assert node_of(cluster, cluster.followers()[0])._scheduler._update_counts() == float("inf")
+
+
+@pytest.mark.long("integration")
+def test_a_backlog_of_one_command_does_not_delay_the_due_call_of_another(raft_cluster):
+    raft_cluster(nodes=1)
+    count = 10 * scheduler.MAX_QUEUED
+    Item.objects.create(name="tea", stock=count)
+    with transaction.atomic():
+        for _ in range(count):
+            take.using(run_after=-LATER).schedule(name="tea", quantity=1)
+        add_item.using(run_after=-SOON).schedule(name="milk")
+    wait_until(lambda: not ScheduledCall.objects.exists())
+    assert [call.command for call in raftlog.history()].index(add_item.name) < count // 2
+
+
+@pytest.mark.long("integration")
+def test_the_worker_overtakes_the_writers_that_wait_for_the_write_lock(raft_cluster):
+    state = node_of(raft_cluster(nodes=1), "a").service.state
+
+    @transaction.atomic
+    def write(name):
+        Item.objects.create(name=name)
+        add_item.using(run_after=-SOON).schedule(name=f"call of {name}")
+        wait_until(lambda: name == "last" or len(state.coordinator.locks.waiting) == 2)
+
+    writers = []
+    for name in ("first", "second", "last"):
+        writers.append(in_thread(write, name))
+        wait_until(lambda: len(writers) == 3 or len(state.coordinator.locks.requests) == len(writers))
+    for writer in writers:
+        writer.result(60)
+    names = Item.objects.order_by("pk").values_list("name", flat=True)
+    assert list(names[:3]) == ["first", "second", "call of first"]

@@ -19,6 +19,7 @@ from raftlog.commands import schedule_table
 from raftlog.commands.scheduled_states import MAX_COUNTED, OVERDUE_AFTER, StateCounts, count_states, overdue_before
 from raftlog.operations.backup.cluster_ids import is_drill
 from raftlog.raft.consensus.state import Role
+from raftlog.raft.server.calls import Call
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.entry_watch import EntryWatch
 from raftlog.raft.server.server import RaftServer
@@ -29,8 +30,9 @@ from raftlog.utils.redaction import error_without_values
 
 logger = logging.getLogger("raftlog.commands")
 
-MAX_QUEUED: Final = 16  # scheduled calls in the leader's queue
+MAX_QUEUED: Final = 16  # scheduled calls of one command in the leader's queue
 MAX_BLOCKED: Final = 256  # further ones that wait there for locks, and that the others overtake
+SCAN_SHARE: Final = 0.1  # of the time, for queries that have to skip the due calls of some commands
 COUNT_INTERVAL: Final = 0.25  # seconds between two counts of the calls at least
 READ_INTERVAL: Final = 0.025  # seconds between two queries at least, however often the table changes
 QUEUE_INTERVAL: Final = 0.05  # seconds between checks of the queue, which a call may leave without an entry
@@ -43,6 +45,10 @@ def _number_of_calls(count: int, singular_verb: str, plural_verb: str) -> str:
         return f"1 scheduled call {singular_verb}"
     number = f"{count:,} or more" if count == MAX_COUNTED else f"{count:,}"
     return f"{number} scheduled calls {plural_verb}"
+
+
+def _needs_more(queued: list[Call]) -> bool:
+    return len(queued) < MAX_BLOCKED and all(call.blocker for call in queued)
 
 
 class Scheduler(Component):
@@ -58,6 +64,7 @@ class Scheduler(Component):
         self._term = 0
         self._read_at = -inf
         self._counted_at = -inf
+        self._scan_at = -inf  # see SCAN_SHARE
         self._has_table = False
         self._has_changed = False  # whether an entry has changed the table since. The monitor guards this
         server.state.entry_watch = EntryWatch(schedule_table.may_change, self._note_change)
@@ -111,8 +118,6 @@ class Scheduler(Component):
             runs_calls = state.raft.role is Role.LEADER and not is_drill(state.raft.configuration.cluster_id)
             term = state.raft.current_term if runs_calls else 0
             log_time = state.log_time(now) if term else 0
-            if term and state.proposals.calls.has_scheduled:
-                return QUEUE_INTERVAL
             is_outdated = self._has_changed or term != self._term or now > self._read_at + REFRESH_INTERVAL
             must_read = is_outdated and now >= self._read_at + READ_INTERVAL
             self._has_changed &= not must_read
@@ -133,15 +138,32 @@ class Scheduler(Component):
 
     def _queue_due_calls(self, term: int, log_time: int) -> float:
         with self._state.monitor:
-            blocked = [call for call in self._state.proposals.calls.blocked() if call.is_scheduled]
-        if len(blocked) >= MAX_BLOCKED:
-            return QUEUE_INTERVAL
-        if not (calls := schedule_table.due_calls(self._alias, log_time, MAX_QUEUED, excluded=blocked)):
+            queued = self._state.proposals.calls.scheduled()
+        if not (calls := self._read_due_calls(log_time, queued)):
+            if queued:
+                return QUEUE_INTERVAL
             self._next_time = schedule_table.next_time(self._alias)
-            return QUEUE_INTERVAL if blocked else 0.0
+            return 0.0
         with self._state.monitor:
             self._state.queue_scheduled_calls(term, calls)
         return QUEUE_INTERVAL
+
+    def _read_due_calls(self, log_time: int, queued: dict[str, list[Call]]) -> list[Call]:
+        """Return the earliest due calls of each command that needs more, however many calls of others precede them."""
+        skipped = {command for command, calls in queued.items() if not _needs_more(calls)}
+        blocked = [call for command in queued.keys() - skipped for call in queued[command]]
+        may_scan = clock.monotonic() >= self._scan_at
+        calls: list[Call] = []
+        while may_scan or not skipped:
+            began_at = clock.monotonic()
+            rows = schedule_table.due_rows(self._alias, log_time, MAX_QUEUED, blocked, skipped)
+            if skipped:
+                self._scan_at = began_at + min((clock.monotonic() - began_at) / SCAN_SHARE, CLOCK_INTERVAL)
+            calls += [row.call for row in rows]
+            if len(rows) < MAX_QUEUED:
+                break
+            skipped.update(row.command for row in rows)
+        return calls
 
     def _update_counts(self) -> float:
         """Count the calls, if their states may have changed. Returns the seconds until a postponed count, or inf."""

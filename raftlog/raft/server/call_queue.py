@@ -21,12 +21,13 @@ from msgspec.structs import replace
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.server.call_measures import CallMeasures
 from raftlog.raft.server.calls import GROUP_TIME, Call, Report
-from raftlog.raft.server.lanes import Lane, Lanes
+from raftlog.raft.server.lanes import ANTICIPATION, Lane, Lanes, Pause
 from raftlog.raft.server.ports import CallRefusal
 
 MAX_CALLS: Final = 64  # in one batch
 MAX_BYTES: Final = 1 << 20  # of the payloads in one batch. A larger call has a batch of its own
-BLOCKED_PAUSE: Final = 0.25  # seconds for which the other calls have the worker, after one has waited in vain
+BLOCKED_PAUSE: Final = 0.25  # seconds for which the other calls have the worker at least, after a wait in vain
+LONG_LOCK_WAIT: Final = 0.25  # seconds from which even a successful wait is followed by a pause
 QUANTUM: Final = 0.02  # seconds by which a lane may be ahead of others before calls leave their order of arrival
 MAX_WAIT_SHARE: Final = 0.5  # of its timeout, for which a call may be expected to wait. The rest allows for errors
 MAX_UNMEASURED: Final = 8  # waiting calls of a command that has never run
@@ -56,15 +57,18 @@ class CallQueue:
         # Calls that were sent again while they ran. Their sender may have applied their entry before sending them
         # again.
         self._resent: set[bytes] = set()
-        self._paused_until = -inf  # until then, no call waits for a lock, and blocked calls are not tried again
+        self._blocked_pause = Pause()  # during which no call waits for a lock, and blocked calls are not tried again
 
     def __len__(self) -> int:
         return len(self._calls)
 
-    @property
-    def has_scheduled(self) -> bool:
-        """Whether a scheduled call is waiting for the worker, and not for a lock."""
-        return any(each.lane is self._lanes.scheduled and not each.call.blocker for each in self._calls.values())
+    def scheduled(self) -> dict[str, list[Call]]:
+        """Return the scheduled calls of each command."""
+        calls: dict[str, list[Call]] = {}
+        for each in self._calls.values():
+            if each.call.is_scheduled:
+                calls.setdefault(each.command, []).append(each.call)
+        return calls
 
     def blocked(self) -> list[Call]:
         return [each.call for each in self._calls.values() if each.call.blocker]
@@ -104,22 +108,26 @@ class CallQueue:
             if key in self._batch:
                 self._resent.add(key)
         else:
-            command = self.command_of(payload)
-            call = Call(payload, deadline, arrived_at=now)
-            self._insert(_Queued(call, command, self._lanes.of_command(command), sender))
+            self._insert(Call(payload, deadline, arrived_at=now), sender)
 
     def add_scheduled(self, call: Call, now: float) -> None:
         if call.key not in self._calls:
-            self._insert(_Queued(replace(call, arrived_at=now), self.command_of(call.payload), self._lanes.scheduled))
+            self._insert(replace(call, arrived_at=now))
 
-    def _insert(self, queued: _Queued) -> None:
-        self._calls[queued.call.key] = queued
-        queued.lane.length += 1
+    def _insert(self, call: Call, sender: str = "") -> None:
+        command = self.command_of(call.payload)
+        lane = self._lanes.of_command(command, is_scheduled=call.is_scheduled)
+        if not lane.length:
+            lane.duration.expire(call.arrived_at)
+        if not self._calls:
+            self._lanes.overhead.expire(call.arrived_at)
+        self._calls[call.key] = _Queued(call, command, lane, sender)
+        lane.length += 1
 
     def note_write(self, now: float) -> None:
         """On SQLite, a transaction was appended. It competes with the worker for the write lock."""
         if not self._batch:
-            self._lanes.note_other_work(now)
+            self._lanes.slow_pause.note_other_work(now)
 
     # The next batch
 
@@ -146,19 +154,20 @@ class CallQueue:
             # Even the failure of a scheduled call can be blocked, because it is stored in the call's row.
             if each.was_rolled_back or (each.call.failure and not each.call.blocker) or each.call.must_give_up(now):
                 ending.append(each.call)
-            elif not each.call.blocker or now >= self._paused_until:
+            elif not each.call.blocker or now >= self._blocked_pause.until:
                 waiting[each.lane].append(each.call)
         return ending or _interleave({lane: waiting[lane] for lane in self._lanes.choose(waiting, now)})
 
     def wait_until(self) -> float:
         """Return CallBatch.wait_until for the last batch. No call may miss its deadline because another waits."""
-        if not self._batch or self._taken_at < self._paused_until:
+        if not self._batch or self._taken_at < self._blocked_pause.until:
             return 0.0
         return min((each.call for each in self._calls.values()), key=lambda call: call.deadline).give_up_at
 
     def next_retry(self, now: float) -> float:
         """Return when take() may return the calls that it holds back at the moment, or inf."""
-        times = [self._paused_until, self._lanes.slow_lanes_from, *(call.give_up_at for call in self.blocked())]
+        times = [self._blocked_pause.until, self._lanes.slow_pause.until]
+        times += [call.give_up_at for call in self.blocked()]
         return min((time for time in times if time > now), default=inf)
 
     def may_extend_group(self, arriving: Iterable[bytes] = ()) -> bool:
@@ -185,6 +194,7 @@ class CallQueue:
         for call in report.calls:
             if call.key in self._calls:
                 self._update_call(call, now)
+        self._pause_blocked_calls(report, now)
         for key in self._calls.keys() & report.obsolete:
             self._remove(key)
         self._batch = {}
@@ -193,14 +203,11 @@ class CallQueue:
         queued = self._calls[call.key]
         queued.call = replace(call, deadline=max(call.deadline, queued.call.deadline))
         queued.was_rolled_back = False
-        earlier = [self._batch[key] for key in takewhile(call.key.__ne__, self._batch)]
-        if not call.blocker:
-            for each in earlier:
-                each.was_rolled_back = True
-            return
-        self._give_up_behind(queued, now)
-        if not earlier and self._taken_at >= self._paused_until:
-            self._pause(call.blocker, now)
+        if call.blocker:
+            self._give_up_behind(queued, now)
+        else:
+            for key in takewhile(call.key.__ne__, self._batch):
+                self._batch[key].was_rolled_back = True
 
     def _give_up_behind(self, blocked: _Queued, now: float) -> None:
         """Fail the lane's calls whose time is up. Trying each of them would take until after their deadlines."""
@@ -208,9 +215,22 @@ class CallQueue:
             if each.lane is blocked.lane and not each.call.blocker and now >= each.call.give_up_at:
                 each.call = replace(each.call, blocker=blocked.call.blocker)
 
-    def _pause(self, blocker: str, now: float) -> None:
-        """After a wait in vain, let the free calls run, and then the ones that have another blocker."""
-        self._paused_until = now + BLOCKED_PAUSE
+    def _pause_blocked_calls(self, report: Report, now: float) -> None:
+        """After a wait for a lock, give as much time to the calls that need not wait."""
+        first_key = next(iter(self._batch))
+        blocker = next((call.blocker for call in report.calls if call.key == first_key), "")
+        waited = report.lock_waits.get(first_key, 0.0)
+        if self._taken_at < self._blocked_pause.until:
+            self._blocked_pause.note_other_work(now)
+        elif blocker:
+            seconds = max(report.durations.get(first_key, now - self._taken_at), BLOCKED_PAUSE)
+            self._blocked_pause.begin(now, seconds, seconds)
+            self._move_to_end(blocker)
+        elif waited >= LONG_LOCK_WAIT:
+            self._blocked_pause.begin(now, ANTICIPATION, waited)
+
+    def _move_to_end(self, blocker: str) -> None:
+        """Let a call that has another blocker wait next."""
         for call in self.blocked():
             if call.blocker == blocker:
                 self._calls[call.key] = self._calls.pop(call.key)
@@ -221,26 +241,29 @@ class CallQueue:
         samples: defaultdict[Lane, list[float]] = defaultdict(list)
         for key, seconds in report.durations.items():
             each = self._batch[key]
-            each.lane.used += seconds
+            waited = report.lock_waits.get(key, 0.0)
+            # A pause makes up for a long wait. Charging it too would delay the command's calls for other rows.
+            each.lane.used += seconds - waited if waited >= LONG_LOCK_WAIT else seconds
             if key not in blocked or not each.lane.duration.is_reliable:  # part of a run is better than no estimate
-                samples[each.lane].append(seconds - report.lock_waits.get(key, 0.0))
+                samples[each.lane].append(seconds - waited)
             if key not in blocked:
                 self.measures.note_run(each.command, self._taken_at - each.call.arrived_at, seconds, now)
         for lane, durations in samples.items():
-            lane.duration.add(sum(durations), len(durations))
+            lane.duration.add(sum(durations), now, len(durations))
 
         busy = sum(report.durations.values())
         overhead = max(now - self._taken_at - busy, 0.0)
         first_lane = next(iter(self._batch.values())).lane
-        first_lane.used += min(overhead, GROUP_TIME)  # a longer wait is not the lane's fault
+        usual_overhead = self._lanes.overhead.value if self._lanes.overhead.is_reliable else 0.0
+        first_lane.used += min(overhead, max(usual_overhead, GROUP_TIME))  # a single stall is not the lane's fault
         if samples and not report.problem:
             # A group waits only once for a lock, however many of its calls need that lock.
             waited = sum(seconds for key, seconds in report.lock_waits.items() if key not in blocked)
-            self._lanes.overhead.add(overhead + waited)
+            self._lanes.overhead.add(overhead + waited, now)
         if first_lane.is_slow and samples:
-            self._lanes.note_slow_group(busy, now)
+            self._lanes.slow_pause.begin(now, min(ANTICIPATION, busy / 20), busy / 2)
         else:
-            self._lanes.note_other_work(now)
+            self._lanes.slow_pause.note_other_work(now)
 
     # Departure
 
@@ -251,7 +274,7 @@ class CallQueue:
                 self._remove(key, "failed" if key in failed else "applied")
 
     def remove_scheduled(self) -> None:
-        for key in [key for key, each in self._calls.items() if each.lane is self._lanes.scheduled]:
+        for key in [key for key, each in self._calls.items() if each.call.is_scheduled]:
             self._remove(key)
 
     def clear(self) -> None:

@@ -8,22 +8,28 @@ Times are in seconds. Monitor: held, in every method.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Collection
 from dataclasses import dataclass, field
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from raftlog.raft.server.calls import GROUP_TIME
 
 LOCK_COMMANDS: Final = "raftlog_locks."  # begins the names of the commands of contrib.locks
-LOCKS_HEAD_START: Final = 1.0  # their lane goes first unless it has had this much more time than another that waits
 SLOW_CALL: Final = 0.1  # a lane is slow if its calls take longer
-ANTICIPATION: Final = 0.05  # the longest time for which slow lanes wait for somebody else's next call or write
+ANTICIPATION: Final = 0.05  # the longest time for which a pause waits for somebody else's next call or write
 SHORT_WINDOW: Final = 8  # groups from which a mean is taken
 LONG_WINDOW: Final = 64  # likewise. Under load, that is a few seconds
+MAX_SAMPLE_AGE: Final = 5.0  # after which a sample says little about the next call
 MIN_SAMPLES: Final = 3  # with fewer, an outlier cannot be told from the rule
 FULL_GROUP: Final = 32  # calls that share a commit at least, if they are short
+
+
+class _Sample(NamedTuple):
+    seconds: float
+    calls: int
+    taken_at: float
 
 
 class RecentMean:
@@ -35,29 +41,52 @@ class RecentMean:
 
     def __init__(self) -> None:
         self.value = 0.0
-        self._samples: deque[tuple[float, int]] = deque(maxlen=LONG_WINDOW)
+        self._samples: deque[_Sample] = deque(maxlen=LONG_WINDOW)
 
     @property
     def is_reliable(self) -> bool:
         return len(self._samples) >= MIN_SAMPLES
 
-    def add(self, seconds: float, count: int = 1) -> None:
-        self._samples.append((seconds, count))
+    def add(self, seconds: float, now: float, calls: int = 1) -> None:
+        self._samples.append(_Sample(seconds, calls, now))
+        while len(self._samples) > MIN_SAMPLES and self._samples[0].taken_at < now - MAX_SAMPLE_AGE:
+            self._samples.popleft()
         samples = list(self._samples)
-        latest = min(seconds / count for seconds, count in samples[-2:])
+        latest = min(each.seconds / each.calls for each in samples[-2:])
         self.value = max(latest, self._mean_of(samples[-SHORT_WINDOW:]), self._mean_of(samples))
 
-    def _mean_of(self, samples: list[tuple[float, int]]) -> float:
+    def expire(self, now: float) -> None:
+        """After an idle period, keep the value only as a guess, which the next sample replaces."""
+        if self._samples and self._samples[-1].taken_at < now - MAX_SAMPLE_AGE:
+            self._samples.clear()
+
+    def _mean_of(self, samples: list[_Sample]) -> float:
         kept = sorted(samples)[:-1] if self.is_reliable else samples
-        return sum(seconds for seconds, _ in kept) / sum(count for _, count in kept)
+        return sum(each.seconds for each in kept) / sum(each.calls for each in kept)
+
+
+class Pause:
+    """The time for which calls that have occupied the worker leave it to others.
+
+    A caller that makes one call or write after the other is never waiting when the next batch is chosen, and would get
+    one turn for each long call. A pause therefore continues while others are active, up to a limit.
+    """
+
+    def __init__(self) -> None:
+        self.until = -inf  # by the monotonic clock
+        self._limit = -inf
+
+    def begin(self, now: float, shortest: float, longest: float) -> None:
+        self.until, self._limit = now + shortest, now + longest
+
+    def note_other_work(self, now: float) -> None:
+        self.until = max(self.until, min(now + ANTICIPATION, self._limit))
 
 
 @dataclass(eq=False)
 class Lane:
     """The account of some calls. CallQueue has the calls themselves."""
 
-    head_start: float = 0.0
-    is_separate: bool = False  # whether its calls never share a group with those of other lanes
     length: int = 0
     used: float = 0.0  # the worker's time that it has had, in virtual time
     duration: RecentMean = field(default_factory=RecentMean)  # of one call, without its waits for locks
@@ -66,56 +95,43 @@ class Lane:
     def is_slow(self) -> bool:
         return self.duration.value > SLOW_CALL
 
-    @property
-    def shares_groups(self) -> bool:
-        """A slow call would delay the commit of the calls before it, and roll them back at its time limit."""
-        return not (self.is_separate or self.is_slow)
-
 
 class Lanes:
-    """One lane for each command, one for all commands of locks, and one that keeps scheduled calls in their order."""
+    """Each command has a lane for proposed calls and one for scheduled calls. The commands of locks share a lane."""
 
     def __init__(self) -> None:
-        self.locks = Lane(LOCKS_HEAD_START, is_separate=True)
-        self.scheduled = Lane(is_separate=True)
+        self.locks = Lane()
         self.overhead = RecentMean()  # of a group: its wait for locks, and its commit
-        self.slow_lanes_from = -inf  # the monotonic time before which slow lanes leave the worker to others
-        self._slow_lanes_by = -inf  # the latest value of that
-        self._of_commands: dict[str, Lane] = {}
+        self.slow_pause = Pause()
+        self._of_commands: defaultdict[tuple[str, bool], Lane] = defaultdict(Lane)
         self._virtual_time = 0.0
+        self._were_locks_last = False
 
-    def of_command(self, name: str) -> Lane:
-        if name.startswith(LOCK_COMMANDS):
-            return self.locks
-        if name not in self._of_commands:
-            self._of_commands[name] = Lane()
-        return self._of_commands[name]
+    def of_command(self, name: str, *, is_scheduled: bool = False) -> Lane:
+        return self.locks if name.startswith(LOCK_COMMANDS) else self._of_commands[name, is_scheduled]
 
     def choose(self, waiting: Collection[Lane], now: float) -> list[Lane]:
-        """Return the lanes of the next batch, beginning with the one whose turn it is."""
+        """Return the lanes of the next batch. Locks go first, but not twice in a row if another lane is ready."""
+        others = self._choose_by_time([lane for lane in waiting if lane is not self.locks], now)
+        self._were_locks_last = self.locks in waiting and not (others and self._were_locks_last)
+        return [self.locks] if self._were_locks_last else others
+
+    def _choose_by_time(self, waiting: list[Lane], now: float) -> list[Lane]:
         for lane in waiting:
             lane.used = max(lane.used, self._virtual_time)  # an idle lane saves up nothing
         self._virtual_time = min((lane.used for lane in waiting), default=self._virtual_time)
-        ready = [lane for lane in waiting if now >= self.slow_lanes_from or not lane.is_slow or lane is self.locks]
-        ready.sort(key=lambda lane: lane.used - lane.head_start)
-        return [lane for lane in ready if lane.shares_groups] if ready and ready[0].shares_groups else ready[:1]
-
-    def note_slow_group(self, seconds: float, now: float) -> None:
-        """A caller that makes one call or write after the other is never waiting when the next batch is chosen.
-
-        It would get one turn for each slow call. Slow lanes therefore pause while others are active, for a while.
-        """
-        self.slow_lanes_from = now + min(ANTICIPATION, seconds / 20)
-        self._slow_lanes_by = now + seconds / 2
-
-    def note_other_work(self, now: float) -> None:
-        self.slow_lanes_from = min(now + ANTICIPATION, self._slow_lanes_by)
+        ready = [lane for lane in waiting if now >= self.slow_pause.until or not lane.is_slow]
+        ready.sort(key=lambda lane: lane.used)
+        # A slow call would delay the commit of the calls before it, and roll them back at its time limit.
+        if ready and ready[0].is_slow:
+            return ready[:1]
+        return [lane for lane in ready if not lane.is_slow]
 
     def others_wait(self, running: Collection[Lane]) -> bool:
         return any(lane.length and lane not in running for lane in self._all())
 
     def _all(self) -> list[Lane]:
-        return [self.locks, self.scheduled, *self._of_commands.values()]
+        return [self.locks, *self._of_commands.values()]
 
     def expected_wait(self, lane: Lane) -> float:
         """While the calls in `lane` run, every other lane gets as much time, if it can use that."""

@@ -10,7 +10,7 @@ from raftlog.raft.server.calls import Call, Report
 
 
 def payload(sequence, size=0):
-    return client_payload(COMMAND, bytes(16), sequence, 0, bytes(size))
+    return client_payload(COMMAND, b"s" * 16, sequence, 0, bytes(size))
 
 
 def take(queue, now=0.0):
@@ -139,3 +139,18 @@ def test_a_wait_for_a_busy_row_is_expected_once_for_each_group(queue):
         queue.update(Report(durations={key: 0.8}, lock_waits={key: 0.798}), now + 0.8)
     assert admits(queue, 64, now=3.0)
     assert not admits(queue, 1000, now=3.0)
+
+
+def test_after_a_long_wait_in_vain_calls_for_other_rows_have_the_worker_for_as_long(queue):
+    call = replace(queue.take(0.0)[0], blocker="an import")
+    queue.update(Report([call], durations={call.key: 3.0}, lock_waits={call.key: 3.0}), 3.0)
+    assert (take(queue, 5.9), queue.wait_until()) == ([2, 3], 0.0)
+    assert take(queue, 6.0) == [1, 2, 3]
+
+
+def test_after_a_long_successful_wait_no_call_waits_while_others_keep_coming(queue):
+    key = queue.take(0.0)[0].key
+    queue.update(Report(durations={key: 2.0}, lock_waits={key: 2.0}), now := 2.0)
+    while queue.take(now) and not queue.wait_until():
+        queue.update(Report(), now := now + 0.01)
+    assert now == pytest.approx(4.0, abs=0.02)

@@ -22,6 +22,7 @@ class Leader:
         self.queue = CallQueue()
         self.queue.command_of = lambda payload: payload[HEADER_BYTES:].decode()
         self.now = 0.0
+        self.overhead = COMMIT
         self.runs = Counter()
         self._sequences = itertools.count(1)
 
@@ -32,10 +33,10 @@ class Leader:
             self.queue.add(payload, self.now + timeout, "", self.now)
         return refusal
 
-    def fill(self, command, length=8):
+    def fill(self, command, length=8, is_scheduled=False):
         for _ in range(length - self.queue.lengths().get(command, 0)):
-            if command == "expire":
-                payload = client_payload(COMMAND, NO_SESSION, next(self._sequences), 0, b"expire")
+            if is_scheduled or command == "expire":
+                payload = client_payload(COMMAND, NO_SESSION, next(self._sequences), 0, command.encode())
                 self.queue.add_scheduled(Call(payload), self.now)
             else:
                 self.offer(command, timeout=1000)
@@ -43,7 +44,7 @@ class Leader:
     def step(self):
         """Run one group, and return the commands that it has committed."""
         batch, durations, ended = self.queue.take(self.now), {}, {}
-        self.now += COMMIT
+        self.now += self.overhead
         for call in batch:
             command = self.queue.command_of(call.payload)
             if not call.failure:
@@ -178,3 +179,43 @@ def test_one_stall_does_not_cause_refusals(leader, monkeypatch):
 def test_a_burst_for_a_command_that_has_never_run_is_postponed(leader):
     leader.fill("report")
     assert not leader.offer("report").is_final
+
+
+@pytest.mark.parametrize(("busy", "other"), [(RENEW, "buy"), ("buy", RENEW), ("buy", "report")])
+def test_lanes_take_turns_although_each_group_waits_for_an_import(leader, busy, other):
+    leader.overhead = 1.0
+    ended = []
+    for _ in range(40):
+        leader.fill(busy, 1)
+        leader.fill(other, 1)
+        ended += leader.step()
+    assert ended.count(other) >= 10
+
+
+def test_scheduled_calls_share_the_worker_by_command(leader):
+    leader.fill("hang", 12, is_scheduled=True)
+    leader.fill("expire", 1)
+    while "expire" not in leader.step():
+        pass
+    assert leader.runs["hang"] == 1
+
+
+@pytest.mark.parametrize("is_idle", [True, False])
+@pytest.mark.parametrize(("duration", "overhead"), [(2.5, COMMIT), (0.002, 8.0)])
+def test_slow_calls_cause_no_refusals_ten_seconds_later(leader, monkeypatch, is_idle, duration, overhead):
+    for seconds, leader.overhead in [(0.002, COMMIT), (duration, overhead), (duration, overhead)]:
+        monkeypatch.setitem(DURATIONS, "buy", seconds)
+        leader.now += 0.1
+        leader.offer("buy")
+        leader.step()
+    monkeypatch.setitem(DURATIONS, "buy", 0.002)
+    leader.overhead = COMMIT
+    for _ in range(5):
+        leader.now += 2
+        if not is_idle:
+            leader.offer("buy")
+            leader.step()
+    postponed = [refusal for _ in range(200) if (refusal := leader.offer("buy"))]
+    assert not any(refusal.is_final for refusal in postponed)
+    leader.step()
+    assert not any(leader.offer("buy") for _ in postponed)
