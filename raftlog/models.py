@@ -2,7 +2,12 @@
 
 from django.db import models
 
-from raftlog.apply.metadata.tables import AppliedIndex, IdempotencyKey, ScheduledCall  # noqa: F401 (this app's models)
+from raftlog.apply.metadata.tables import (  # noqa: F401 (this app's models)
+    AppliedIndex,
+    IdempotencyKey,
+    ScheduledCall,
+    SuspectCall,
+)
 
 __all__ = ["ReplicatedModel"]
 

@@ -87,9 +87,17 @@ def describe(
     return msgspec.msgpack.encode(failure), partial(_report, command.name, failure.name, what, error, frames)
 
 
-def report_stopped(name: str, kind: type[CommandFailed], what: str, stack: str) -> bytes:
+def report_stopped(
+    name: str, kind: type[CommandFailed], what: str, stack: str, *, has_ended_leader: bool = False
+) -> bytes:
     """Log that the worker has ended during a call of the command `name`, and return the call's result."""
-    failure = Failure(type_name(kind), f"the command {name!r} {what}", stack[-MAX_TRACEBACK:], is_transient=True)
+    failure = Failure(
+        type_name(kind),
+        f"the command {name!r} {what}",
+        stack[-MAX_TRACEBACK:],
+        is_transient=True,
+        has_ended_leader=has_ended_leader,
+    )
     error = _exception_for(failure)
     error.add_note(stack)  # the frames were in another process
     fields = log_fields("command_failed", about=name, reason=failure.name)

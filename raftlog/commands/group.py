@@ -21,7 +21,7 @@ from raftlog.apply.port import Blocked, GroupPort, port_of
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord
 from raftlog.client.handling import Retry, handling_of
 from raftlog.client.write_lock import claiming_for_commands
-from raftlog.commands import codec, schedule_table
+from raftlog.commands import codec, schedule_table, suspect_table
 from raftlog.commands.context import CommandContext
 from raftlog.commands.failures import encode_failure
 from raftlog.commands.hooks import Hook, hook_threads
@@ -32,7 +32,7 @@ from raftlog.exceptions import CommandNotSupported, RaftlogError
 from raftlog.exceptions.commands import CommandBlocked
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.raft.consensus.entries import HEADER_BYTES, client_header
-from raftlog.raft.server.calls import GROUP_TIME, LONG_GROUP_TIME, Call, CallBatch, Report
+from raftlog.raft.server.calls import GROUP_TIME, LONG_GROUP_TIME, Call, CallBatch, Mark, Marking, Report
 from raftlog.raft.server.ports import FAILED
 from raftlog.utils import clock
 from raftlog.utils.redaction import error_without_values
@@ -99,6 +99,7 @@ class Group:
         self._needs_new_connection = False
         self._durations: dict[bytes, float] = {}  # as in Report
         self._lock_waits: dict[bytes, float] = {}  # likewise
+        self._marks: dict[str, Mark] | None = None  # likewise
         self._received_at = clock.monotonic()
         self._checked_at = 0.0  # the group's age when the database last reported that nobody waits for its locks
 
@@ -109,7 +110,7 @@ class Group:
         try:
             with hook_threads.expecting():
                 with claiming_for_commands(), transaction.atomic(using=self._connection.alias):
-                    self._run_calls()
+                    self._run_batch()
                 for hooks, key in self._hooks:
                     hook_threads.submit(hooks, key)
         except _RollBack as rollback:
@@ -120,13 +121,26 @@ class Group:
             return self._after_transaction_has_failed(error)
         finally:
             self._close_if_unusable()
-        return Report(self._blocked, obsolete=self._obsolete)
+        return Report(self._blocked, obsolete=self._obsolete, marks=self._marks)
 
     # In the transaction
 
-    def _run_calls(self) -> None:
+    def _run_batch(self) -> None:
         self._connection.clean_savepoints()  # with the same names as in the last group, their statements are cached
         port = port_of(self._connection).begin_group(self._batch.term)
+        alias, batch = self._connection.alias, self._batch
+        match batch.marking:
+            case Marking.NONE:
+                self._run_calls(port)
+            case Marking.READ:
+                self._marks = suspect_table.read(alias)
+            case Marking.ADD:
+                suspect_table.add(alias, batch.calls[0], Mark(batch.node_id, batch.term), batch.log_time)
+            case Marking.REMOVE:
+                suspect_table.remove(alias, batch.calls[0], batch.term)
+                self._run_calls(port)
+
+    def _run_calls(self, port: GroupPort) -> None:
         began_at = clock.monotonic()
         # On SQLite, the worker is one of many writers. It may keep the write lock for as long as it has waited.
         usual_time = max(GROUP_TIME, min(began_at - self._received_at, MAX_GROUP_TIME))

@@ -30,6 +30,7 @@ _TABLE: Final = ScheduledCall._meta.db_table.encode()
 
 class DueRow(NamedTuple):
     command: str
+    run_after: int
     call: Call
 
 
@@ -95,10 +96,19 @@ def due_rows(
     keys = [client_header(call.payload).sequence for call in excluded]
     rows = _waiting(alias).filter(run_after__lte=log_time).exclude(pk__in=keys).exclude(command__in=excluded_commands)
     due = []
-    for pk, command, body in rows.values_list("pk", "command", "body")[:limit]:
+    for pk, command, run_after, body, failure in rows.values_list("pk", "command", "run_after", "body", "failure")[
+        :limit
+    ]:
         payload = client_payload(COMMAND, NO_SESSION, pk, 0, bytes(body))
-        due.append(DueRow(command, Call(payload)))
+        due.append(DueRow(command, run_after, Call(payload, is_suspect=_has_ended_leader(failure))))
     return due
+
+
+def _has_ended_leader(stored_failure: bytes) -> bool:
+    try:
+        return bool(stored_failure) and read_failure(bytes(stored_failure)).has_ended_leader
+    except msgspec.DecodeError:  # a row that was edited by hand must not end the scheduler's thread
+        return False
 
 
 def _waiting(alias: str) -> QuerySet[ScheduledCall]:
@@ -128,9 +138,11 @@ def remove(alias: str, call: Call) -> None:
 def record_failure(alias: str, call: Call, result: bytes, log_time: int) -> bytes:
     """Postpone the call after a transient failure, or mark it as failed. Returns `result`, with any `retry_at`."""
     row, failure = _row_of(alias, call), read_failure(result)
-    earlier_attempts = row.values_list("failed_attempts", flat=True).get()
-    if failure.is_transient and earlier_attempts < len(RETRY_PAUSES):
-        retry_at = log_time + RETRY_PAUSES[earlier_attempts] * 1_000_000
+    earlier_attempts, earlier_failure = row.values_list("failed_attempts", "failure").get()
+    has_ended_leader_again = failure.has_ended_leader and _has_ended_leader(earlier_failure)
+    if failure.is_transient and earlier_attempts < len(RETRY_PAUSES) and not has_ended_leader_again:
+        pause = max(RETRY_PAUSES) if failure.has_ended_leader else RETRY_PAUSES[earlier_attempts]
+        retry_at = log_time + pause * 1_000_000
         result = msgspec.msgpack.encode(msgspec.structs.replace(failure, retry_at=retry_at))
         row.update(run_after=retry_at, failure=result, failed_attempts=earlier_attempts + 1)
     else:

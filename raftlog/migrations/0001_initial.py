@@ -1,4 +1,4 @@
-"""Makes the tables of IdempotencyKey and ScheduledCall. AppliedIndex and Cluster get none from Django."""
+"""Makes raftlog's ordinary tables. AppliedIndex and Cluster get none from Django."""
 
 from django.db import migrations, models
 
@@ -63,6 +63,16 @@ class Migration(migrations.Migration):
                     ),
                 ],
             },
+        ),
+        migrations.CreateModel(
+            "SuspectCall",
+            [
+                ("digest", models.CharField(max_length=32, primary_key=True, serialize=False)),
+                ("node_id", models.TextField()),
+                ("term", models.BigIntegerField()),
+                ("marked_at", models.BigIntegerField()),
+            ],
+            {"default_permissions": ()},
         ),
         migrations.CreateModel(
             "Cluster",

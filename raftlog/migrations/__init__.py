@@ -1,1 +1,1 @@
-"""Migrations create the tables of IdempotencyKey and ScheduledCall. apply/metadata/tables.py creates the others."""
+"""Migrations create raftlog's ordinary tables. apply/metadata/tables.py creates the others."""

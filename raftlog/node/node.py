@@ -38,10 +38,12 @@ from raftlog.node.status import node_status
 from raftlog.node.temporary_membership import JoinRequests, TemporaryMembership
 from raftlog.node.upkeep import Upkeep
 from raftlog.node.validation import check_entry
+from raftlog.node.worker.deaths import LeaderDeaths
 from raftlog.node.worker.dispatcher import CommandDispatcher
 from raftlog.node.worker.in_process import InProcessWorker
 from raftlog.node.worker.interface import Worker
 from raftlog.node.worker.scheduler import Scheduler, warn_that_nothing_is_scheduled
+from raftlog.node.worker.suspects import Suspects
 from raftlog.operations.ask import Connections, client_tls
 from raftlog.operations.backup.committed_log import CommittedLog
 from raftlog.operations.backup.make import describe_applied
@@ -370,7 +372,7 @@ class Node:
             service.state.check_entry = partial(check_entry, vendor=vendor_of(self.settings))
             service.state.lease.marks_of_transaction = marks_of_transaction
             service.state.apply_pace.is_urgent = self._is_urgent
-            self._commands = CommandDispatcher(service, self._worker or InProcessWorker(settings.database, service))
+            self._commands = self._make_dispatcher(service)
             self.activity.running_commands = self._commands.running
             self.components.append(self._commands)
             if self._runs_scheduled_calls:
@@ -380,6 +382,14 @@ class Node:
                 warn_that_nothing_is_scheduled(service)
         self.components += [self.readiness, self.activity, *self._make_components(service, storage, machine)]
         return service
+
+    def _make_dispatcher(self, service: RaftServer) -> CommandDispatcher:
+        settings = self.settings
+        if self._worker is None:
+            return CommandDispatcher(service, InProcessWorker(settings.database, service))
+        deaths = LeaderDeaths(settings.node_id, settings.data_dir, self._ask_member, service.died)
+        self.components.append(deaths)
+        return CommandDispatcher(service, self._worker, Suspects(settings.node_id, deaths))
 
     def _make_components(self, service: RaftServer, storage: Storage, machine: StateMachine) -> Iterator[Component]:
         settings, node_id = self.settings, self.settings.node_id

@@ -246,6 +246,44 @@ def test_a_call_whose_leader_is_killed_runs_again_and_takes_effect_once_and_no_w
     wait_until(lambda: marks(cluster, "hook of failover") == 1, "its hook has run")
 
 
+def restart_nodes_until(cluster, condition):
+    def is_done():
+        for host in cluster:
+            if host.process.poll() is not None:
+                host.kill()
+                host.start()
+        return condition()
+
+    wait_until(is_done)
+    cluster.restart_stopped()
+
+
+def deaths_reported(cluster):
+    return sum(host.log_file.read_text().count("died while running only this call") for host in cluster)
+
+
+def test_a_proposed_call_ends_only_two_leaders_and_fails_alone(cluster):
+    caller, before = cluster.leader.application, deaths_reported(cluster)  # its own node is the first to die
+    other = "lambda: add.using(timeout=60).propose(name='beside fatal')"
+    caller.send(f"at_once({other}, lambda: end_node.propose('fatal'), {other})")
+    restart_nodes_until(cluster, lambda: deaths_reported(cluster) > before)
+    assert caller.answer()[1] == "CommandCrashed"
+    assert marks(cluster, "start of fatal") == 2
+    assert [(count(host, "fatal"), count(host, "beside fatal")) for host in cluster] == [(0, 2)] * 3
+    assert caller.run("run('SELECT term FROM raftlog_suspectcall')") == []
+    assert "CommandCrashed" in cluster.leader.manage("raft", "log")
+
+
+def test_a_scheduled_call_ends_only_two_leaders(cluster):
+    caller, before = cluster.followers[0].application, deaths_reported(cluster)
+    caller.send("end_node.using(schedule_key='k').schedule('due')")
+    restart_nodes_until(cluster, lambda: deaths_reported(cluster) > before)
+    caller.answer()
+    wait_until(lambda: caller.run("run('SELECT failed_attempts FROM raftlog_scheduledcall')") == [[1]])
+    assert marks(cluster, "start of due") == 2
+    assert caller.run("end_node.cancel('k')") is True
+
+
 def test_a_call_that_stays_blocked_fails_before_its_deadline_and_names_the_blocker(cluster):
     caller, holder = (host.application for host in cluster.followers)
     if holder.run("connection.vendor") == "sqlite":

@@ -1,7 +1,7 @@
 """Django models for raftlog's own tables in the replicated database, and the code that creates those tables.
 
 Migrations do not manage the apply metadata (applied.py). Each node creates those tables at startup, and the row records
-their version. IdempotencyKey and ScheduledCall are ordinary models. The functions use the calling thread's connection.
+their version. The other models have ordinary tables. The functions use the calling thread's connection.
 """
 
 from __future__ import annotations
@@ -128,6 +128,23 @@ class ScheduledCall(models.Model):
 
     def __str__(self) -> str:
         return f"{self.command} #{self.pk}"
+
+
+class SuspectCall(models.Model):
+    """The mark of a call that may have ended a leader's process (commands/suspect_table.py). An ordinary table."""
+
+    digest: models.CharField[str, str] = models.CharField(max_length=32, primary_key=True)
+    # The leader that has begun to run the call, and the log time of that.
+    node_id: models.TextField[str, str] = models.TextField()
+    term: models.BigIntegerField[int, int] = models.BigIntegerField()
+    marked_at: models.BigIntegerField[int, int] = models.BigIntegerField()
+
+    class Meta:
+        app_label = "raftlog"
+        default_permissions = ()
+
+    def __str__(self) -> str:
+        return self.digest
 
 
 def ensure_tables(alias: str) -> None:

@@ -9,9 +9,10 @@ from raftlog.client.waits import Activity
 from raftlog.commands import codec
 from raftlog.commands.registry import MAX_TIME_LIMIT
 from raftlog.node.worker.interface import Worker
+from raftlog.node.worker.suspects import Suspects
 from raftlog.raft.consensus.entries import HEADER_BYTES
 from raftlog.raft.server.call_measures import LONG_WAIT, RECENT
-from raftlog.raft.server.calls import Call, CallBatch
+from raftlog.raft.server.calls import Call, CallBatch, Report
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus
@@ -29,11 +30,12 @@ BLOCKED_AFTER: Final = 0.5  # seconds after its arrival from which the status re
 class CommandDispatcher(Component):
     """Every node has one, and only the leader's gets calls."""
 
-    def __init__(self, server: RaftServer, worker: Worker) -> None:
+    def __init__(self, server: RaftServer, worker: Worker, suspects: Suspects | None = None) -> None:
         super().__init__(server.state.raft.node_id, server.died)
         self._server = server
         self._state = server.state
         self._worker = worker
+        self._suspects = suspects
         self._queue = server.state.proposals.calls
         self._queue.command_of = lambda payload: codec.name_of_command(memoryview(payload)[HEADER_BYTES:])
         self._queue.is_running_call = lambda: worker.progress.running is not None
@@ -133,12 +135,17 @@ class CommandDispatcher(Component):
     def _run(self, batch: CallBatch) -> str:
         """Returns why no call can commit at the moment, or ""."""
         self._batch = batch
-        report = self._worker.run(batch, self._may_extend_group)
+        report = self._attempt(batch) if self._suspects is None else self._suspects.run(batch, self._attempt)
         self._batch = None
         with self._state.monitor:
             self._queue.update(report, now := self._state.monitor.monotonic())
         self._note_blocked(report.calls, now)
         return report.problem
+
+    def _attempt(self, batch: CallBatch) -> Report:
+        if batch.term != self._state.raft.current_term:  # for example while a mark was being committed
+            return Report(problem="the leader has changed")
+        return self._worker.run(batch, self._may_extend_group)
 
     def _may_extend_group(self) -> bool:
         with self._state.monitor:

@@ -22,12 +22,12 @@ from raftlog.commands.failures import report_stopped
 from raftlog.conf import Settings
 from raftlog.exceptions import CommandFailed, CommandTimedOut
 from raftlog.exceptions.commands import CommandCrashed
-from raftlog.node.worker import child
+from raftlog.node.worker import child, memory
 from raftlog.node.worker.fork_server import ForkServer
 from raftlog.node.worker.interface import Worker
 from raftlog.node.worker.progress import Progress
 from raftlog.raft.consensus.entries import HEADER_BYTES
-from raftlog.raft.server.calls import CallBatch, Report
+from raftlog.raft.server.calls import Call, CallBatch, Marking, Report
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -65,6 +65,10 @@ class _Child:
             finally:
                 os.close(their_pipe)
             self.channel = Connection(ours.detach())
+        self._inherited_memory = memory.anonymous_memory(self.pid)  # which it shares with the fork server
+
+    def allocated_memory(self) -> int:
+        return memory.anonymous_memory(self.pid) - self._inherited_memory
 
     def read_stack(self) -> str:
         """Return the project's part of the last stack that the process has written, with the innermost call last."""
@@ -97,6 +101,8 @@ class ProcessWorker(Worker):
         self._child: _Child | None = None
         self._replaced: list[_Child] = []  # workers that only finish their hooks, oldest first
         self._deadline = inf
+        self._memory_limit = memory.find_limit()
+        self._memory_checked_at = -inf  # between batches
 
     def close(self) -> None:
         self._fork_server.close()
@@ -120,10 +126,20 @@ class ProcessWorker(Worker):
 
     def tidy_up(self) -> None:
         self._fork_server.check()
+        if self._child is not None and clock.monotonic() > self._memory_checked_at + CHECK_INTERVAL:
+            self._memory_checked_at = clock.monotonic()
+            if self._excess_memory(self._child, memory.REPLACE_SHARE):
+                self._replace_child()
         for each in list(self._replaced):
-            if len(self._replaced) > MAX_REPLACED or each.has_exited() or clock.monotonic() > each.kill_at:
+            must_end = len(self._replaced) > MAX_REPLACED or clock.monotonic() > each.kill_at
+            if must_end or each.has_exited() or self._excess_memory(each, memory.KILL_SHARE):
                 self._replaced.remove(each)
                 _end_replaced(each)
+
+    def _excess_memory(self, process: _Child, share: float) -> str:
+        if self._memory_limit is None:
+            return ""
+        return self._memory_limit.describe_excess(process.allocated_memory(), share)
 
     def run(self, batch: CallBatch, may_extend: Callable[[], bool]) -> Report:
         self.progress.beat()
@@ -133,12 +149,17 @@ class ProcessWorker(Worker):
                 self._child = _Child(self._fork_server)
             except OSError as error:
                 return Report(problem=f"no worker can be started: {error}")
-        process, overdue, signal_at = self._child, None, inf
+        return self._supervise(self._child, batch, may_extend)
+
+    def _supervise(self, process: _Child, batch: CallBatch, may_extend: Callable[[], bool]) -> Report:
+        overdue, signal_at = None, inf
         try:
             process.channel.send_bytes(msgspec.msgpack.encode(batch))
             while not process.channel.poll(CHECK_INTERVAL):
                 self._fork_server.check()
                 self.progress.set_may_extend(may_extend())
+                if excess := self._excess_memory(process, memory.KILL_SHARE):
+                    return self._end_for_memory(process, batch, excess)
                 running = self.progress.running
                 if running is not None and running.is_overdue():
                     if running == overdue and running.is_overdue(GRACE):
@@ -156,16 +177,25 @@ class ProcessWorker(Worker):
             self._replace_child()
         return report
 
-    def _after_end(self, process: _Child, batch: CallBatch, *, may_finish_hooks: bool) -> Report:
-        """The process has stopped answering. Fail the call that it was running, if any. The others are run again."""
+    def _end_for_memory(self, process: _Child, batch: CallBatch, excess: str) -> Report:
+        """If no function is running, the commit may be the cause. Each call then runs alone, to find out whose."""
+        report = self._after_end(process, batch, may_finish_hooks=False, ending=excess)
+        if not report.problem or batch.marking in (Marking.READ, Marking.ADD):
+            return report
+        if (first := batch.calls[0]).attempts:
+            return Report([self._failed(first, CommandCrashed, f"was rolled back, because its worker {excess}", "")])
+        return replace(report, calls=[replace(call, attempts=1, blocker="") for call in batch.calls])
+
+    def _after_end(self, process: _Child, batch: CallBatch, *, may_finish_hooks: bool, ending: str = "") -> Report:
+        """The process cannot continue. Fail the call that it was running, if any. The others are run again."""
         running, stack = self.progress.running, process.read_stack()
         has_timed_out = running is not None and running.is_overdue()
         if has_timed_out and may_finish_hooks:
             self._replace_child()
-            ending = ""
         else:
             self._child = None
-            ending = _describe_exit(process.end())
+            code = process.end()
+            ending = ending or _describe_exit(code)
         self.progress.running = None
 
         call = next((call for call in batch.calls if running is not None and call.key == running.key), None)
@@ -179,13 +209,15 @@ class ProcessWorker(Worker):
                 f"was stopped and rolled back at its time limit of {running.time_limit:g} s. Shorten it, or raise "
                 "@command(time_limit=…)"
             )
+        return Report(
+            [self._failed(call, kind, what, stack)], durations={call.key: clock.monotonic() - running.began_at}
+        )
+
+    def _failed(self, call: Call, kind: type[CommandFailed], what: str, stack: str) -> Call:
         failure = report_stopped(codec.name_of_command(call.payload[HEADER_BYTES:]), kind, what, stack)
         # The failure is committed even if the call's caller has given up, so that outcome() finds the result.
         deadline = max(call.deadline, clock.monotonic() + self._proposal_timeout)
-        return Report(
-            [replace(call, failure=failure, deadline=deadline, blocker="")],
-            durations={call.key: clock.monotonic() - running.began_at},
-        )
+        return replace(call, failure=failure, deadline=deadline, blocker="")
 
     def _replace_child(self) -> None:
         """Let the current process finish its hooks. The next batch starts another."""

@@ -12,6 +12,7 @@ from math import inf
 from typing import Any, Final
 
 from django.db import Error, connections
+from msgspec.structs import replace
 
 from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.tables import ScheduledCall
@@ -37,6 +38,7 @@ COUNT_INTERVAL: Final = 0.25  # seconds between two counts of the calls at least
 READ_INTERVAL: Final = 0.025  # seconds between two queries at least, however often the table changes
 QUEUE_INTERVAL: Final = 0.05  # seconds between checks of the queue, which a call may leave without an entry
 CLOCK_INTERVAL: Final = 1.0  # seconds between checks of the log time, which may jump
+CLOCK_MARGIN: Final = 0.5  # seconds by which the former leader's log time may have been ahead
 REFRESH_INTERVAL: Final = 10.0  # seconds between two queries at most, because a migration or a snapshot gives no notice
 
 
@@ -48,7 +50,7 @@ def _number_of_calls(count: int, singular_verb: str, plural_verb: str) -> str:
 
 
 def _needs_more(queued: list[Call]) -> bool:
-    return len(queued) < MAX_BLOCKED and all(call.blocker for call in queued)
+    return len(queued) < MAX_BLOCKED and all(call.blocker or call.not_before for call in queued)
 
 
 class Scheduler(Component):
@@ -139,31 +141,35 @@ class Scheduler(Component):
     def _queue_due_calls(self, term: int, log_time: int) -> float:
         with self._state.monitor:
             queued = self._state.proposals.calls.scheduled()
-        if not (calls := self._read_due_calls(log_time, queued)):
+            since_failover = self._state.monitor.monotonic() - self._state.proposals.calls.failover_at
+        if not (rows := self._read_due_rows(log_time, queued)):
             if queued:
                 return QUEUE_INTERVAL
             self._next_time = schedule_table.next_time(self._alias)
             return 0.0
+        # The former leader may have been running any call that was due by its own clock (rule: suspect calls).
+        suspect_until = log_time - (since_failover - CLOCK_MARGIN) * 1e6
+        calls = [replace(row.call, is_suspect=True) if row.run_after <= suspect_until else row.call for row in rows]
         with self._state.monitor:
             self._state.queue_scheduled_calls(term, calls)
         return QUEUE_INTERVAL
 
-    def _read_due_calls(self, log_time: int, queued: dict[str, list[Call]]) -> list[Call]:
+    def _read_due_rows(self, log_time: int, queued: dict[str, list[Call]]) -> list[schedule_table.DueRow]:
         """Return the earliest due calls of each command that needs more, however many calls of others precede them."""
         skipped = {command for command, calls in queued.items() if not _needs_more(calls)}
         blocked = [call for command in queued.keys() - skipped for call in queued[command]]
         may_scan = clock.monotonic() >= self._scan_at
-        calls: list[Call] = []
+        due = []
         while may_scan or not skipped:
             began_at = clock.monotonic()
             rows = schedule_table.due_rows(self._alias, log_time, MAX_QUEUED, blocked, skipped)
             if skipped:
                 self._scan_at = began_at + min((clock.monotonic() - began_at) / SCAN_SHARE, CLOCK_INTERVAL)
-            calls += [row.call for row in rows]
+            due += rows
             if len(rows) < MAX_QUEUED:
                 break
             skipped.update(row.command for row in rows)
-        return calls
+        return due
 
     def _update_counts(self) -> float:
         """Count the calls, if their states may have changed. Returns the seconds until a postponed count, or inf."""

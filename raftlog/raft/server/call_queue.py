@@ -30,6 +30,7 @@ BLOCKED_PAUSE: Final = 0.25  # seconds for which the other calls have the worker
 LONG_LOCK_WAIT: Final = 0.25  # seconds from which even a successful wait is followed by a pause
 QUANTUM: Final = 0.02  # seconds by which a lane may be ahead of others before calls leave their order of arrival
 MAX_WAIT_SHARE: Final = 0.5  # of its timeout, for which a call may be expected to wait. The rest allows for errors
+SUSPECT_FOR: Final = 60.0  # seconds after a failover in which a call that is sent again is suspect
 MAX_UNMEASURED: Final = 8  # waiting calls of a command that has never run
 
 
@@ -49,6 +50,8 @@ class CallQueue:
         # The dispatcher sets these two once: the name of a payload's command, and whether a function is running now.
         self.command_of: Callable[[bytes], str] = lambda payload: ""
         self.is_running_call: Callable[[], bool] = lambda: False
+        # When this node last stood for election, or -inf if the leader had asked it to (rule: suspect calls).
+        self.failover_at = -inf
         self.measures = CallMeasures()
         self._lanes = Lanes()
         self._calls: dict[bytes, _Queued] = {}  # by key, in order of arrival
@@ -100,7 +103,7 @@ class CallQueue:
             text += f", and a wait of about {wait:.1f} s. The limit is {limit:.1f} s, half of the timeout"
         return CallRefusal(f"{text}. Nothing was done; try again later", is_final=lane.duration.is_reliable)
 
-    def add(self, payload: bytes, deadline: float, sender: str, now: float) -> None:
+    def add(self, payload: bytes, deadline: float, sender: str, now: float, *, is_resent: bool = False) -> None:
         """Add a caller's call. `sender` is the peer that has forwarded it, or "" for this node."""
         key = payload[KEY]
         if (known := self._calls.get(key)) is not None:
@@ -108,7 +111,8 @@ class CallQueue:
             if key in self._batch:
                 self._resent.add(key)
         else:
-            self._insert(Call(payload, deadline, arrived_at=now), sender)
+            is_suspect = is_resent and now < self.failover_at + SUSPECT_FOR
+            self._insert(Call(payload, deadline, arrived_at=now, is_suspect=is_suspect), sender)
 
     def add_scheduled(self, call: Call, now: float) -> None:
         if call.key not in self._calls:
@@ -151,6 +155,8 @@ class CallQueue:
         ending: list[Call] = []
         waiting: defaultdict[Lane, list[Call]] = defaultdict(list)
         for each in self._calls.values():
+            if each.call.not_before and now < each.call.not_before:
+                continue
             # Even the failure of a scheduled call can be blocked, because it is stored in the call's row.
             if each.was_rolled_back or (each.call.failure and not each.call.blocker) or each.call.must_give_up(now):
                 ending.append(each.call)
@@ -167,6 +173,7 @@ class CallQueue:
     def next_retry(self, now: float) -> float:
         """Return when take() may return the calls that it holds back at the moment, or inf."""
         times = [self._blocked_pause.until, self._lanes.slow_pause.until]
+        times += [each.call.not_before for each in self._calls.values()]
         times += [call.give_up_at for call in self.blocked()]
         return min((time for time in times if time > now), default=inf)
 

@@ -6,12 +6,14 @@ whose entry lists them, and applying that entry gives each call its outcome.
 
 from __future__ import annotations
 
+import enum
+import hashlib
 from math import inf
 from typing import Final
 
 import msgspec
 
-from raftlog.raft.consensus.entries import KEY, is_scheduled
+from raftlog.raft.consensus.entries import HEADER_BYTES, KEY, is_scheduled
 
 # Seconds after which no further call joins a group, if anybody else waits for the worker or for the group's locks.
 GROUP_TIME: Final = 0.05
@@ -32,6 +34,8 @@ class Call(msgspec.Struct, array_like=True, frozen=True):
     failure: bytes = b""
     blocker: str = ""  # the transaction whose lock has ended the latest attempt, if any (rule: blocked calls)
     arrived_at: float = 0.0  # by this host's monotonic clock
+    is_suspect: bool = False  # whether it may have ended a former leader's process (rule: suspect calls)
+    not_before: float = 0.0  # by the same clock. The call waits for that leader's answer until then
 
     @property
     def give_up_at(self) -> float:
@@ -45,8 +49,29 @@ class Call(msgspec.Struct, array_like=True, frozen=True):
         return self.payload[KEY]
 
     @property
+    def digest(self) -> str:
+        """Unlike the key, this differs for a scheduled call that has replaced another."""
+        return hashlib.blake2b(self.key + self.payload[HEADER_BYTES:], digest_size=16).hexdigest()
+
+    @property
     def is_scheduled(self) -> bool:
         return is_scheduled(self.payload)
+
+
+class Mark(msgspec.Struct, array_like=True, frozen=True):
+    """Names the leader that has begun to run a suspect call."""
+
+    node_id: str
+    term: int
+
+
+class Marking(enum.IntEnum):
+    """What the worker does about marks in the transaction of a batch."""
+
+    NONE = 0
+    READ = 1  # report all marks, and run nothing
+    ADD = 2  # mark the only call, and run nothing
+    REMOVE = 3  # remove the mark of the only call, and run it
 
 
 class CallBatch(msgspec.Struct, array_like=True, frozen=True):
@@ -56,15 +81,18 @@ class CallBatch(msgspec.Struct, array_like=True, frozen=True):
     log_time: int
     calls: list[Call]
     wait_until: float = inf  # the monotonic time beyond which the first call may not wait for a lock
+    marking: Marking = Marking.NONE
+    node_id: str = ""  # of the leader, for Marking.ADD
 
 
 class Report(msgspec.Struct, array_like=True):
     """What a worker tells its node after an attempt at a batch."""
 
-    calls: list[Call] = []  # the calls whose `attempts`, `blocker` or `failure` have changed
+    calls: list[Call] = []  # the calls whose `attempts`, `blocker`, `not_before` or `failure` have changed
     problem: str = ""  # why no call can commit at the moment, or ""
     # Whether the process must run no more calls, because an atomic() block that a call has left open may end in any.
     is_last: bool = False
     obsolete: list[bytes] = []  # the keys of scheduled calls that are no longer due
     durations: dict[bytes, float] = {}  # the key of each call whose function has run -> the seconds that it took
     lock_waits: dict[bytes, float] = {}  # likewise -> how many of those seconds it has waited for locks, if any
+    marks: dict[str, Mark] | None = None  # by Call.digest, after Marking.READ. None if their table is missing

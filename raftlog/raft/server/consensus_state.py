@@ -202,7 +202,7 @@ class ConsensusState(LogWriter):
 
     # Callers
 
-    def propose(self, proposals: list[ports.Proposal]) -> None:
+    def propose(self, proposals: list[ports.Proposal], resent: Container[bytes] = ()) -> None:
         """Submit well-formed proposals, each with a deadline instead of a timeout. Monitor: takes it."""
         deferred: DeferredCalls = []
         with self.monitor:
@@ -212,7 +212,7 @@ class ConsensusState(LogWriter):
                     refused = [ports.not_proposed(payload[KEY], NotProposed, self.not_serving) for payload in payloads]
                     deferred.append((done, refused))
             else:
-                deferred += self.proposals.submit(proposals, now)
+                deferred += self.proposals.submit(proposals, now, resent)
             deferred += self.process_ready(now)
         run(deferred)
 

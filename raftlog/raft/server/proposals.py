@@ -15,7 +15,7 @@ Monitor: held, in every method. Methods return the calls to run outside the moni
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass
 from math import ceil, inf
 from typing import Final
@@ -125,10 +125,11 @@ class Proposals:
 
     # From callers
 
-    def submit(self, proposals: Iterable[Proposal], now: float) -> DeferredCalls:
+    def submit(self, proposals: Iterable[Proposal], now: float, resent: Container[bytes] = ()) -> DeferredCalls:
         """Accept proposals, each with a deadline instead of a timeout, and place them together.
 
         The caller has checked that the payloads are well-formed (rule: malformed entries).
+        `resent` has the keys of those that an earlier process of this node may have placed.
         Returns the calls for the ones that are rejected immediately. Every other payload gets one outcome later.
         """
         refused: DeferredCalls = []
@@ -141,6 +142,9 @@ class Proposals:
                 refused.append((done, [not_proposed(payload[KEY], Overloaded, text) for payload in payloads[room:]]))
                 payloads = payloads[:room]
             fresh += self._add(payloads, deadline, done, now)
+        for key in fresh if resent else ():
+            if key in resent and self._is_call(self.waiters[key].payload):
+                self.waiters[key].placements = 1
         self._place(fresh, now)
         return refused
 
@@ -254,7 +258,7 @@ class Proposals:
             if not has_resent and (refusal := self.calls.refusal_of(payload, deadline, now)):
                 refusals[payload[KEY]] = refusal
             else:
-                self.calls.add(payload, deadline, peer, now)
+                self.calls.add(payload, deadline, peer, now, is_resent=has_resent)
         return refusals
 
     def _appended(self, payloads: list[bytes]) -> None:
@@ -380,6 +384,8 @@ class Proposals:
         self._unplaced.clear()
         self._refusals.clear()
         self.calls.clear()
+        if raft.role is Role.CANDIDATE:
+            self.calls.failover_at = -inf if raft.as_candidate.leadership_transfer else now
         self._place([key for key, waiter in self.waiters.items() if waiter.placed_with != place], now)
 
     def take_forward(self, peer: str, now: float) -> ForwardProposals | None:

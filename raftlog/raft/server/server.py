@@ -13,7 +13,7 @@ import random
 import threading
 import weakref
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from concurrent.futures import Future
 from functools import partial
 from queue import SimpleQueue
@@ -356,12 +356,12 @@ class RaftServer:
             call()
             set_status("waiting for calls")
 
-    def propose_here(self, proposals: list[ports.Proposal]) -> None:
+    def propose_here(self, proposals: list[ports.Proposal], resent: Container[bytes] = ()) -> None:
         """Like propose(), but in the calling thread, which may block and may call `done` itself.
 
         Monitor: takes it.
         """
-        self.state.propose(self._valid(proposals))
+        self.state.propose(self._valid(proposals), resent)
 
     def _valid(self, proposals: list[ports.Proposal]) -> list[ports.Proposal]:
         """Convert each timeout to a deadline, and reject the payloads that no node could apply.

@@ -36,7 +36,7 @@ class Proposal(msgspec.Struct):
 
     def again(self, request_id: int, now: float) -> Propose:
         """Return the message to send over a new connection."""
-        return Propose(request_id, max(self.deadline - now, 0.0), list(self.payloads.values()))
+        return Propose(request_id, max(self.deadline - now, 0.0), list(self.payloads.values()), self.in_doubt)
 
 
 class PendingRequest(NamedTuple):

@@ -21,6 +21,7 @@ class Propose(msgspec.Struct, array_like=True, frozen=True, tag="p"):
     request_id: int
     timeout: float
     payloads: list[bytes]
+    is_resent: bool = False  # whether they were sent over an earlier connection
 
 
 class Request(msgspec.Struct, array_like=True, frozen=True, tag="r"):

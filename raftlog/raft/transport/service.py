@@ -169,9 +169,12 @@ class ClientService(Outbox):
     def serve(self, messages: Sequence[ClientMessage]) -> None:
         """Handle messages on the service thread. Raises FrameRefused."""
         proposals: list[Proposal] = []
+        resent: set[bytes] = set()
         for message in messages:
             if type(message) is Propose:
                 proposals += self._admit(message)
+                if message.is_resent:
+                    resent.update(payload[KEY] for payload in message.payloads)
             elif type(message) is Request:
                 self._request(message)
             elif type(message) is WatchHooks:
@@ -182,7 +185,7 @@ class ClientService(Outbox):
             else:
                 raise FrameRefused(f"a client must not send {type(message).__name__}", BAD_FRAME)
         if proposals:
-            self.inbound.service.propose_here(proposals)
+            self.inbound.service.propose_here(proposals, resent)
 
     def take(self) -> list[Any]:
         messages = super().take()

@@ -164,3 +164,12 @@ def number() -> int:
 @command(time_limit=0.5)
 def lock_errands() -> None:
     run("LOCK errand")
+
+
+@command(time_limit=60)
+def end_node(name: str) -> None:
+    """Does what Kubernetes does to a container that has run out of memory."""
+    add(name=name)
+    leave_mark(f"start of {name}")
+    os.kill(int(path_of("lock").read_text().split()[0]), signal.SIGKILL)
+    time.sleep(60)

@@ -112,7 +112,7 @@ class EchoService:
                 payloads, done
             )
 
-    def propose_here(self, proposals: list[Proposal]) -> None:
+    def propose_here(self, proposals: list[Proposal], resent: object = ()) -> None:
         for proposal in proposals:
             self.propose(*proposal)
 

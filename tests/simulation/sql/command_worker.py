@@ -46,8 +46,8 @@ class WatchedQueue(CallQueue):
         self.arrivals: dict[bytes, int] = {}
         self._node = node
 
-    def add(self, payload: bytes, deadline: float, sender: str, now: float) -> None:
-        super().add(payload, deadline, sender, now)
+    def add(self, payload: bytes, deadline: float, sender: str, now: float, *, is_resent: bool = False) -> None:
+        super().add(payload, deadline, sender, now, is_resent=is_resent)
         self.arrivals[payload[KEY]] = self._node.state.log_time(self._node.local_now())
 
 

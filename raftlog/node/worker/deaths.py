@@ -1,0 +1,83 @@
+"""Finds out whether the leader that has marked a call has died while running it (rule: suspect calls).
+
+The log cannot tell a death from an election. Each node therefore keeps a file for as long as it runs a marked call, and
+a node that finds the file when it starts reports that to whoever asks.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any, Final
+
+from raftlog.exceptions import RaftlogError
+from raftlog.raft.server.calls import Mark
+from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.threads import OnDeath, SetStatus
+
+FILE_NAME: Final = "suspect_call"
+REQUEST: Final = "died_in_term"
+TIMEOUT: Final = 1.0  # seconds for one answer
+
+
+class Evidence(enum.Enum):
+    NONE = enum.auto()  # the node has not answered, perhaps because it is cut off
+    NOT_RUNNING = enum.auto()  # its host has refused the connection, so the node has died or was stopped
+    DIED = enum.auto()
+    SURVIVED = enum.auto()
+
+
+class LeaderDeaths(Component):
+    """Asks in a thread of its own, so that other calls need not wait for a node that is silent."""
+
+    def __init__(self, node_id: str, directory: Path, ask: AskPeer, on_death: OnDeath) -> None:
+        super().__init__(node_id, on_death)
+        self._path = directory / FILE_NAME
+        self._ask = ask
+        self._wanted: set[Mark] = set()  # the dispatcher's thread adds, and this component's thread removes
+        self._evidence: dict[Mark, Evidence] = {}
+        self._died_in_term = 0
+        with suppress(OSError, ValueError):
+            self._died_in_term = int(self._path.read_text())
+        self.add_thread("deaths", self._main)
+
+    @contextmanager
+    def running_marked_call(self, term: int) -> Iterator[None]:
+        """The file remains if the block raises, which ends the node. It outlives the process without a sync."""
+        with suppress(OSError):
+            self._path.write_text(str(term))
+        yield
+        with suppress(OSError):
+            self._path.unlink()
+
+    @request(REQUEST)
+    def died_in_term(self, arguments: dict[str, Any]) -> int:
+        return self._died_in_term
+
+    def evidence_for(self, mark: Mark) -> Evidence:
+        """Return what is known so far, and ask again unless that is final."""
+        evidence = self._evidence.get(mark, Evidence.NONE)
+        if evidence in (Evidence.NONE, Evidence.NOT_RUNNING):
+            self._wanted.add(mark)
+            self.wake()
+        return evidence
+
+    def _main(self, set_status: SetStatus) -> None:
+        set_status("waiting for a marked call")
+        while self.wait_for_work():
+            set_status("asking a former leader")
+            for mark in list(self._wanted):
+                self._wanted.remove(mark)
+                self._ask_about(mark)
+            set_status("waiting for a marked call")
+
+    def _ask_about(self, mark: Mark) -> None:
+        try:
+            term = self._ask(mark.node_id, REQUEST, {}, TIMEOUT)
+        except RaftlogError as error:
+            if isinstance(error.__cause__, ConnectionRefusedError):
+                self._evidence.setdefault(mark, Evidence.NOT_RUNNING)
+        else:
+            self._evidence[mark] = Evidence.DIED if term == mark.term else Evidence.SURVIVED

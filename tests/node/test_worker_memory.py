@@ -1,0 +1,83 @@
+"""The node ends a worker before its container runs out of memory (rule: suspect calls)."""
+
+import sys
+import time
+from contextlib import closing
+from multiprocessing.connection import Connection
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from raftlog.commands import codec
+from raftlog.commands.failures import decode_failure
+from raftlog.node.worker import child, fork_server, memory
+from raftlog.node.worker.process import ProcessWorker
+from raftlog.node.worker.progress import RunningCall
+from raftlog.raft.consensus.entries import COMMAND, client_payload
+from raftlog.raft.server.calls import Call, CallBatch, Report
+from raftlog.utils import clock
+
+MIB = 1 << 20
+CALL = Call(client_payload(COMMAND, b"s" * 16, 1, 0, codec.encode_command("shop.statement", {})))
+
+
+@pytest.mark.parametrize(
+    ("group", "files", "expected"),
+    [
+        ("0::/", {"memory.max": 500}, 500),
+        ("0::/", {"memory.max": "max"}, None),
+        ("0::/pod/node", {"pod/node/memory.max": 900, "pod/memory.max": 700}, 700),
+        ("4:memory:/docker/1f\n0::/", {"memory/memory.limit_in_bytes": 300}, 300),
+        ("4:memory:/", {"memory/memory.limit_in_bytes": 9223372036854771712}, None),
+    ],
+)
+def test_the_lowest_limit_is_found(tmp_path, monkeypatch, group, files, expected):
+    for name, text in (files | {"self/cgroup": group}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"{text}\n")
+    monkeypatch.setattr(memory, "PROC", tmp_path)
+    monkeypatch.setattr(memory, "CGROUPS", tmp_path)
+    limit = memory.find_limit()
+    assert (limit and limit.size) == expected
+
+
+def full_container(directory, anonymous):
+    """It has 100 MiB, and the page cache takes what the processes leave."""
+    (directory / "memory.max").write_text(str(100 * MIB))
+    (directory / "memory.stat").write_text(f"anon {anonymous * MIB}\nfile {(100 - anonymous) * MIB}\n")
+    return memory.MemoryLimit(100 * MIB, directory / "memory.max", "anon")
+
+
+@pytest.mark.parametrize(("worker", "others", "is_excess"), [(50, 20, False), (50, 40, True), (5, 94, False)])
+def test_a_worker_may_have_most_of_what_other_processes_leave(tmp_path, worker, others, is_excess):
+    limit = full_container(tmp_path, worker + others)
+    assert bool(limit.describe_excess(worker * MIB, memory.KILL_SHARE)) == is_excess
+
+
+@pytest.mark.long("clusters")
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has cgroups")
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@pytest.mark.parametrize("is_in_commit", [False, True])
+def test_a_leak_replaces_the_worker_and_a_call_that_takes_too_much_fails(tmp_path, monkeypatch, is_in_commit):
+    def allocate(settings, progress, descriptors):
+        channel = Connection(descriptors[0])
+        batch = msgspec.msgpack.decode(channel.recv_bytes(), type=CallBatch)
+        progress.running = None if is_in_commit else RunningCall(CALL.key, clock.monotonic(), 20.0)
+        _allocated = b"x" * (67 if batch.term == 1 else 90) * MIB
+        if batch.term == 1:
+            channel.send_bytes(msgspec.msgpack.encode(Report()))
+        time.sleep(10)
+
+    monkeypatch.setattr(child, "main", allocate)
+    monkeypatch.setattr(fork_server, "close_database_connections", lambda: None)
+    monkeypatch.setattr(memory, "find_limit", lambda: full_container(tmp_path, 0))
+    with closing(ProcessWorker(SimpleNamespace(proposal_timeout=10))) as worker:
+        assert worker.run(CallBatch(1, 0, [CALL]), lambda: False) == Report()
+        worker.tidy_up()
+        (call,) = worker.run(CallBatch(2, 0, [CALL]), lambda: False).calls
+        if is_in_commit:
+            assert not call.failure
+            (call,) = worker.run(CallBatch(2, 0, [call]), lambda: False).calls
+    assert "'shop.statement'" in str(decode_failure(call.failure))
+    assert "may have 75 MiB of the container's 100 MiB" in str(decode_failure(call.failure))
