@@ -274,6 +274,17 @@ def test_a_proposed_call_ends_only_two_leaders_and_fails_alone(cluster):
     assert "CommandCrashed" in cluster.leader.manage("raft", "log")
 
 
+def test_a_proposed_call_ends_a_single_node_only_twice(tmp_path):
+    with HostCluster(1, tmp_path, settings_module=SETTINGS) as single:
+        single.begin()
+        with Application(single["a"], "tests.processes.errands.application") as caller:
+            assert caller.run("run('CREATE TABLE errand (id integer PRIMARY KEY, name text, parent integer)')") is None
+            caller.send("end_node.propose('fatal')")
+            restart_nodes_until(single, lambda: deaths_reported(single))
+            assert "'errands.end_node'" in caller.answer()["text"]
+        assert marks(single, "start of fatal") == 2
+
+
 def test_a_scheduled_call_ends_only_two_leaders(cluster):
     caller, before = cluster.followers[0].application, deaths_reported(cluster)
     caller.send("end_node.using(schedule_key='k').schedule('due')")

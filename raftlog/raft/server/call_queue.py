@@ -50,7 +50,7 @@ class CallQueue:
         # The dispatcher sets these two once: the name of a payload's command, and whether a function is running now.
         self.command_of: Callable[[bytes], str] = lambda payload: ""
         self.is_running_call: Callable[[], bool] = lambda: False
-        # When this node last stood for election, or -inf if the leader had asked it to (rule: suspect calls).
+        # When this node last became the leader, or -inf if that was by a transfer (rule: suspect calls).
         self.failover_at = -inf
         self.measures = CallMeasures()
         self._lanes = Lanes()

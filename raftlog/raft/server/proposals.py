@@ -92,6 +92,7 @@ class Proposals:
         self._waiting_until: dict[float, int] = {}
         # The message of the current leader's last LeaderBusy, for callers that time out, or "".
         self._leader_busy = ""
+        self._transfer_term = 0  # the last term in which a leader has asked this node to take over
         self.calls = CallQueue()  # for this leader's worker
         # Whether committed proposals outlive their deadlines. node/node.py sets this once, if there is a database.
         self.keeps_committed = False
@@ -384,8 +385,10 @@ class Proposals:
         self._unplaced.clear()
         self._refusals.clear()
         self.calls.clear()
-        if raft.role is Role.CANDIDATE:
-            self.calls.failover_at = -inf if raft.as_candidate.leadership_transfer else now
+        if raft.role is Role.CANDIDATE and raft.as_candidate.leadership_transfer:
+            self._transfer_term = raft.current_term
+        if raft.role is Role.LEADER:
+            self.calls.failover_at = -inf if raft.current_term == self._transfer_term else now
         self._place([key for key, waiter in self.waiters.items() if waiter.placed_with != place], now)
 
     def take_forward(self, peer: str, now: float) -> ForwardProposals | None:
