@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from raftlog.raft.consensus.extension import Cause
+from raftlog.raft.consensus.extension import Cause, Extension
 from raftlog.raft.consensus.messages import SyncNotice
 from raftlog.raft.consensus.server_state import ServerState
 from raftlog.raft.consensus.state import Role
@@ -27,6 +27,12 @@ def observe(state: ServerState, cause: Cause, seconds: float, now: float) -> Non
 def back_off(state: ServerState, now: float) -> None:
     """This server's election or leadership has timed out, so double the election timeout."""
     _extend(state, Cause.SILENCE, state.election_timeout + state.extension.at(now), now)
+
+
+def forget_own_pause(state: ServerState) -> None:
+    """This leader has been replaced during its pause, so the others were not paused, and it need not wait for them."""
+    if state.extension.cause is Cause.PAUSE and not state.as_leader.transfer_to:
+        state.extension = Extension()
 
 
 def _extend(state: ServerState, cause: Cause, seconds: float, now: float) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-from raftlog.raft.consensus import events, read_leases, reads
+from raftlog.raft.consensus import delays, events, read_leases, reads
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.messages import Message
@@ -63,6 +63,8 @@ def become_follower(state: ServerState, term: int, leader_id: str, now: float, r
     was_leader, was_follower = state.role is Role.LEADER, state.role is Role.FOLLOWER
     is_new = term > state.current_term or state.role is not Role.FOLLOWER
     if was_leader:
+        if term > state.current_term:
+            delays.forget_own_pause(state)
         reads.refuse_all(state)
         state.leadership = None
         state.progress = {}

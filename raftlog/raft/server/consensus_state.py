@@ -182,7 +182,7 @@ class ConsensusState(LogWriter):
         """Wait until these messages may be handled. Returns the time. Monitor: held."""
         while self.must_wait(messages) and not self.stopping:
             self.log_writer_idle.wait_until(inf)
-        now = self.monitor.monotonic()
+        now = self.observe_pause()
         self.raft.set_wall_clock(self._wall_clock(), now)  # answers carry the clock's time
         return now
 

@@ -62,7 +62,7 @@ class LogWriter:
         # When the current write inside the monitor began, or inf. arrived() reads it without the monitor.
         self.sync_began_at = inf
         self.sync_notices: dict[str, float] = {}  # when arrived() last sent one to each peer
-        # When the step-down timer should next run, or inf. Any later time reveals a pause. Changes: timers.py.
+        # When the step-down timer should next run, or inf. Any later time reveals a pause. timers.py sets it.
         self.timer_due_at = inf
         # Peer -> a function that replies over that peer's newest inbound connection. Changes: handle_requests().
         self.reply_routes: dict[str, Callable[[PeerMessage], None]] = {}
@@ -108,6 +108,17 @@ class LogWriter:
         leader_id = self.raft.leader_id
         if (arrived_at := self.leader_arrivals.get(leader_id)) is not None:
             self.raft.heard_from_leader(leader_id, arrived_at)
+
+    def observe_pause(self) -> float:
+        """Extend the timeouts if this process has not been running, and return the time. Monitor: held.
+
+        After a pause, the timers may run before the messages that have arrived meanwhile are read.
+        """
+        now = self.monitor.monotonic()
+        if now > self.timer_due_at:
+            self.raft.observe_delay(Cause.PAUSE, now - self.timer_due_at, now)
+            self.timer_due_at = now
+        return now
 
     def begin_sync(self) -> None:
         """This thread is about to write inside the monitor. Monitor: held."""

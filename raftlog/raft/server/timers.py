@@ -9,7 +9,6 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from raftlog.raft.consensus.extension import Cause
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.deferred import run
 
@@ -31,7 +30,7 @@ def election_timer_main(state: ConsensusState, set_status: Callable[[str], None]
             if state.stopping:
                 return
             state.count_arrivals()
-            now = observe_pause(state)
+            now = state.observe_pause()
             due_at = max(state.raft.election_deadline, ticked_at + SHORTEST_WAIT)
             if now < due_at:
                 set_status("waiting for the election deadline")
@@ -51,7 +50,7 @@ def step_down_timer_main(state: ConsensusState, set_status: Callable[[str], None
         with state.monitor:
             if state.stopping:
                 return
-            now = observe_pause(state)
+            now = state.observe_pause()
             due_at = max(state.next_deadline(), ticked_at + SHORTEST_WAIT)
             if now >= state.raft.election_deadline:  # the election timer must count arrivals before a tick
                 due_at = max(due_at, now + SHORTEST_WAIT)
@@ -67,14 +66,3 @@ def step_down_timer_main(state: ConsensusState, set_status: Callable[[str], None
             deferred = state.tick(now)
             ticked_at = now
         run(deferred)
-
-
-def observe_pause(state: ConsensusState) -> float:
-    """Extend the timeouts if this process has not been running, and return the time. Monitor: held.
-
-    After a pause, the timers may run before the messages that have arrived meanwhile are read.
-    """
-    now = state.monitor.monotonic()
-    state.raft.observe_delay(Cause.PAUSE, now - state.timer_due_at, now)
-    state.timer_due_at = max(state.timer_due_at, now)
-    return now

@@ -108,3 +108,12 @@ def test_elections_are_recorded_with_their_cause_but_transfers_are_not(three):
     three.partition(["b"], ["a", "c"])
     three.run(3)
     assert {cause for _, cause in raft.elections} == {Cause.SLOW_DISK}
+
+
+def test_a_leader_that_was_replaced_during_its_pause_keeps_the_configured_timeout(three):
+    observe(three, "a", 3, Cause.PAUSE)
+    three.partition(["a"], ["b", "c"])
+    three.run(3)
+    three.heal()
+    three.run(0.3)
+    assert (three.rafts["a"].role, three.rafts["a"].election_timeout) == (Role.FOLLOWER, 0.5)

@@ -46,6 +46,7 @@ class State(SimpleNamespace):
         self.step_down_timer_work = self.monitor.condition()
 
     count_arrivals = LogWriter.count_arrivals
+    observe_pause = LogWriter.observe_pause
 
     def next_deadline(self):
         return self.deadline
