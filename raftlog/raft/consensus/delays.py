@@ -52,6 +52,7 @@ def receive_sync_notice(state: ServerState, message: SyncNotice, now: float) -> 
     progress = state.progress.get(message.sender)
     if progress is None or message.term != state.current_term:
         return
+    progress.sync_notice_at = now
     progress.extension.require(SYNCS_PER_TIMEOUT * message.seconds, Cause.SLOW_DISK, now)
     if state.configuration.is_voter(message.sender):
         observe(state, Cause.SLOW_DISK, min(message.seconds, now - state.as_leader.quorum_acked_at), now)

@@ -39,6 +39,10 @@ class Extension:
         halvings = max(int((now - self._needed_at) / HALF_LIFE), 0)
         return self._seconds / (1 << halvings) if halvings < HALVINGS else 0.0
 
+    def for_slow_disks(self, now: float) -> float:
+        """Like at(), but 0 if the cause is another."""
+        return self.at(now) if self.cause is Cause.SLOW_DISK else 0.0
+
     def require(self, seconds: float, cause: Cause, now: float) -> None:
         current = self.at(now)
         if seconds > current / 2:

@@ -127,7 +127,7 @@ def _is_ready(state: ServerState, progress: Progress, now: float) -> bool:
     leadership = state.as_leader
     return (
         _is_able(state, progress, now)
-        and not progress.extension.at(now)  # with a slow disk, it might hand leadership straight back
+        and not _slowness(state, progress, now)  # it might hand leadership straight back
         and progress.match_index >= leadership.checked_index
         and progress.applied_index >= min(leadership.checked_index, state.last_applied)
     )
@@ -148,7 +148,7 @@ def best_successor(state: ServerState, now: float, among: Collection[str] | None
         has_committed = progress.match_index >= state.commit_index
         priority = state.configuration.priority_of(peer)
         has_right_clock = peer not in state.as_leader.wrong_clocks
-        speed = now - progress.heard_at < state.settings.election_timeout, -progress.extension.at(now)
+        speed = now - progress.heard_at < state.settings.election_timeout, -_slowness(state, progress, now)
         return (
             -progress.transfers_given_up,
             *speed,
@@ -173,6 +173,11 @@ def has_faster_majority(state: ServerState, seconds: float, now: float) -> bool:
         for peer, progress in state.progress.items()
     }
     return vote_result(state.configuration, is_faster) is VoteResult.WON
+
+
+def _slowness(state: ServerState, progress: Progress, now: float) -> float:
+    """The follower's extension for its disk, in whole election timeouts, so that one late sync changes nothing."""
+    return progress.extension.at(now) // state.settings.election_timeout
 
 
 def _is_able(state: ServerState, progress: Progress, now: float) -> bool:

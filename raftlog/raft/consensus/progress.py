@@ -113,8 +113,10 @@ class Progress:
     # made.
     timed_round: int = 0
     timed_at: float = 0.0
-    # What the follower's slow disk adds to the timeouts for it. Changes: delays.receive_sync_notice().
+    # What the follower's slow disk adds to the timeouts for it, and when it last said so.
+    # Changes: delays.receive_sync_notice().
     extension: Extension = field(default_factory=Extension)
+    sync_notice_at: float = -inf
     # Until then the follower lets no other server be elected (leases.py), by this leader's clock.
     lease_until: float = -inf
 

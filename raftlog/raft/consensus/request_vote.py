@@ -205,7 +205,7 @@ def _refusal_in_any_term(state: ServerState, message: RequestVote, now: float) -
         return f"hears the leader {state.leader_id} of term {state.current_term}"
     # A server with a fast disk times out while the others are still saving their votes, and would depose each winner.
     is_rival = message.pre_vote and not state.leader_id and state.voted_for not in ("", message.sender)
-    if is_rival and now < state.voted_at + state.extension.at(now) / 2:
+    if is_rival and now < state.voted_at + state.extension.for_slow_disks(now) / 2:
         return f"waits for the election of {state.voted_for} in term {state.current_term}"
     return ""
 

@@ -73,7 +73,7 @@ def retry_election_soon(state: ServerState, now: float) -> None:
     election timeout: a pre-vote does no harm. With slow disks, the other voters first need time to save their votes.
     """
     if may_campaign(state):
-        soon = now + state.extension.at(now) / 2 + state.settings.heartbeat_interval * state.rng.random()
+        soon = now + state.extension.for_slow_disks(now) / 2 + state.settings.heartbeat_interval * state.rng.random()
         state.election_deadline = min(state.election_deadline, soon)
 
 

@@ -45,6 +45,7 @@ from raftlog.raft.server.timers import election_timer_main, step_down_timer_main
 
 logger = logging.getLogger("raftlog.runtime")
 
+MAX_TRANSFER_EXTENSION: Final = 2.0  # seconds of its extended timeout that a node which may be stopping waits for
 DRAIN_TIMEOUT: Final = 2.0  # seconds that a stopping node waits for its holder of the write lock
 DRAIN_INTERVAL: Final = 0.005  # seconds
 
@@ -214,7 +215,9 @@ class RaftServer:
 
     def hand_over(self) -> None:
         """Transfer leadership if this node leads. Blocks for up to two election timeouts. Monitor: takes it."""
-        self._hand_over(self.state.monitor.monotonic() + 2 * self.state.raft.election_timeout)
+        raft = self.state.raft
+        timeout = min(raft.election_timeout, raft.settings.election_timeout + MAX_TRANSFER_EXTENSION)
+        self._hand_over(self.state.monitor.monotonic() + 2 * timeout)
 
     def _hand_over(self, deadline: float) -> None:
         """Transfer leadership to the best responsive voter, and wait until this node is no longer the leader."""

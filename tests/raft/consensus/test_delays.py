@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.raft.consensus import leases, temporary_learners
+from raftlog.raft.consensus import leases, temporary_learners, timing
 from raftlog.raft.consensus.extension import HALF_LIFE, HALVINGS, MAX_EXTENSION, Cause
 from raftlog.raft.consensus.messages import SyncNotice
 from raftlog.raft.consensus.state import Role
@@ -117,3 +117,15 @@ def test_a_leader_that_was_replaced_during_its_pause_keeps_the_configured_timeou
     three.heal()
     three.run(0.3)
     assert (three.rafts["a"].role, three.rafts["a"].election_timeout) == (Role.FOLLOWER, 0.5)
+
+
+def test_one_late_sync_does_not_cost_a_successor_its_rank(three):
+    announce(three, "c", 0.13)
+    assert three.rafts["a"].best_successor(three.now) == "c"
+
+
+@pytest.mark.parametrize(("cause", "is_delayed"), [(Cause.SLOW_DISK, True), (Cause.PAUSE, False)])
+def test_only_slow_disks_delay_the_retry_after_a_split_vote(three, cause, is_delayed):
+    observe(three, "b", 2, cause)
+    timing.retry_election_soon(three.rafts["b"], three.now)
+    assert (three.rafts["b"].election_deadline > three.now + 0.1) == is_delayed
