@@ -19,7 +19,7 @@ from raftlog.exceptions import RaftlogError
 from raftlog.node.shared_trouble import HostCondition, affects_all_hosts, is_full_disk
 from raftlog.operations.status.diagnosis import name_of
 from raftlog.operations.status.report import NodeStatus
-from raftlog.raft.consensus.extension import Cause
+from raftlog.raft.consensus.quorum import VoteResult, vote_result
 from raftlog.raft.coordinator.reads import IS_BEHIND
 from raftlog.raft.log.markers import CREATED_ALONE, DRAINED, OPEN_WORK, REQUESTS, STOPPING, is_marked, mark
 from raftlog.raft.server.component import AskPeer, Component, request
@@ -129,7 +129,6 @@ class Readiness(Component):
         """
         if reasons := self._out_of_service_reasons(status):
             return reasons
-        self._knows_faster_host = self._has_faster_member(status)
         reasons = reasons_in(status) or self._try_fresh_read()
         self._has_failed_to_read = bool(reasons)
         if reasons and not self._is_excused(reasons, status):
@@ -160,17 +159,19 @@ class Readiness(Component):
         own = self.host_condition(status)
         is_applying = reasons[0].text.startswith(IS_BEHIND) and state.apply_pace.began_at < inf
         if not (own.has_full_disk or is_applying):
-            return False
+            if state.raft.configuration.is_voter(self._node_id):
+                return False
+            own = msgspec.structs.replace(own, can_serve=False)  # a learner cannot read if the voters' disks are full
         # The status is from before the read, so a healthy host has had the time to apply its commit index.
         missing_index = max(status.commit_index, status.last_applied + 1) if is_applying else 0
-        hosts = {self._node_id: own, **self._ask_members(status, PEER_TIMEOUT + self.allowed_delay())}
+        hosts = {self._node_id: own, **self._ask_members(PEER_TIMEOUT + self.allowed_delay())}
         return affects_all_hosts(state.raft.configuration, hosts, missing_index)
 
-    def _ask_members(self, status: NodeStatus, timeout: float) -> dict[str, HostCondition]:
+    def _ask_members(self, timeout: float) -> dict[str, HostCondition]:
         """Return the conditions of the other members that answer in time."""
         asked = {
             in_background("asks-member", partial(self._ask, peer, HOST_CONDITION, {}, timeout)): peer
-            for peer in status.members.keys() - {self._node_id}
+            for peer in self._service.state.raft.configuration.servers.keys() - {self._node_id}
         }
         answers = [each for each in wait(asked, timeout).done if each.exception() is None]
         return {asked[each]: msgspec.convert(each.result(), HostCondition) for each in answers}
@@ -185,7 +186,8 @@ class Readiness(Component):
         return HostCondition(
             last_applied=status.last_applied,
             has_full_disk=any(map(is_full_disk, status.problems)),
-            is_slow=self._has_failed_to_read or self._slow_disk_extension() > 0,
+            has_failed_to_read=self._has_failed_to_read,
+            disk_extension=self._slow_disk_extension(),
             can_serve=has_working_leader and not self._out_of_service_reasons(status),
         )
 
@@ -194,19 +196,30 @@ class Readiness(Component):
         state = self._service.state
         if self.is_stopping or state.reasons_not_to_lead["drained"] or not state.raft.leader_id:
             return 0.0
-        if self._knows_faster_host:
+        if self._knows_faster_host or not self._is_in_contact():
             return 0.0
         return min(EXTENSIONS_PER_CHECK * self._slow_disk_extension(), MAX_DELAY)
 
     def _slow_disk_extension(self) -> float:
         state = self._service.state
-        extension = state.raft.extension
-        return extension.at(state.monitor.monotonic()) if extension.cause is Cause.SLOW_DISK else 0.0
+        return state.raft.extension.for_slow_disks(state.monitor.monotonic())
 
-    def _has_faster_member(self, status: NodeStatus) -> bool:
-        if not self._slow_disk_extension():
-            return False
-        return any(host.can_serve and not host.is_slow for host in self._ask_members(status, PEER_TIMEOUT).values())
+    def _is_in_contact(self) -> bool:
+        """Whether the leader or, on the leader, a majority is still sending, as it does even during a sync."""
+        state, raft = self._service.state, self._service.state.raft
+        since = state.monitor.monotonic() - max(READ_TIMEOUT, raft.settings.election_timeout)
+        if raft.leader_id != self._node_id:
+            return state.leader_arrivals.get(raft.leader_id, -inf) > since
+        heard = {peer: max(each.heard_at, each.sync_notice_at) > since for peer, each in raft.progress.copy().items()}
+        return vote_result(raft.configuration, heard | {self._node_id: True}) is VoteResult.WON
+
+    def compare_disks(self) -> None:
+        """Find out whether another host is clearly faster. Call this first in a check. Monitor: not needed."""
+        own = self._slow_disk_extension()
+        hosts = self._ask_members(PEER_TIMEOUT).values() if own else ()
+        self._knows_faster_host = any(
+            host.can_serve and not host.has_failed_to_read and host.disk_extension < own / 3 for host in hosts
+        )
 
     def not_live_reasons(self) -> list[NotReadyReason]:
         """Return why this process should be restarted, or []. Monitor: takes it, and so blocks if the node hangs.

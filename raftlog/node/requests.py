@@ -66,6 +66,7 @@ class NodeRequests:
         return msgspec.to_builtins(self.status())
 
     def not_ready_reasons(self) -> list[NotReadyReason]:
+        self._node.readiness.compare_disks()
         return self._node.readiness.not_ready_reasons(self._node.status())
 
     @request("readiness")

@@ -27,7 +27,8 @@ class HostCondition(msgspec.Struct, frozen=True, kw_only=True):
 
     last_applied: int = 0
     has_full_disk: bool = False
-    is_slow: bool = False  # it waits for slow disks, or its latest check could not read in time
+    has_failed_to_read: bool = False  # in its latest check
+    disk_extension: float = 0.0  # the seconds that slow disks add to its timeouts
     can_serve: bool = True  # it has a working leader, and nothing that is never excused, such as draining
 
 

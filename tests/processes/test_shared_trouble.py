@@ -130,3 +130,18 @@ def test_the_only_host_with_a_slow_disk_is_not_ready(cluster, disks, writes):
     wait_until(lambda: problems(slow), timeout=30)
     assert problems(cluster.leader) == []
     disks.repair(slow.node_id, "disk_slow")
+
+
+def test_a_slow_disk_does_not_excuse_a_missing_majority(cluster, disks):
+    (slow, other), leader = cluster.followers, cluster.leader
+    disks.slow(slow.node_id, 4.0)
+    leader.shell(WRITE)
+    disks.repair(slow.node_id, "disk_slow")
+    wait_until(lambda: slow.status(30)["timeout_extension"] > 10 and not problems(slow))
+    for host in (leader, other):
+        host.pause()
+    try:
+        assert problems(slow) or problems(slow)
+    finally:
+        for host in (leader, other):
+            host.resume()
