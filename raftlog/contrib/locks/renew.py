@@ -18,6 +18,7 @@ logger = logging.getLogger("raftlog.locks")
 
 RETRY_INTERVAL: Final = 0.2  # seconds after a renewal or release that failed
 USUAL_WAIT: Final = 2.0  # seconds for the answer to one renewal or release
+LONGEST_WAIT: Final = 8.0  # a lock that is acquired meanwhile is not renewed for that long
 SHORTEST_WAIT: Final = 0.2
 ANSWER_GRACE: Final = 1.0  # seconds that a proposal may take beyond its timeout
 
@@ -131,7 +132,7 @@ class Renewer:
         with self._changed:
             left = min((lease.remaining for lease, _ in self._kept.values()), default=0.0) - ANSWER_GRACE
         # A call is not started after its timeout, so short attempts would all fail while the worker waits for writers.
-        timeout = max(left / 2, min(USUAL_WAIT, left))
+        timeout = max(min(left / 2, LONGEST_WAIT), min(USUAL_WAIT, left))
         held = self._propose(commands.renew, timeout, ttls=ttls)
         if held is None:
             return
