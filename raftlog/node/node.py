@@ -155,6 +155,7 @@ class Node:
         self._scheduler: Scheduler | None = None
         self._commands: CommandDispatcher | None = None
         self._features: Features | None = None
+        self._deaths: LeaderDeaths | None = None  # only with a worker process
         self._supervisor: Any = None  # the PrimarySupervisor, on PostgreSQL
         self._count_sessions: Callable[[], int] = lambda: 0  # counts the state machine's sessions; set by start()
         # The event thread's queue. None ends the thread.
@@ -227,6 +228,8 @@ class Node:
             self._supervisor.hand_over(timeout / 2)
         if self._commands is not None and not self.failed.is_set():
             self._commands.finish(HOOK_TIMEOUT)
+        if self._deaths is not None and not self.failed.is_set():
+            self._deaths.announce_stop(self.service.state.raft.configuration.all_voters)
         for component in self.components:
             component.ask_to_stop()
         self._peers.close()  # so that no component waits for an answer
@@ -387,7 +390,7 @@ class Node:
         settings = self.settings
         if self._worker is None:
             return CommandDispatcher(service, InProcessWorker(settings.database, service))
-        deaths = LeaderDeaths(settings.node_id, settings.data_dir, self._ask_member, service.died)
+        self._deaths = deaths = LeaderDeaths(settings.node_id, settings.data_dir, self._ask_member, service.died)
         self.components.append(deaths)
         return CommandDispatcher(service, self._worker, Suspects(settings.node_id, deaths))
 

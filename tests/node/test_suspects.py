@@ -16,8 +16,8 @@ from raftlog.commands.group import run_group
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.models import ScheduledCall, SuspectCall
 from raftlog.node.worker import suspects
-from raftlog.node.worker.deaths import LeaderDeaths
-from raftlog.raft.server.calls import Call, CallBatch, Marking, Report
+from raftlog.node.worker.deaths import Evidence, LeaderDeaths
+from raftlog.raft.server.calls import Call, CallBatch, Mark, Marking, Report
 from raftlog.raft.transport.client import NodeClient
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import add_item
@@ -121,6 +121,19 @@ def test_an_election_or_a_release_fails_no_call(leaders, caller, ask):
     leaders.interrupt(calls, dies=False)
     leaders.finish(calls, ask)
     assert names() == "xy"
+
+
+def test_a_leader_that_has_announced_its_stop_is_not_taken_for_dead(tmp_path):
+    successor = LeaderDeaths("b", tmp_path, refuse, pytest.fail)
+    stopping = LeaderDeaths(
+        "a", tmp_path, lambda peer, name, notice, _: successor.requests()[name](notice), pytest.fail
+    )
+    stopping.marked_terms.add(3)
+    stopping.announce_stop(["b"])
+    marks = [Mark("a", 3), Mark("a", 4)]
+    for mark in marks:
+        successor._ask_about(mark)
+    assert [successor.evidence_for(mark) for mark in marks] == [Evidence.SURVIVED, Evidence.NOT_RUNNING]
 
 
 def test_a_call_that_has_a_result_keeps_it(leaders, caller):

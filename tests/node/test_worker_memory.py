@@ -76,8 +76,7 @@ def test_a_leak_replaces_the_worker_and_a_call_that_takes_too_much_fails(tmp_pat
         assert worker.run(CallBatch(1, 0, [CALL]), lambda: False) == Report()
         worker.tidy_up()
         (call,) = worker.run(CallBatch(2, 0, [CALL]), lambda: False).calls
-        if is_in_commit:
-            assert not call.failure
-            (call,) = worker.run(CallBatch(2, 0, [call]), lambda: False).calls
+        assert not call.failure  # the memory may have been that of an earlier call
+        (call,) = worker.run(CallBatch(2, 0, [call]), lambda: False).calls
     assert "'shop.statement'" in str(decode_failure(call.failure))
     assert "may have 75 MiB of the container's 100 MiB" in str(decode_failure(call.failure))

@@ -1,30 +1,32 @@
 """Finds out whether the leader that has marked a call has died while running it (rule: suspect calls).
 
 The log cannot tell a death from an election. Each node therefore keeps a file for as long as it runs a marked call, and
-a node that finds the file when it starts reports that to whoever asks.
+a node that finds the file when it starts reports that to whoever asks. A node that stops in order says so first.
 """
 
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.ask import in_parallel
 from raftlog.raft.server.calls import Mark
 from raftlog.raft.server.component import AskPeer, Component, request
 from raftlog.raft.server.threads import OnDeath, SetStatus
 
 FILE_NAME: Final = "suspect_call"
 REQUEST: Final = "died_in_term"
+NOTICE: Final = "survived_terms"
 TIMEOUT: Final = 1.0  # seconds for one answer
 
 
 class Evidence(enum.Enum):
     NONE = enum.auto()  # the node has not answered, perhaps because it is cut off
-    NOT_RUNNING = enum.auto()  # its host has refused the connection, so the node has died or was stopped
+    NOT_RUNNING = enum.auto()  # its host has refused the connection, and it has not announced a stop
     DIED = enum.auto()
     SURVIVED = enum.auto()
 
@@ -38,6 +40,7 @@ class LeaderDeaths(Component):
         self._ask = ask
         self._wanted: set[Mark] = set()  # the dispatcher's thread adds, and this component's thread removes
         self._evidence: dict[Mark, Evidence] = {}
+        self.marked_terms: set[int] = set()  # those in which this process may have left a mark
         self._died_in_term = 0
         with suppress(OSError, ValueError):
             self._died_in_term = int(self._path.read_text())
@@ -55,6 +58,17 @@ class LeaderDeaths(Component):
     @request(REQUEST)
     def died_in_term(self, arguments: dict[str, Any]) -> int:
         return self._died_in_term
+
+    def announce_stop(self, peers: Iterable[str]) -> None:
+        """Tell the peers now, because a node that has stopped refuses connections just as one that has died does."""
+        if self.marked_terms:
+            notice = {"node_id": self._node_id, "terms": sorted(self.marked_terms)}
+            in_parallel(lambda peer: self._ask(peer, NOTICE, notice, TIMEOUT), peers, TIMEOUT)
+
+    @request(NOTICE)
+    def note_stop(self, arguments: dict[str, Any]) -> None:
+        for term in arguments["terms"]:
+            self._evidence[Mark(arguments["node_id"], term)] = Evidence.SURVIVED
 
     def evidence_for(self, mark: Mark) -> Evidence:
         """Return what is known so far, and ask again unless that is final."""

@@ -178,24 +178,29 @@ class ProcessWorker(Worker):
         return report
 
     def _end_for_memory(self, process: _Child, batch: CallBatch, excess: str) -> Report:
-        """If no function is running, the commit may be the cause. Each call then runs alone, to find out whose."""
-        report = self._after_end(process, batch, may_finish_hooks=False, ending=excess)
-        if not report.problem or batch.marking in (Marking.READ, Marking.ADD):
+        """The cause may be an earlier call, a hook or the commit. Each call therefore runs again, alone."""
+        text = "a command worker was killed, with any on_commit() hooks that had not ended, because it %s"
+        logger.error(text, excess, extra=log_fields("hooks_lost"))
+        self._child = None
+        process.end()
+        self.progress.running = None
+        report = Report(problem=f"the worker {excess}")
+        if batch.marking in (Marking.READ, Marking.ADD):
             return report
         if (first := batch.calls[0]).attempts:
             return Report([self._failed(first, CommandCrashed, f"was rolled back, because its worker {excess}", "")])
         return replace(report, calls=[replace(call, attempts=1, blocker="") for call in batch.calls])
 
-    def _after_end(self, process: _Child, batch: CallBatch, *, may_finish_hooks: bool, ending: str = "") -> Report:
+    def _after_end(self, process: _Child, batch: CallBatch, *, may_finish_hooks: bool) -> Report:
         """The process cannot continue. Fail the call that it was running, if any. The others are run again."""
         running, stack = self.progress.running, process.read_stack()
         has_timed_out = running is not None and running.is_overdue()
+        ending = ""
         if has_timed_out and may_finish_hooks:
             self._replace_child()
         else:
             self._child = None
-            code = process.end()
-            ending = ending or _describe_exit(code)
+            ending = _describe_exit(process.end())
         self.progress.running = None
 
         call = next((call for call in batch.calls if running is not None and call.key == running.key), None)

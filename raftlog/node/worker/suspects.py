@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from itertools import takewhile
+from math import inf
 from typing import Final
 
 from msgspec.structs import replace
@@ -24,6 +25,7 @@ from raftlog.raft.server.lanes import LOCK_COMMANDS
 from raftlog.utils import clock
 
 MARKING_SHARE: Final = 0.25  # of a call's remaining time, which it may lose because suspect calls run one by one
+MARKING_PAUSE: Final = 60.0  # seconds without a mark, after which the next suspect call gets one in any case
 MAX_ANSWER_WAIT: Final = 10.0  # seconds for which a marked call waits for its former leader to answer
 POLL_INTERVAL: Final = 0.1  # seconds
 
@@ -38,6 +40,7 @@ class Suspects:
         self._deaths = deaths
         self._term = 0
         self._counts: Counter[str] = Counter()  # the marks that this term has added, by command
+        self._marked_at = -inf  # when it added the last one
         self._marks: dict[str, Mark] = {}  # a copy of the table
         self._is_copy_current = False
         self._has_table = False
@@ -47,6 +50,7 @@ class Suspects:
         if batch.term != self._term:
             self._term, self._is_copy_current = batch.term, False
             self._counts.clear()
+            self._marked_at = -inf
         if not self._is_copy_current:
             report = attempt(replace(batch, marking=Marking.READ))
             if report.problem:
@@ -69,7 +73,7 @@ class Suspects:
             return False
         # Each mark costs a commit. With many callers or slow disks, the last ones would miss their deadlines.
         has_time = clock.monotonic() < call.arrived_at + MARKING_SHARE * (call.deadline - call.arrived_at)
-        return not self._counts[command] or (has_time and self._counts[command] < MAX_CALLS)
+        return clock.monotonic() > self._marked_at + MARKING_PAUSE or (has_time and self._counts[command] < MAX_CALLS)
 
     def _run_alone(self, batch: CallBatch, attempt: Attempt) -> Report:
         (call,) = batch.calls
@@ -77,11 +81,13 @@ class Suspects:
         if not call.failure and (mark is None or mark.term != batch.term):
             if mark is not None and (changed := self._postpone_or_fail(call, mark)) is not None:
                 return Report([changed])
+            self._deaths.marked_terms.add(batch.term)
             report = attempt(replace(batch, marking=Marking.ADD))
             if report.problem:
                 self._is_copy_current = False
                 return report
             self._counts[_command_of(call)] += 1
+            self._marked_at = clock.monotonic()
         with self._deaths.running_marked_call(batch.term):
             report = attempt(replace(batch, marking=Marking.REMOVE))
         self._marks.pop(call.digest, None)
