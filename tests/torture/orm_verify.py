@@ -6,6 +6,7 @@ import sqlite3
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -244,7 +245,23 @@ def _too_long(calls: Sequence[Call], final: Final) -> list[str]:
         f"{call.called.action} {call.called.reference} took {call.ended.at - call.called.at:.1f} s"
         for call in calls
         if call.ended is not None and call.ended.at - call.called.at > LONGEST_CALL
+        if not _has_advanced(call, call.ended.at, calls)
     ]
+
+
+def _has_advanced(call: Call, ended_at: float, calls: Sequence[Call]) -> bool:
+    """The holder of an advisory lock runs up to a hundred statements, so the limit applies to each of them.
+
+    A call that waits for the lock advances with the holders before it.
+    """
+    called = call.called
+    if called.action != "advisory":
+        return False
+    granted_at = min(call.noted_at, default=ended_at)
+    rivals = [each for each in calls if (each.called.action, each.called.argument) == (called.action, called.argument)]
+    before_grant = [at for each in rivals for at in each.noted_at if called.at < at < granted_at]
+    steps = sorted([called.at, *before_grant, *call.noted_at, ended_at])
+    return all(later - earlier <= LONGEST_CALL for earlier, later in pairwise(steps))
 
 
 # Databases

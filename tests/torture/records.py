@@ -149,6 +149,7 @@ class Call:
     ended: Ended | None = None
     steps: list[tuple[str, str, Any]] = field(default_factory=list)
     notes: dict[str, Noted] = field(default_factory=dict)
+    noted_at: list[float] = field(default_factory=list)  # of all notes, whereas `notes` has the last of each kind
 
     @property
     def end(self) -> End:
@@ -214,6 +215,7 @@ class Records:
             self._open[client, line.number].steps = line.steps
         elif isinstance(line, Noted):
             self._open[client, line.number].notes[line.what] = line
+            self._open[client, line.number].noted_at.append(line.at)
         elif isinstance(line, Ended):
             call = self._open.pop((client, line.number))
             call.ended = line

@@ -143,3 +143,10 @@ def test_every_mutation_replaces_the_certification(name, monkeypatch):
     before = TransactionEntry.certify
     MUTATIONS[name]()
     assert TransactionEntry.certify is not before
+
+
+@pytest.mark.parametrize(("statements_at", "too_long"), [([2.0, 40.0], 0), ([2.0], 2)])
+def test_an_advisory_lock_may_be_held_for_long_only_while_statements_succeed(statements_at, too_long):
+    holder, waiter = (call(number, "advisory", at=1.0, took=70.0) for number in (1, 2))
+    holder.noted_at = statements_at
+    assert len(orm_verify._too_long([holder, waiter], None)) == too_long
