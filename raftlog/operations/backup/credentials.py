@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 from urllib.parse import quote, unquote
 
-from django.conf import settings
+from django.conf import global_settings, settings
 
 from raftlog.utils.redaction import OMITTED, without_credentials
 
@@ -38,8 +38,10 @@ def describe_error(error: BaseException, storage: object) -> str:
 
 
 def _known_secrets(storage: object) -> set[str]:
+    # Reading one of Django's deprecated settings would cause a warning.
+    names = {name for name in dir(settings) if name.isupper() and not hasattr(global_settings, name)}
     sources = [
-        {name: getattr(settings, name, None) for name in dir(settings) if name.isupper()},
+        {name: getattr(settings, name, None) for name in names | {"STORAGES"}},
         dict(os.environ),
         getattr(storage, "__dict__", {}),
         *(vars(each) for each in type(storage).__mro__),
