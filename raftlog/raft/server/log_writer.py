@@ -116,8 +116,10 @@ class LogWriter:
         """
         now = self.monitor.monotonic()
         if now > self.timer_due_at:
-            self.raft.observe_delay(Cause.PAUSE, now - self.timer_due_at, now)
-            self.timer_due_at = now
+            seconds, self.timer_due_at = now - self.timer_due_at, now
+            self.raft.observe_delay(Cause.PAUSE, seconds, now)
+            if seconds > self.raft.settings.tolerated_delay:
+                self.log_write_began_at += seconds  # the pause is not the disk's fault
         return now
 
     def begin_sync(self) -> None:
@@ -161,7 +163,7 @@ class LogWriter:
 
     def end_log_write(self, work: UnstableEntries | None, succeeded: bool) -> None:
         """Release the log after begin_log_write(), or after a compaction if `work` is None. Monitor: held."""
-        now = self.monitor.monotonic()
+        now = self.observe_pause()
         self.raft.observe_delay(Cause.SLOW_DISK, now - self.log_write_began_at, now)
         self.log_writer_busy = False
         self.log_write_began_at = inf

@@ -11,7 +11,7 @@ from raftlog.node.status import node_status
 from raftlog.raft.consensus import roles
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import CLIENT_KINDS, TRANSACTION, EntryBatch, Run, client_payload
-from raftlog.raft.consensus.extension import MAX_EXTENSION
+from raftlog.raft.consensus.extension import MAX_EXTENSION, Cause
 from raftlog.raft.consensus.log import RaftLog, UnstableEntries
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.messages import AppendEntriesResponse
@@ -234,6 +234,13 @@ def test_a_disk_that_is_no_slower_than_the_others_counts_as_stalled_only_at_the_
         leader.tick(MAX_EXTENSION + 1)
     assert leader.disk_stalled
     assert leader.raft.role is Role.FOLLOWER
+
+
+def test_a_pause_during_a_write_is_not_taken_for_a_slow_disk(leader):
+    leader.timer_due_at, leader.monitor.now = 0.05, 3.0
+    with leader.monitor:
+        leader.end_log_write(None, succeeded=True)
+    assert leader.raft.extension.cause is Cause.PAUSE
 
 
 def test_a_leader_keeps_its_term_while_its_followers_wait_for_their_disks(cluster):

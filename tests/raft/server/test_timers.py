@@ -39,8 +39,8 @@ class State(SimpleNamespace):
 
     def __init__(self):
         super().__init__(monitor=ScriptedMonitor(), raft=Core(), stopping=False, leader_arrivals={})
-        self.raft.settings = SimpleNamespace(heartbeat_interval=0.1)
-        self.deadline = self.timer_due_at = float("inf")
+        self.raft.settings = SimpleNamespace(heartbeat_interval=0.1, tolerated_delay=0.25)
+        self.deadline = self.timer_due_at = self.log_write_began_at = float("inf")
         self.commit_notice_at = float("-inf")
         self.election_timer_work = self.monitor.condition()
         self.step_down_timer_work = self.monitor.condition()
