@@ -24,6 +24,7 @@ from raftlog.raft.consensus.log_base import LogBase, Transfer
 from raftlog.raft.consensus.messages import Message
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.server.deferred import run
+from raftlog.raft.server.snapshots import limit_on_slow_disk
 
 if TYPE_CHECKING:
     from tests.simulation.simulated_node import SimulatedNode
@@ -293,6 +294,7 @@ class Snapshots:
         index = min(raft.compaction_floor(node.local_now()) - profile.kept_tail, self.durable_index())
         if index <= raft.log.base.index:
             return
+        index = limit_on_slow_disk(state, index)
         base = raft.base_at(index)
         node.simulation.trace("compact", node.node_id, index)
         node.simulation.safety.compacting(node.node_id, base.index, self.machine.durable_index)

@@ -10,9 +10,11 @@ from raftlog.conf import load_settings
 from raftlog.exceptions.apply import ApplyStopped
 from raftlog.exceptions.storage import DiskFull, SnapshotError
 from raftlog.raft.consensus.entries import EntryBatch, Run
+from raftlog.raft.consensus.extension import Cause, Extension
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.settings import RaftSettings
 from raftlog.raft.log import open_storage
+from raftlog.raft.server import snapshots
 from raftlog.raft.server.component import requests_of
 from raftlog.snapshots.compact import Compactor, LogFile, keep_from, why_compact
 from raftlog.snapshots.component import log_files
@@ -137,6 +139,7 @@ def quiet(tmp_path, monkeypatch):
     storage.log.append(EntryBatch(1, [Run(1, 1, 0), Run(2, 1, BEGAN_AT)], [b"\0a secret"] * 3))
     storage.log.sync()
     raft = Mock(last_applied=3, progress={}, compaction_floor=lambda now: 3, settings=RaftSettings())
+    raft.extension = Extension()
     raft.log = Mock(stable_index=3, window_first=4, base=LogBase())
     raft.base_at = lambda index: LogBase(index, 1)
     raft.is_silent_learner = lambda peer, now: False
@@ -183,3 +186,15 @@ def test_the_base_has_the_time_of_its_own_entry_although_that_has_left_memory(qu
     quiet._ask({"index": 3})
     assert quiet.compact_if_due() == 3
     assert quiet._state.log_store.base.log_time == BEGAN_AT
+
+
+@pytest.mark.parametrize(("extension", "base_index"), [(0.0, 5), (6.0, 3)])
+def test_a_log_on_a_slow_disk_is_compacted_one_segment_at_a_time(quiet, extension, base_index):
+    state = quiet._state
+    for index in (4, 5):
+        state.log_store.seal()
+        state.log_store.append(EntryBatch(index, [Run(1, 1, BEGAN_AT)], [b"\0"]))
+    state.log_store.seal()
+    state.raft.log.stable_index, state.raft.compaction_floor = 5, lambda now: 5
+    state.raft.extension.require(extension, Cause.SLOW_DISK, state.monitor.monotonic())
+    assert snapshots.compact(state, 5) == base_index

@@ -21,6 +21,7 @@ from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.snapshots")
 
+SLOW_DISK_EXTENSION: Final = 1.5  # seconds by which syncs of half a second extend the timeouts
 POLL_INTERVAL: Final = 0.1  # seconds between checks whether the log-sync thread has reset the log
 
 
@@ -78,7 +79,7 @@ def compact(state: ConsensusState, index: int) -> int:
     Monitor: takes it; the files are removed outside.
     """
     with state.monitor:
-        index = _compactable_to(state, index)
+        index = _compactable_to(state, limit_on_slow_disk(state, index))
     if not index:
         return 0
     try:
@@ -94,6 +95,18 @@ def compact(state: ConsensusState, index: int) -> int:
         state.log_write_began_at = state.monitor.monotonic()
         state.raft.log.compact_to(base)
     return index if _write(state, partial(state.log_store.compact_to, base)) else 0
+
+
+def limit_on_slow_disk(state: ConsensusState, index: int) -> int:
+    """Return `index`, or the end of the oldest segment while the disk is slow (rule: adaptive timeouts). Monitor: held.
+
+    Each removed segment costs a sync, and the log takes no entries meanwhile.
+    """
+    if state.raft.extension.for_slow_disks(state.monitor.monotonic()) < SLOW_DISK_EXTENSION:
+        return index
+    while state.raft.log.base.index < (earlier := state.log_store.compactable_to(index - 1)) < index:
+        index = earlier
+    return index
 
 
 def _compactable_to(state: ConsensusState, index: int) -> int:
