@@ -26,6 +26,7 @@ MAX_NEW_TERMS: Final = 2  # for a transfer to a faster disk, and one for the pri
 
 def run_with_slow_disks(simulation: Simulation) -> None:
     """The cluster must have settled. Raises Violation."""
+    simulation.network.heal()  # an earlier fault may have scheduled a cut, which would drop a proposal silently
     rng = simulation.rng("slow disks")
     configuration = simulation.safety.configuration
     voters = [simulation.nodes[node_id] for node_id in configuration.voters]
