@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
 # In multiples of the leader's vote_hold. One holder takes at most 1.4, but a second one may get stuck meanwhile.
 LONGEST_STALL: Final = 4.0
-STOPPED_CLOCK_RATE: Final = 0.05  # that of the fault "clock-stops"
 
 
 class _Stall(NamedTuple):
@@ -70,9 +69,6 @@ class LeaseChecks:
     def _check_commits(self, node: SimulatedNode) -> None:
         raft, now = node.raft, self._simulation.now
         if raft.leadership is None:
-            return
-        if node.clock.rate <= STOPPED_CLOCK_RATE:  # the leader waits for leases by its own clock
-            self._stalls.pop(node.node_id, None)
             return
         stall = self._stalls.get(node.node_id)
         if stall is not None and stall.term == raft.current_term and stall.first_index > raft.commit_index:
