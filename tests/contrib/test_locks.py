@@ -4,9 +4,13 @@ import asyncio
 import os
 import signal
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from datetime import UTC, datetime
 from unittest.mock import Mock
 
 import pytest
+from asgiref.sync import async_to_sync
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connection, transaction
 
@@ -17,6 +21,7 @@ from raftlog.commands.idempotency_key import next_key, numbered_keys
 from raftlog.contrib import locks
 from raftlog.contrib.locks import acquire as attempt
 from raftlog.contrib.locks import api, renew, tables
+from raftlog.contrib.locks.commands import complete
 from raftlog.contrib.locks.lease import Lease
 from raftlog.contrib.locks.models import Claim, NewestToken
 from raftlog.contrib.locks.renew import Renewer
@@ -505,3 +510,55 @@ def test_errors_name_the_missing_app_or_migration(lock_node, monkeypatch):
     monkeypatch.setattr(contrib.apps, "is_installed", lambda name: False)
     with pytest.raises(ImproperlyConfigured, match=r"add 'raftlog.contrib.locks' to INSTALLED_APPS"), raftlog.lock("x"):
         pass
+
+
+def test_tasks_that_share_a_semaphore_each_release_their_own_place(lock_node):
+    shared = raftlog.semaphore("x", 2, timeout=30)
+
+    async def main():
+        both_inside = asyncio.Barrier(2)
+
+        async def use():
+            async with shared as lease:
+                await both_inside.wait()
+                return lease.token
+
+        return await asyncio.gather(use(), use())
+
+    assert len(set(async_to_sync(main)())) == 2
+    assert not Claim.objects.exists()
+
+
+def test_threads_that_share_a_lock_can_take_it_again(lock_node):
+    shared = raftlog.lock("x", timeout=30)
+
+    def use():
+        with closing(connection), shared as lease:
+            return lease.token
+
+    with ThreadPoolExecutor(1) as pool:
+        with shared as first:
+            second = pool.submit(use)
+            wait_until(WAITING.exists)
+        assert first.token < second.result() < use()
+
+
+def test_a_block_may_end_in_another_task(lock_node):
+    async def main():
+        block = raftlog.lock("x")
+        await asyncio.create_task(block.__aenter__())
+        await block.__aexit__(None, None, None)
+
+    async_to_sync(main)()
+    assert not Claim.objects.exists()
+
+
+def test_locks_work_without_time_zones(lock_node, settings):
+    settings.USE_TZ, settings.TIME_ZONE = False, "Asia/Tokyo"
+    with raftlog.lock("x") as lease:
+        complete.propose(name="x", owner=lease.owner, key="once")
+        assert datetime.fromisoformat(tables.listing()[0]["since"]).tzinfo is UTC
+        second = Contender()
+        wait_until(WAITING.exists)
+    second.enters().leaves()
+    assert second.error is None

@@ -34,6 +34,7 @@ def lock(
 
     Returns:
         A context manager for `with` or `async with` that gives a `Lease`. Cancelling a waiting task leaves the queue.
+        Threads and tasks may share the object, and each block gets its own lease.
 
     Raises:
         LockNotAcquired: The lock did not become free in time.

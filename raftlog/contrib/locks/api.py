@@ -6,7 +6,7 @@ import asyncio
 import os
 import threading
 from contextlib import ExitStack
-from typing import Final
+from typing import Final, NamedTuple
 
 import raftlog
 from raftlog.contrib import require_tables
@@ -21,25 +21,24 @@ from raftlog.utils import clock
 
 RELEASE_TIMEOUT: Final = 2.0  # seconds, after which the renewer releases the lock in the background
 
-# The (thread, task, name) of each lock that is held or awaited, to detect a caller that would deadlock with itself.
+_Holder = tuple[int, int, int, str]  # the process, the thread, the task and the lock's name
+
+# One item for each lock that is held or awaited, to detect a caller that would deadlock with itself.
 # Each thread adds and removes only its own items, so the set needs no lock.
-_held: set[tuple[int, int, str]] = set()
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=_held.clear)
+_held: set[_Holder] = set()
+
+
+class _Block(NamedTuple):
+    lease: Lease
+    until_released: ExitStack
 
 
 class LockContextManager:
-    """The context manager for one block that holds a lock.
-
-    Only the thread or task that enters the block may use this object.
-    """
-
-    _lease: Lease  # set once the lock is held
-    _key: tuple[int, int, str]  # in _held, from the start of the wait until the end of the block
+    """Holds a lock for the duration of a block. Threads and tasks may share it, and each block has its own lease."""
 
     def __init__(self, wanted: Wanted) -> None:
         self._wanted = wanted
-        self._until_released = ExitStack()
+        self._blocks: dict[_Holder, _Block] = {}  # the open ones; like _held, this needs no lock
 
     def __enter__(self) -> Lease:
         return at_once(self._enter(Blocking()))
@@ -54,28 +53,45 @@ class LockContextManager:
         await self._leave(EventLoop(), error)
 
     async def _enter(self, steps: Steps) -> Lease:
-        name = self._wanted.name
-        self._key = (threading.get_ident(), _task_id(), name)
-        if self._key in _held:
+        name, holder = self._wanted.name, self._caller()
+        if holder in _held:
             raise PermanentError(f"this thread already holds or is waiting for {name!r}, and locks are not reentrant")
-        _held.add(self._key)
+        _held.add(holder)
         try:
-            self._lease = await _acquire(steps, self._wanted)
+            lease = await _acquire(steps, self._wanted)
         except BaseException:
-            _held.discard(self._key)
+            _held.discard(holder)
             raise
-        self._until_released.enter_context(raftlog.delay_shutdown())
-        return self._lease
+        self._blocks[holder] = block = _Block(lease, ExitStack())
+        block.until_released.enter_context(raftlog.delay_shutdown())
+        return lease
 
     async def _leave(self, steps: Steps, error: BaseException | None) -> None:
+        holder = self._leaving_holder()
+        lease, until_released = self._blocks.pop(holder)
         try:
             if error is None:
-                self._lease.check()
+                lease.check()
         finally:
-            _held.discard(self._key)
-            with self._until_released:
-                if self._lease.is_mine:  # in a forked child the lock is the parent's
-                    await _release(steps, self._lease)
+            _held.discard(holder)
+            with until_released:
+                if lease.is_mine:  # in a forked child the lock is the parent's
+                    await _release(steps, lease)
+
+    def _caller(self) -> _Holder:
+        return os.getpid(), threading.get_ident(), _task_id(), self._wanted.name
+
+    def _leaving_holder(self) -> _Holder:
+        """A block may end in another thread or task than it began in, for example when a generator is closed."""
+        if (caller := self._caller()) in self._blocks:
+            return caller
+        holders = list(self._blocks)
+        if len(holders) != 1:
+            raise PermanentError(
+                f"this thread or task has entered none of the {len(holders)} open blocks of {self._wanted.name!r}, so "
+                "it cannot end one. Call lock() or semaphore() separately for a block that changes its thread or task"
+            )
+        return holders[0]
 
 
 def _task_id() -> int:

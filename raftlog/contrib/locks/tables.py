@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from datetime import UTC
 from typing import Any
 
 from raftlog import max_staleness
@@ -34,7 +35,7 @@ def listing() -> list[dict[str, Any]]:
             "state": "holds" if claim.token else "waits",
             **({"token": claim.token} if claim.token else {"ticket": claim.ticket}),
             "who": claim.label,
-            "since": claim.since.isoformat(),
+            "since": claim.since.astimezone(UTC).isoformat(),  # without USE_TZ, it is naive
             "expires_in": (claim.expires_at - now) / 1e6,
         }
         for claim in sorted(Claim.objects.order_by("ticket"), key=lambda claim: (claim.name, not claim.token))
