@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import functools
 import sys
+from types import ModuleType
 from typing import TYPE_CHECKING
 
 from django.apps import AppConfig
 from django.core.management.base import BaseCommand
 from django.db.models.signals import pre_migrate
 
+from raftlog.conf import query_caches
 from raftlog.conf.platforms import IS_WINDOWS, require_unix
 
 if TYPE_CHECKING:
@@ -20,6 +22,10 @@ class RaftlogConfig(AppConfig):
     name = "raftlog"
     verbose_name = "Raft"
     default_auto_field = "django.db.models.BigAutoField"
+
+    def __init__(self, app_name: str, app_module: ModuleType | None) -> None:
+        super().__init__(app_name, app_module)
+        query_caches.exclude_own_tables()
 
     def ready(self) -> None:
         from raftlog import conf

@@ -1,0 +1,24 @@
+"""Keeps raftlog's own tables out of the packages that cache the results of all queries.
+
+Suppose that host C is behind, finds no holder of a lock, and stores that result in the shared cache. The leader would
+read it there, and grant the lock a second time.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from django.conf import settings
+
+APP_LABELS: Final = ("raftlog", "raftlog_locks")
+
+
+def exclude_own_tables() -> None:
+    """Extend the packages' documented settings. Call this before models are imported, when cacheops reads its own."""
+    packages = {app.partition(".")[0] for app in settings.INSTALLED_APPS}
+    if "cachalot" in packages:
+        settings.CACHALOT_UNCACHABLE_APPS = sorted({*getattr(settings, "CACHALOT_UNCACHABLE_APPS", ()), *APP_LABELS})
+    if "cacheops" in packages:
+        profiles = getattr(settings, "CACHEOPS", {})
+        others = {name: each for name, each in profiles.items() if name.lower().partition(".")[0] not in APP_LABELS}
+        settings.CACHEOPS = others | {f"{label}.*": None for label in APP_LABELS}
