@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from django.apps import AppConfig
 from django.core.management.base import BaseCommand
-from django.db.models.signals import pre_migrate
+from django.db.models.signals import post_migrate, pre_migrate
 
 from raftlog.conf import query_caches
 from raftlog.conf.platforms import IS_WINDOWS, require_unix
@@ -29,6 +29,7 @@ class RaftlogConfig(AppConfig):
 
     def ready(self) -> None:
         from raftlog import conf
+        from raftlog.backends import former_models
         from raftlog.backends.data_migrations import track_data_migrations
         from raftlog.backends.migration_records import record_with_migrations
         from raftlog.backends.offline import let_checks_read_locally
@@ -49,6 +50,8 @@ class RaftlogConfig(AppConfig):
             in_flight.track_requests()
         pre_migrate.connect(record_with_migrations, sender=self)
         pre_migrate.connect(track_data_migrations, sender=self)
+        pre_migrate.connect(former_models.begin, sender=self)
+        post_migrate.connect(former_models.end, sender=self)
 
 
 @functools.cache

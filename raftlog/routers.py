@@ -15,7 +15,7 @@ from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, NotSupportedError, models, router
 from django.db.migrations.state import StateApps
 
-from raftlog.backends import data_migrations
+from raftlog.backends import data_migrations, former_models
 from raftlog.conf import load_settings
 from raftlog.conf.locations import is_installed
 from raftlog.models import ReplicatedModel
@@ -57,10 +57,10 @@ class ReplicatedRouter:
         return sides == {True} if True in sides else None
 
     def allow_migrate(self, db: str, app_label: str, model_name: str | None = None, **hints: Any) -> bool | None:
-        """Route an operation without a model (RunPython, RunSQL), or on a deleted model, like its app's models.
+        """Route an operation without a model (RunPython, RunSQL) like its app's models.
 
         If an app has both replicated and local models, give the operation `hints={"model_name": …}` or
-        `hints={"replicated": True}`.
+        `hints={"replicated": True}`. An operation on a model that you have since deleted runs where its table is.
         """
         wanted = self._belongs(app_label, model_name or hints.get("model_name"), hints.get("replicated"))
         if wanted is None:
@@ -94,18 +94,29 @@ class ReplicatedRouter:
         """Return whether the operation belongs in the replicated database, or None if it can run anywhere."""
         if stated is not None:
             return stated
-        if app_label in self.app_labels:
-            return True
-        if app_label not in apps.app_configs:
-            return False
+        if app_label in self.app_labels or app_label not in apps.app_configs:
+            return app_label in self.app_labels
         app = apps.get_app_config(app_label)
         known = {model._meta.model_name: model for model in app.get_models()}
-        if not known and is_installed(app.path):  # you cannot add hints to a package's migrations
-            return False
         if model_name and model_name.lower() in known:
             return self.is_replicated(known[model_name.lower()])
+        if model_name and (former := self._former_belongs(f"{app_label}.{model_name.lower()}")) is not None:
+            return former
+        if not known and is_installed(app.path):  # you cannot add hints to a package's migrations
+            return False
         sides = {self.is_replicated(model) for model in known.values()}
         return sides.pop() if len(sides) == 1 else None
+
+    def _former_belongs(self, label: str) -> bool | None:
+        """Return whether a deleted or renamed model was replicated, or None if nothing shows that."""
+        former, replicated = former_models.running.get(), load_settings().database
+        if former is None:
+            return None
+        had_table = former.had_table(label)
+        if had_table is not None:
+            return had_table == (former.alias == replicated)
+        closest = former.closest_model(label)
+        return None if closest is None else self.is_replicated(closest)
 
 
 def _is_historical(model: type[models.Model]) -> bool:

@@ -230,3 +230,56 @@ def test_a_data_migration_writes_once_to_the_database_of_each_model(tmp_path):
     assert (forwards, backwards) == ("1 1 1", "0 0 1")
     assert refusal.startswith("0 A RunPython operation of shop.0003_unhinted runs for both")
     assert refusal.endswith("shop.Item twice. Give it hints={'replicated': True}.")
+
+
+MIGRATE_BOTH = """
+import importlib, io, sys, django
+django.setup()
+from django.core.management import call_command
+from django.db import connections
+
+sys.stdin = io.StringIO("y\\n")  # if Django asks whether a model was renamed
+call_command("makemigrations", "shop", verbosity=0, stdout=io.StringIO())
+importlib.invalidate_caches()
+for target in {targets}:
+    for alias in ("default", "replicated"):
+        call_command("migrate", "shop", *target, database=alias, verbosity=0)
+    tables = [each.introspection.table_names() for each in connections.all()]
+    print("|".join(" ".join(name[5:] for name in names if name.startswith("shop_")) for names in tables))
+"""
+CLASSES = {
+    "account": "class Account(ReplicatedModel): pass",
+    "coupon": "class Coupon(ReplicatedModel): code = models.TextField()",
+    "voucher": "class Voucher(ReplicatedModel): code = models.TextField()",
+    "card": "class Card(ReplicatedModel): account = models.ForeignKey(Account, models.CASCADE)",
+    "visit": "class Visit(models.Model): pass",
+}
+
+
+@pytest.mark.long("integration")
+@pytest.mark.parametrize(
+    ("before", "after", "replayed"),
+    [
+        ("visit|account coupon", "visit|account", "coupon visit|account coupon"),
+        ("visit|account card", "visit|account", "visit|account card"),
+        ("visit|coupon", "visit|", "coupon visit|"),
+        ("visit|coupon", "|coupon", "|coupon visit"),
+        ("visit|coupon", "|", "coupon visit|coupon visit"),
+        ("visit|coupon", "visit|voucher", "visit|coupon"),
+    ],
+    ids=["one", "related", "last replicated", "last local", "all", "renamed"],
+)
+def test_models_can_be_deleted_and_renamed(tmp_path, before, after, replayed):
+    """Each text lists the tables of both databases. `replayed` is the first migration, run with the new models."""
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/__init__.py").touch()
+
+    def release(tables, targets):
+        classes = [CLASSES[name] for name in tables.replace("|", " ").split()]
+        (tmp_path / "shop/models.py").write_text(MODELS.partition("class")[0] + "\n".join(classes))
+        done = run_alone(tmp_path, MIGRATE_BOTH.format(targets=targets), apps=[], settings=SETTINGS)
+        assert done.returncode == 0, done.stderr
+        return done.stdout.splitlines()
+
+    assert release(before, [[]]) == [before]
+    assert release(after, [[], ["zero"], ["0001"], []]) == [after, "|", replayed, after]

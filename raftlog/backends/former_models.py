@@ -1,0 +1,110 @@
+"""Tells ReplicatedRouter what `migrate` knows about the models that have since been deleted or renamed.
+
+A migration does not record that a model derived from ReplicatedModel. If the model has been migrated before, its table
+shows where it belongs. Otherwise its new name or its relations do, because no relation crosses aliases.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from contextvars import ContextVar
+from functools import cached_property
+from typing import Any
+
+from django.apps import apps as current_apps
+from django.apps.registry import Apps
+from django.conf import settings
+from django.db import connections
+from django.db.migrations import AddField, AlterField, CreateModel, RenameModel, SeparateDatabaseAndState
+from django.db.migrations.operations.base import Operation
+from django.db.models import Field, Model
+
+# Two models' labels in lower case, such as "shop.item".
+Link = tuple[str, str]
+
+
+class FormerModels:
+    """Describes one run of `migrate` for the database `alias`. `migrated` has the models from before that run."""
+
+    def __init__(self, alias: str, migrated: Apps) -> None:
+        self.alias = alias
+        self._current = {model._meta.label_lower: model for model in current_apps.get_models()}
+        former = [model._meta for model in migrated.get_models() if model._meta.label_lower not in self._current]
+        tables = connections[alias].introspection.table_names() if former else []
+        # A quoted name may include a schema, whose tables Django does not list.
+        self._had_table = {each.label_lower: each.db_table in tables for each in former if '"' not in each.db_table}
+
+    def had_table(self, label: str) -> bool | None:
+        """Return whether this database had the model's table, or None if the model had not been migrated yet."""
+        names = _connected(label, self._renames())
+        return next((self._had_table[name] for name in names if name in self._had_table), None)
+
+    def closest_model(self, label: str) -> type[Model] | None:
+        """Return the current model that this one was renamed to, or else one that it was related to, or None."""
+        names = [*_connected(label, self._renames()), *_connected(label, [*self._renames(), *self._relations()])]
+        return next((self._current[name] for name in names if name in self._current), None)
+
+    @cached_property
+    def _operations(self) -> list[tuple[str, Operation]]:
+        from django.db.migrations.loader import MigrationLoader  # only `migrate` needs it
+
+        migrations = sorted(MigrationLoader(None).disk_migrations.items())
+        return [(app, each) for (app, _), migration in migrations for each in _state_operations(migration.operations)]
+
+    def _renames(self) -> Iterator[Link]:
+        for app, operation in self._operations:
+            if isinstance(operation, RenameModel):
+                yield _label(app, operation.old_name), _label(app, operation.new_name)
+
+    def _relations(self) -> Iterator[Link]:
+        for app, operation in self._operations:
+            for model_name, field in _fields_of(operation):
+                if field.remote_field is not None and field.remote_field.model != "self":
+                    yield _label(app, model_name), _label(app, field.remote_field.model)
+
+
+running: ContextVar[FormerModels | None] = ContextVar("raftlog_former_models", default=None)
+
+
+def begin(*, using: str, apps: Apps = current_apps, plan: Any = None, **kwargs: Any) -> None:
+    """Receiver of pre_migrate."""
+    running.set(FormerModels(using, apps) if plan and settings.DATABASE_ROUTERS else None)
+
+
+def end(**kwargs: Any) -> None:
+    """Receiver of post_migrate."""
+    running.set(None)
+
+
+def _state_operations(operations: Iterable[Operation]) -> Iterator[Operation]:
+    for operation in operations:
+        yield from operation.state_operations if isinstance(operation, SeparateDatabaseAndState) else [operation]
+
+
+def _fields_of(operation: Operation) -> list[tuple[str, Field[Any, Any]]]:
+    """Return the fields that an operation defines, each with the name of its model."""
+    if isinstance(operation, CreateModel):
+        return [(operation.name, field) for _, field in operation.fields]
+    if isinstance(operation, AddField | AlterField):
+        return [(operation.model_name, operation.field)]
+    return []
+
+
+def _label(app: str, model: str | type[Model]) -> str:
+    if not isinstance(model, str):
+        return model._meta.label_lower
+    other_app, _, name = model.rpartition(".")
+    return f"{other_app or app}.{name.lower()}"
+
+
+def _connected(start: str, links: Iterable[Link]) -> list[str]:
+    """Return `start` and the labels that links lead to in either direction, the nearest first."""
+    neighbors = defaultdict(set)
+    for first, second in links:
+        neighbors[first].add(second)
+        neighbors[second].add(first)
+    found = [start]
+    for label in found:
+        found.extend(sorted(neighbors[label].difference(found)))
+    return found
