@@ -27,6 +27,7 @@ from raftlog.client.handling import is_retried
 from raftlog.client.new_instances import forget_keys
 from raftlog.client.waits import count_retry
 from raftlog.exceptions.database import TransactionConflict
+from raftlog.sql.text import text_of
 from raftlog.sql.tokens import Words, postgresql_tokens, sqlite_tokens
 from raftlog.utils import clock
 
@@ -183,7 +184,7 @@ async def awrites_watched(work: Effects) -> AsyncIterator[None]:
         await sync_to_async(stack.close)()
 
 
-def _watch(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
+def _watch(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
     """Keep a write from ruling out a retry that is or may become necessary.
 
     After a conflict, the next write ends the attempt. A write to an unreplicated database is irreversible, because a
@@ -191,7 +192,8 @@ def _watch(execute: Callable[..., Any], sql: str, params: Any, many: bool, conte
     """
     connection, work = context["connection"], effects.current()
     is_replicated = isinstance(connection, BackendPort)
-    if work is not None and (not is_replicated or effects.to_retry()) and may_write(sql, connection.vendor):
+    is_relevant = not is_replicated or effects.to_retry()
+    if work is not None and is_relevant and may_write(text_of(sql, connection.connection), connection.vendor):
         effects.restart_if_conflicted()
         for each in connections.all(initialized_only=True) if work.can_retry else ():
             if isinstance(each, BackendPort):

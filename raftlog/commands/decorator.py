@@ -7,13 +7,13 @@ from datetime import datetime, timedelta
 from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, cast, overload
 
 from asgiref.sync import sync_to_async
-from django.db import transaction
 
 from raftlog.client.propose import limits
 from raftlog.commands import propose as proposing
 from raftlog.commands import schedule as scheduling
 from raftlog.commands.context import CommandContext
 from raftlog.commands.options import SCHEDULE_OPTIONS, CommandToPropose, CommandToSchedule
+from raftlog.commands.other_databases import direct_call
 from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, Function, registry
 
 P = ParamSpec("P")
@@ -30,7 +30,7 @@ class Command(CommandFunction, Generic[P, R]):
     """
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        with transaction.atomic(using=limits().alias):
+        with direct_call(limits().alias):
             return cast("R", self.function(*args, **kwargs))
 
     def propose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -159,7 +159,7 @@ class ContextCommand(Command[P, R]):
     """A command that is declared with `takes_context=True`. A direct call passes the context first."""
 
     def __call__(self, context: CommandContext, /, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
-        with transaction.atomic(using=limits().alias):
+        with direct_call(limits().alias):
             return cast("R", self.function(context, *args, **kwargs))
 
 

@@ -7,12 +7,16 @@ then be made twice, or remain although the call has failed.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import re
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
 
-from django.db import NotSupportedError, connections
+from django.db import NotSupportedError, connections, transaction
+
+from raftlog.apply.introspection import is_inside_transaction
+from raftlog.sql.text import text_of
 
 # Queries, and what Django sends to connect and for atomic(). Anything else counts as a write.
 _READS: Final = re.compile(
@@ -42,14 +46,41 @@ def other_databases_read_only(alias: str) -> Iterator[None]:
         yield
 
 
-def is_read(sql: object) -> bool:
-    return isinstance(sql, str) and _READS.match(sql) is not None
+@contextlib.contextmanager
+def direct_call(alias: str) -> Iterator[None]:
+    """Like atomic(using=alias), but the on_commit() hooks of the other databases wait for its commit too."""
+    with transaction.atomic(using=alias), contextlib.ExitStack() as stack:
+        for name in connections:
+            other: Any = connections[name]
+            if name != alias and "on_commit" not in vars(other):  # an enclosing call may have replaced it already
+                other.on_commit = partial(_on_both_commits, connections[alias], other)
+                stack.callback(delattr, other, "on_commit")
+        yield
+
+
+def _on_both_commits(replicated: Any, other: Any, func: Callable[[], object], robust: bool = False) -> None:
+    """The transaction of a caller who has one on `other` may end before or after that on `replicated`."""
+    if not is_inside_transaction(other):
+        replicated.on_commit(func, robust)
+        return
+    commits = itertools.count(1)
+
+    def run_after_second_commit() -> None:
+        if next(commits) == 2:
+            func()
+
+    replicated.on_commit(run_after_second_commit, robust)
+    type(other).on_commit(other, run_after_second_commit, robust)
+
+
+def is_read(sql: str) -> bool:
+    return _READS.match(sql) is not None
 
 
 def _refuse_write(
     replicated: str, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]
 ) -> Any:
-    if not is_read(sql):
+    if not is_read(text_of(sql, context["connection"].connection)):
         raise NotSupportedError(
             f"a command can only write to the replicated database {replicated!r}, because it may be run again, but "
             f"this one writes to {context['connection'].alias!r}. Route that model to {replicated!r}, or write in "

@@ -1,9 +1,14 @@
 """A command can read the project's other databases, and only its hooks can write to them."""
 
+from contextlib import ExitStack, closing
+
 import pytest
 from django.db import IntegrityError, connections, transaction
+from psycopg.sql import SQL
 
 from raftlog import CommandFailed
+from raftlog.client.effects import Effects
+from raftlog.client.retry import writes_watched
 from tests.apply.warehouse.models import Item
 
 
@@ -59,3 +64,48 @@ def test_a_hook_of_any_alias_runs_after_the_commit_and_may_write_to_another_data
     command.propose("nail")
     node.settle()
     assert count() == 1
+
+
+@pytest.mark.parametrize("outer", [[], ["other"], ["default"], ["default", "other"], ["other", "default"]], ids=str)
+def test_the_hook_of_a_direct_call_runs_only_after_all_commits(other, declare, outer):
+    inner = declare(lambda: transaction.on_commit(lambda: seen.append("hook"), using="other"))
+
+    @declare
+    def send(fails: bool):
+        inner()
+        transaction.set_rollback(fails)
+
+    for rolled_back in [None, "the call", *outer]:
+        seen = []
+        with ExitStack() as stack:
+            for alias in outer:
+                stack.enter_context(transaction.atomic(alias))
+            send(rolled_back == "the call")
+            assert not (outer and seen)
+            if rolled_back in outer:
+                transaction.set_rollback(True, rolled_back)
+        assert seen == ([] if rolled_back else ["hook"])
+
+
+@pytest.mark.postgresql
+@pytest.mark.parametrize("form", [str.encode, SQL, lambda text: SQL("{} {}").format(SQL(text), SQL(""))])
+def test_a_statement_for_another_database_need_not_be_a_str(node, declare, form, monkeypatch):
+    options = {"ENGINE": "django.db.backends.postgresql", "NAME": "test"} | STOCK_SERVER
+    monkeypatch.setitem(connections.settings, "other", connections.configure_settings({"default": options})["default"])
+
+    def run(text: str):
+        with closing(connections["other"]) as stock:
+            return stock.cursor().execute(form(text)).rowcount
+
+    try:
+        with Effects() as work, writes_watched(work):
+            assert (run("SELECT 1"), work.count) == (1, 0)
+            run("CREATE TEMPORARY TABLE note ()")
+            assert work.count == 1
+        command = declare(run)
+        assert command.propose("SELECT 1") == 1
+        with pytest.raises(CommandFailed, match="writes to 'other'"):
+            command.propose("CREATE TEMPORARY TABLE note ()")
+    finally:
+        node.settle()
+        del connections["other"]

@@ -46,6 +46,7 @@ from raftlog.backends.postgresql.transaction import stored_code
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.statements import StatementKind
+from raftlog.sql.text import text_of
 
 CLOSED: Final = "the connection is closed"  # the same message as psycopg's
 
@@ -120,11 +121,7 @@ class StatementInterceptor:
                     transaction.rollback()
 
     def _text_of(self, query: Query) -> str:
-        if isinstance(query, str):
-            return query
-        if isinstance(query, bytes):
-            return query.decode()
-        return query.as_string(self.transaction.connection)
+        return query if isinstance(query, str) else text_of(query, self.transaction.connection)
 
     def _route(self, call: Call) -> None:
         transaction = self.transaction
