@@ -257,15 +257,25 @@ def _pack_datetime(value: datetime.datetime) -> Ext:
         return Ext(EXT_DATETIME_NAIVE, _iso(value))
     if zone is datetime.UTC:
         return Ext(EXT_DATETIME_UTC, _INT64.pack((value - _EPOCH) // _MICROSECOND))
-    if isinstance(zone, datetime.timezone):
-        return Ext(EXT_DATETIME_ZONED, _iso(value))
     if isinstance(zone, ZoneInfo) and zone.key:
         return Ext(EXT_DATETIME_ZONED, b"%s %s" % (_iso(value), zone.key.encode()))
+    if _has_fixed_offset(zone, value.year):
+        return Ext(EXT_DATETIME_ZONED, _iso(value))
     raise CannotEncode("", f"has the time zone {zone!r}; convert it to a ZoneInfo or a datetime.timezone")
 
 
+def _has_fixed_offset(zone: datetime.tzinfo, year: int) -> bool:
+    """pydantic, dateutil and pytz have classes of their own. Without a date, a zone may state its standard offset."""
+    try:
+        offset = zone.utcoffset(None)
+    except (AttributeError, NotImplementedError, TypeError):
+        return False
+    winter_and_summer = (datetime.datetime(year, month, 15, tzinfo=zone) for month in (1, 7))
+    return offset is not None and all(day.utcoffset() == offset for day in winter_and_summer)
+
+
 def _pack_time(value: datetime.time) -> Ext:
-    if not isinstance(value.tzinfo, datetime.timezone | None):
+    if value.tzinfo is not None and value.utcoffset() is None:
         raise CannotEncode("", f"is a time in the zone {value.tzinfo}, which has no fixed offset; pass a datetime")
     return Ext(EXT_TIME, _iso(value))
 
@@ -285,7 +295,7 @@ def _pack_member(member: named.Member) -> Ext:
 
 
 def _pack_record(record: named.Record) -> _Nested:
-    return _Nested(EXT_RECORD, [_pack_dict(record), record.at_default, record.is_tuple])
+    return _Nested(EXT_RECORD, [_pack_dict(record), record.at_default, record.is_tuple, _pack_dict(record.attributes)])
 
 
 def _pack_subclass(value: Any) -> Any:
@@ -300,9 +310,9 @@ def _pack_subclass(value: Any) -> Any:
         value = str(value)
     if isinstance(value, str):
         return str.__str__(value)  # str() returns a SafeString unchanged
-    for base in _SUBCLASSED:
+    for base, convert in _SUBCLASSED.items():
         if isinstance(value, base):
-            return _pack(base(value))  # type: ignore[arg-type]
+            return _PACKERS.get(base, _pack)(convert(value))
     kind = type(value)
     reason = f"is of type {kind.__module__}.{kind.__qualname__}, which cannot be replicated"
     if hasattr(value, "_meta") and hasattr(value, "pk"):
@@ -313,7 +323,15 @@ def _pack_subclass(value: Any) -> Any:
 
 
 _PLAIN: Final = frozenset({type(None), bool, float, str, bytes})
-_SUBCLASSED: Final = (int, float, bytes, list, tuple, dict, set, frozenset)
+# How to convert an instance of a subclass, without the methods that it may override. A datetime is also a date.
+_SUBCLASSED: Final[dict[type, Callable[[Any], Any]]] = {
+    **{base: base for base in (int, float, bytes, list, tuple, dict, set, frozenset, Decimal)},
+    datetime.datetime: lambda value: datetime.datetime.combine(value, datetime.datetime.timetz(value)),
+    datetime.date: lambda value: datetime.date(value.year, value.month, value.day),
+    datetime.time: lambda value: datetime.datetime.combine(_EPOCH, value).timetz(),
+    datetime.timedelta: datetime.timedelta.__pos__,
+    uuid.UUID: lambda value: uuid.UUID(int=value.int),
+}
 _PACKERS: Final[dict[type, Any]] = {
     datetime.datetime: _pack_datetime,
     datetime.date: lambda value: Ext(EXT_DATE, value.isoformat().encode()),

@@ -45,7 +45,7 @@ def compare(sent: Any, arrived: Any, path: str = "", depth: int = 0) -> None:
 
 
 def _compare_attributes(sent: Any, arrived: Any, path: str, depth: int) -> None:
-    """An attribute that is not a field is not stored, so it arrives only if the class computes it again."""
+    """An attribute that is not a field arrives only if the class computes it again."""
     fields = named.declared_fields(type(sent))
     for name in fields:
         compare(getattr(sent, name), getattr(arrived, name), f"{path}.{name}", depth)

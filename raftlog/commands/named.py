@@ -13,10 +13,12 @@ import inspect
 from collections.abc import Callable, Collection, Mapping
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
+from uuid import UUID
 
 import msgspec
 
 SCALARS: Final = frozenset({type(None), bool, int, str, bytes})
+_BUILT_IN: Final = SCALARS | {float, Decimal, UUID, datetime.datetime, datetime.date, datetime.time, datetime.timedelta}
 _NO_DEFAULT: Final = object()
 _CONSTANT_FACTORIES: Final = (list, tuple, dict, set, frozenset, str, bytes, int, float, bool, Decimal)
 
@@ -68,12 +70,18 @@ def find_member(kind: Any, stored: Member) -> Any:
 
 
 class Record(dict[str, Any]):
-    """The fields of a dataclass, a msgspec.Struct or a named tuple. `at_default` names those that equal a default."""
+    """The fields of a dataclass, a msgspec.Struct or a named tuple.
 
-    def __init__(self, fields: Mapping[str, Any], at_default: Collection[str], is_tuple: bool) -> None:
+    `at_default` names those that equal a default. `attributes` has the other attributes that need no annotation.
+    """
+
+    def __init__(
+        self, fields: Mapping[str, Any], at_default: Collection[str], is_tuple: bool, attributes: dict[str, Any]
+    ) -> None:
         super().__init__(fields)
         self.at_default = at_default
         self.is_tuple = is_tuple
+        self.attributes = attributes
 
 
 class Default(NamedTuple):
@@ -110,7 +118,17 @@ def record_of(instance: Any) -> Record:
     declared = declared_fields(type(instance))
     fields = {name: getattr(instance, name) for name in declared}
     at_default = [name for name, value in fields.items() if _is_at_default(value, declared[name])]
-    return Record(fields, at_default, isinstance(instance, tuple))
+    others = {name: value for name, value in attributes_of(instance).items() if name not in fields}
+    attributes = {name: value for name, value in others.items() if _is_built_in(value)}
+    return Record(fields, at_default, isinstance(instance, tuple), attributes)
+
+
+def _is_built_in(value: Any) -> bool:
+    if type(value) is dict:
+        return all(type(key) in _BUILT_IN and _is_built_in(item) for key, item in value.items())
+    if type(value) in (set, frozenset):
+        return all(type(item) in _BUILT_IN for item in value)
+    return all(map(_is_built_in, value)) if type(value) in (list, tuple) else type(value) in _BUILT_IN
 
 
 def _is_at_default(value: Any, default: Default) -> bool:
@@ -153,6 +171,16 @@ def new_instance(kind: Any, given: dict[str, Any]) -> Any:
     for name, value in fields.items():
         object.__setattr__(instance, name, value)
     return instance
+
+
+def set_attribute(instance: Any, name: str, value: Any) -> None:
+    """Like setattr(), but also for a frozen class."""
+    if not isinstance(instance, msgspec.Struct):
+        object.__setattr__(instance, name, value)
+    elif name in instance.__struct_fields__:
+        msgspec.structs.force_setattr(instance, name, value)
+    else:
+        vars(instance)[name] = value
 
 
 def attributes_of(instance: Any) -> dict[str, Any]:

@@ -16,7 +16,7 @@ from typing import Annotated, Any, Final, Literal, get_args
 
 import msgspec
 
-from raftlog.commands import hints, named
+from raftlog.commands import codec, hints, named
 from raftlog.commands.codec import CannotEncode
 from raftlog.commands.comparison import compare
 from raftlog.commands.named import Member, Mismatch, Record
@@ -173,9 +173,13 @@ class ReaderBuilder:
         def read(stored: Any) -> Any:
             if takes_positions and isinstance(stored, list | tuple):
                 stored = dict(zip(readers, stored, strict=False))
-            instance = named.new_instance(kind, self._read_fields(kind, readers, stored))
-            if dataclasses.is_dataclass(kind) and hasattr(instance, "__post_init__"):
-                instance.__post_init__()
+            fields = self._read_fields(kind, readers, stored)
+            if issubclass(kind, tuple) or not hasattr(kind, "__post_init__"):
+                return named.new_instance(kind, fields)
+            instance = _initialized(kind, fields, stored, readers)
+            # The sender compares these instead, because an idempotency key's digest covers only the fields.
+            if self._strict and isinstance(stored, Record):
+                _restore_attributes(instance, stored.attributes)
             return instance
 
         return read
@@ -224,6 +228,31 @@ class ReaderBuilder:
             return _with_all_items(stored, kind(map(readers[0], stored)))
 
         return read
+
+
+def _initialized(kind: Any, fields: dict[str, Any], stored: dict[str, Any], readers: dict[str, Reader]) -> Any:
+    """Run `__post_init__()`, and undo its changes to the stored fields, because it may read a clock or a price."""
+    before = {name: _encoded(value) for name, value in fields.items()}
+    instance = named.new_instance(kind, fields)
+    if dataclasses.is_dataclass(kind):  # a Struct has run it already
+        instance.__post_init__()
+    for name in fields:
+        if _encoded(getattr(instance, name)) not in (before[name], _encoded(stored[name])):
+            named.set_attribute(instance, name, readers[name](stored[name]))  # it may have been changed in place
+    return instance
+
+
+def _restore_attributes(instance: Any, stored: dict[str, Any]) -> None:
+    for name, computed in named.attributes_of(instance).items():
+        if name in stored and not named.is_same(computed, stored[name]):
+            named.set_attribute(instance, name, stored[name])
+
+
+def _encoded(value: Any) -> bytes | None:
+    try:
+        return codec.encode(value)
+    except CannotEncode:
+        return None
 
 
 def _convert(plain: Any, annotation: Any) -> Any:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import cached_property
 from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
@@ -173,6 +174,7 @@ ARRIVING = [
     (Status, Status.PAID),
     (dict[Kind, list[Status]], {Kind.CHARGE: [Status.PAID]}),
     (Line, LINE),
+    (Doubled, Doubled(1)),
     (set[Kind], {Kind.REFUND}),
     (tuple[Kind, Point], (Kind.CHARGE, Point(1, 2))),
     (Address, {"city": "Ulm", "street": "Main"}),
@@ -226,7 +228,6 @@ def test_an_equal_value_of_a_related_type_arrives_as_the_annotated_type(annotati
         (list, [LINE], "annotate it with Line"),
         (Line, GiftLine(Kind.CHARGE, Decimal(1), message="Hi"), "annotate it with GiftLine"),
         (Line, Line(Kind.CHARGE, 0.5), "'value'.amount is 0.5 (float), but would arrive as Decimal"),
-        (Doubled, Doubled(1), "'value'.amount is 2 (int), but would arrive as 4"),
         (Address, {"street": "Main", "city": "Ulm", "floor": 3}, "but would arrive as"),
         (tuple, Point(1, 2), "annotate it with Point"),
         (float, 2**53 + 1, "is 9007199254740993 (int), but would arrive as 9007199254740992.0"),
@@ -375,3 +376,70 @@ def test_an_alias_may_be_generic_and_recursive():
     exec("type Tree[T] = T | list[Tree[T]]", namespace := {})
     echo, _ = echo_of(namespace["Tree"][Kind])
     assert decode_result(echo.encode_result([[Kind.REFUND]]), echo.result_type) == [[Kind.REFUND]]
+
+
+PRICES = {"tea": 100}
+
+
+@dataclass(frozen=True)
+class Quote:
+    price: int = field(init=False)
+    earlier: list[int] = field(default_factory=list)
+
+    def __post_init__(self):
+        object.__setattr__(self, "price", PRICES["tea"])
+        object.__setattr__(self, "tax", {"vat": Decimal(self.price) / 10})
+        self.earlier.append(self.price)
+
+
+class Bid(msgspec.Struct):
+    quote: Quote
+    price: int = 0
+
+    def __post_init__(self):
+        self.price = PRICES["tea"]
+
+
+def test_post_init_does_not_change_what_was_stored(monkeypatch):
+    echo, _ = echo_of(Bid)
+    bid = Bid(Quote())
+    call, result = echo.encode({"value": bid}, 1000), echo.encode_result(bid)
+    monkeypatch.setitem(PRICES, "tea", 130)
+    argument = echo.arguments.receive(codec.decode_command(call).arguments)["value"]
+    for arrived in (argument, decode_result(result, echo.result_type)):
+        assert arrived.price == 100
+        assert vars(arrived.quote) == {"price": 100, "earlier": [100], "tax": {"vat": 10}}
+
+
+@pytest.mark.parametrize(
+    ("kind", "arguments"),
+    [
+        (datetime.datetime, (2030, 1, 2, 3, 4, 5, 6, ZoneInfo("Asia/Tokyo"))),
+        (datetime.date, (2030, 1, 2)),
+        (datetime.time, (3, 4, 5, 6, datetime.UTC)),
+        (datetime.timedelta, (-1, 2, 3)),
+        (Decimal, ("1.50",)),
+        (UUID, ("7" * 32,)),
+    ],
+)
+def test_an_instance_of_a_librarys_subclass_arrives_as_its_base(kind, arguments):
+    echo, _ = echo_of(kind)
+    value = type("Subclass", (kind,), {})(*arguments)
+    assert repr(decode_result(echo.encode_result(value))) == repr(kind(*arguments))
+
+
+class LibraryZone(datetime.tzinfo):
+    def __init__(self, winter, summer):
+        self.winter, self.summer = winter, summer
+
+    def utcoffset(self, moment):
+        return datetime.timedelta(hours=self.summer if moment and 4 <= moment.month <= 9 else self.winter)
+
+
+def test_a_librarys_time_zone_is_accepted_only_if_its_offset_is_fixed():
+    echo, _ = echo_of(Any)
+    moment = datetime.datetime(2030, 1, 1, 10, tzinfo=LibraryZone(2, 2))
+    for value in (moment, moment.timetz()):
+        assert decode_result(echo.encode_result(value)).isoformat() == value.isoformat()
+    with pytest.raises(InvalidArguments, match="convert it to a ZoneInfo"):
+        echo.encode({"value": moment.replace(tzinfo=LibraryZone(1, 2))}, 1000)
