@@ -36,9 +36,10 @@ class RaftlogConfig(AppConfig):
         from raftlog.checks import command_middleware, commands, packages  # noqa: F401  (this registers the checks)
         from raftlog.client import in_flight, propose
         from raftlog.commands import discovery
-        from raftlog.utils import forks, loggers, program
+        from raftlog.utils import blocks, forks, loggers, program
 
         loggers.keep_enabled()
+        blocks.start_threads_outside_blocks()
         conf.hide_from_error_reports()
         program.reword_exceptions_and_logs()
         propose.set_proposer_factory(_local_proposer)

@@ -9,6 +9,7 @@ from contextvars import ContextVar
 from typing import Any, Final, Protocol
 
 from raftlog.apply.transactions.write_set import MAX_REQUEST_ID, MAX_USER, Actor
+from raftlog.utils.blocks import block
 
 __all__ = [
     "Actor",
@@ -79,7 +80,7 @@ def acting_as(new: Actor | LazyActor) -> Iterator[None]:
         _current.reset(token)
 
 
-@contextmanager
+@block
 def actor(user: Any = None, request_id: str = "") -> Iterator[None]:
     """Record who is responsible for the commands and the transactions of a block.
 
@@ -89,6 +90,7 @@ def actor(user: Any = None, request_id: str = "") -> Iterator[None]:
     ```
 
     Use this block in tasks and scripts, in synchronous or asynchronous code. For requests, use `ActorMiddleware`.
+    It also decorates a function or a coroutine function.
     A transaction gets the actor that is current when the transaction commits, so put this block outside `atomic()`.
 
     Args:

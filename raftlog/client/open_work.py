@@ -11,13 +11,13 @@ import os
 import sys
 import weakref
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 from django.core.exceptions import ImproperlyConfigured
 
 from raftlog.conf import load_settings
 from raftlog.raft.log.markers import OPEN_WORK
+from raftlog.utils.blocks import block
 
 if sys.platform != "win32":  # see conf/platforms.py
     import fcntl
@@ -69,13 +69,14 @@ def is_locked(descriptor: int) -> bool:
     return False
 
 
-@contextmanager
+@block
 def delay_shutdown() -> Iterator[None]:
     """Make this host's node wait for the end of a block before it stops, for at most `SHUTDOWN_TIMEOUT` seconds.
 
     A node already waits for requests, transactions and locks. Use this for other work, such as a task that calls a
     payment provider and then saves the result, if the node and the worker get SIGTERM at the same time. It also
-    decorates a synchronous function, as `@raftlog.delay_shutdown()`. It never blocks, and does nothing without a node.
+    decorates a function or a coroutine function, as `@raftlog.delay_shutdown()`. It never blocks, and
+    does nothing without a node.
     """
     work = OpenWork()
     try:

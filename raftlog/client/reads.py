@@ -30,6 +30,7 @@ from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions import InsideTransaction
 from raftlog.exceptions.database import ReadNotConfirmed
 from raftlog.utils import clock, forks, staleness
+from raftlog.utils.blocks import refuse_generator
 
 FIRST_PAUSE: Final = 0.001  # seconds between polls of the applied index, doubling up to LAST_PAUSE
 LAST_PAUSE: Final = 0.02
@@ -169,6 +170,7 @@ class Barrier(contextlib.ContextDecorator):
 
     def __call__(self, function: Function) -> Function:
         """Decorate a function or coroutine function so that each call runs in such a block."""
+        refuse_generator(self._name, function)
         if iscoroutinefunction(function):  # asgiref's version also recognizes asynchronous class-based views
 
             @functools.wraps(function)

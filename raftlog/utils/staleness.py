@@ -9,12 +9,14 @@ import math
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import NamedTuple
+from dataclasses import dataclass
 
 
-class _Block(NamedTuple):
+@dataclass(slots=True)
+class _Block:
     seconds: float
     outer: _Block | None
+    has_ended: bool = False  # a task that was created in the block still refers to it
 
 
 _innermost: ContextVar[_Block | None] = ContextVar("raftlog_staleness", default=None)
@@ -23,6 +25,8 @@ _innermost: ContextVar[_Block | None] = ContextVar("raftlog_staleness", default=
 def allowed(default: float) -> float:
     """Return the limit of the innermost block in seconds, or `default` outside any block. 0 means fresh reads."""
     block = _innermost.get()
+    while block is not None and block.has_ended:
+        block = block.outer
     return default if block is None else block.seconds
 
 
@@ -34,7 +38,9 @@ def enter(seconds: float = math.inf) -> None:
 def leave() -> None:
     """End the innermost block."""
     block = _innermost.get()
-    _innermost.set(block and block.outer)
+    if block is not None:
+        block.has_ended = True
+        _innermost.set(block.outer)
 
 
 @contextmanager
