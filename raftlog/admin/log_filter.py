@@ -25,7 +25,7 @@ from raftlog.apply.metadata.rejections import DUPLICATE
 from raftlog.apply.transactions.write_set import Addition, Outline, actor_of, decode_outline, decode_write_set
 from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.feed.changes import names_in_feed
-from raftlog.operations.inspection.entries import FAILED, REJECTED, SUCCEEDED, Visibility
+from raftlog.operations.inspection.entries import FAILED, REJECTED, ROLLED_BACK, SUCCEEDED, Visibility
 from raftlog.raft.consensus.entries import FILE, HEADER_BYTES, SCHEMA, TRANSACTION
 from raftlog.raft.server import ports
 
@@ -46,7 +46,7 @@ _ENTRY_KINDS: Final = {
     "schema": {SCHEMA},
     "file": {FILE},
 }
-FILTERED_OUTCOMES: Final = (SUCCEEDED, FAILED, REJECTED)
+FILTERED_OUTCOMES: Final = (SUCCEEDED, FAILED, ROLLED_BACK, REJECTED)
 # A transaction that changes only these tables is bookkeeping.
 BOOKKEEPING_TABLES: Final = frozenset(
     {"django_migrations", "django_content_type", "auth_permission", "django_session", "raftlog_idempotencykey"}

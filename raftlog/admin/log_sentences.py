@@ -25,6 +25,7 @@ from raftlog.operations.inspection.entries import shorten, summary_of, time_of
 OUTCOMES: Final = {
     entries.SUCCEEDED: gettext_lazy("Succeeded"),
     entries.FAILED: gettext_lazy("Failed"),
+    entries.ROLLED_BACK: gettext_lazy("Rolled back"),
     entries.REJECTED: gettext_lazy("Rejected"),
     entries.PENDING: gettext_lazy("Pending"),
     entries.UNKNOWN: gettext_lazy("Unknown"),

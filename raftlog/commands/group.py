@@ -206,7 +206,8 @@ class Group:
         if port.blocker:
             self._started.pop()
             raise Blocked
-        self._record(call, ended.status, ended.result, port, command.name, is_repeat=ended.is_repeat)
+        self._record(call, ended.status, ended.result, port, command.name)
+        self._records[-1] = replace(self._records[-1], is_repeat=ended.is_repeat, is_rolled_back=ended.is_rolled_back)
         if ended.hooks:
             self._add_hooks(call, ended)
 
@@ -241,9 +242,7 @@ class Group:
         if call.is_scheduled and port.has_changed_session():  # the connection may be unable to record the failure
             raise _RollBack(ended.error)
 
-    def _record(
-        self, call: Call, status: int, result: bytes, port: GroupPort, name: str = "", *, is_repeat: bool = False
-    ) -> None:
+    def _record(self, call: Call, status: int, result: bytes, port: GroupPort, name: str = "") -> None:
         if call.is_scheduled and status == FAILED:
             with transaction.atomic(using=self._connection.alias):
                 result = schedule_table.record_failure(self._connection.alias, call, result, self._batch.log_time)
@@ -251,7 +250,7 @@ class Group:
         header, body = call.payload[:HEADER_BYTES], call.payload[HEADER_BYTES:]
         name = name or codec.name_of_command(body)
         self._result_bytes += len(result)
-        self._records.append(CallRecord(header, name, b"" if status == SKIPPED else body, status, result, is_repeat))
+        self._records.append(CallRecord(header, name, b"" if status == SKIPPED else body, status, result))
 
     # After a rollback
 

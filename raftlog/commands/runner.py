@@ -60,7 +60,9 @@ class Ended(NamedTuple):
     result: bytes
     hooks: list[Hook]
     error: BaseException | None = None
-    is_repeat: bool = False  # as in CallRecord
+    # These two are as in CallRecord.
+    is_repeat: bool = False
+    is_rolled_back: bool = False
 
 
 def find_command(commands: Registry, encoded: bytes) -> tuple[CommandFunction, CommandBody]:
@@ -116,7 +118,8 @@ def run_call(
     except BaseException as error:  # noqa: BLE001  (even SystemExit is a result)
         del connection.run_on_commit[first_hook:]
         return failed(command, error, is_scheduled=call.is_scheduled)
-    return Ended(APPLIED, result, [Hook(command.name, hook) for hook in hooks], is_repeat=is_repeat)
+    named_hooks = [Hook(command.name, hook) for hook in hooks]
+    return Ended(APPLIED, result, named_hooks, is_repeat=is_repeat, is_rolled_back=is_rolled_back)
 
 
 @contextmanager

@@ -289,7 +289,15 @@ class Inline:
                 )
         hooks += ended.hooks
         header, encoded = payload[:HEADER_BYTES], payload[HEADER_BYTES:]
-        record = CallRecord(header, command.name, encoded, ended.status, ended.result, ended.is_repeat)
+        record = CallRecord(
+            header,
+            command.name,
+            encoded,
+            ended.status,
+            ended.result,
+            ended.is_repeat,
+            is_rolled_back=ended.is_rolled_back,
+        )
         self._logged_calls.append(((self._last_index, 0), self.log_time, record))
         arguments = plain(body.arguments)
         with suppress(Exception):  # the call has failed with the same exception

@@ -388,6 +388,7 @@ class CallRecord(msgspec.Struct, array_like=True, frozen=True):
     is_repeat: bool = False  # whether the function did not run, because the call's idempotency key had a result
     kept_actor: Actor | None = None  # that of `body`, if that has been dropped. See actor_of()
     has_hooks: bool = False  # whether the caller is to wait for `on_commit()` hooks
+    is_rolled_back: bool = False  # whether the function returned a result, but its changes were rolled back
 
     @property
     def is_scheduled(self) -> bool:

@@ -71,6 +71,7 @@ KIND_NAMES: Final = {
 # The outcomes of calls and transactions. Only a database knows the last three (read_log.py).
 SUCCEEDED: Final = "succeeded"
 FAILED: Final = "failed"  # the command raised an exception
+ROLLED_BACK: Final = "rolled_back"  # the command returned a result, but its changes were rolled back
 REJECTED: Final = "rejected"  # the entry is committed, but took no effect
 PENDING: Final = "pending"  # this host has not applied the entry yet
 UNKNOWN: Final = "unknown"  # this host's database cannot tell whether the entry was rejected
@@ -202,7 +203,7 @@ def _calls(
         item |= {"session": header.session.hex(), "sequence": header.sequence}
         item["worker"] = {"session": entry["session"], "sequence": entry["sequence"], "term": group.term}
         own = msgspec.structs.replace(write_set, steps=steps_of.get(position, []))
-        if call.status != APPLIED:
+        if call.status != APPLIED or call.is_rolled_back:
             own.fragments = None
         items.append(item | _arguments(call, visible) | _outcome(call, visible) | _write_set(own, columns_of, visible))
     return items
@@ -229,7 +230,8 @@ def _outcome(call: CallRecord, visible: Visibility) -> dict[str, Any]:
         message, traceback = (failure.text, failure.traceback) if visible.arguments else (None, None)
         return {"outcome": FAILED, "exception": failure.name, "message": message, "traceback": traceback}
     value = codec.decode(call.result) if visible.arguments else None
-    return {"outcome": SUCCEEDED, "result": named.plain(value.value if isinstance(value, codec.TypedResult) else value)}
+    outcome = ROLLED_BACK if call.is_rolled_back else SUCCEEDED
+    return {"outcome": outcome, "result": named.plain(value.value if isinstance(value, codec.TypedResult) else value)}
 
 
 def _write_set(write_set: WriteSet, columns_of: ColumnsOf, visible: Visibility) -> dict[str, Any]:
@@ -345,6 +347,8 @@ def line_of(entry: dict[str, Any]) -> str:
         notes.append(f"user {shorten(entry['actor']['user'])}")
     if entry.get("repeat"):
         notes.append("not run again, because its idempotency key had a result")
+    if entry.get("outcome") == ROLLED_BACK:
+        notes.append("rolled back")
     if entry.get("outcome") == REJECTED:
         notes.append(f"rejected: {entry['reason']}")
     return "".join([*(f"[{note}] " for note in notes), summary_of(entry)])

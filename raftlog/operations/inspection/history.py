@@ -53,7 +53,8 @@ class RecordedCall:
         actor: Who made the call, or None.
         arguments: The arguments that the caller gave, without defaults. They have their annotated types if the command
             still accepts them. Otherwise an Enum member is its value, and a dataclass or named tuple is a dict.
-        outcome: `"succeeded"`, or `"failed"` if the call raised an exception and so changed nothing.
+        outcome: `"succeeded"`, `"failed"` if the call raised an exception, or `"rolled_back"` if it returned after
+            `set_rollback(True)` or a database error that it caught. Only a call that succeeded has changed anything.
         result: What the function returned, or None if the call failed.
         error: The exception that `propose()` raised for a failed call, or None.
         scheduled: Whether the command ran as a scheduled call.
@@ -67,7 +68,7 @@ class RecordedCall:
     command: str
     actor: Actor | None
     arguments: dict[str, Any]
-    outcome: Literal["succeeded", "failed"]
+    outcome: Literal["succeeded", "failed", "rolled_back"]
     result: Any
     error: Exception | None
     scheduled: bool
@@ -189,8 +190,8 @@ def _time_of(log_time: int) -> datetime.datetime:
 
 
 def _recorded(position: Position, log_time: int, call: CallRecord) -> RecordedCall:
-    has_succeeded = call.status == APPLIED
-    retry_at = 0 if has_succeeded else read_failure(call.result).retry_at
+    has_returned = call.status == APPLIED
+    retry_at = 0 if has_returned else read_failure(call.result).retry_at
     return RecordedCall(
         index=position[0],
         position=position,
@@ -198,12 +199,18 @@ def _recorded(position: Position, log_time: int, call: CallRecord) -> RecordedCa
         command=call.name,
         actor=actor_of(call),
         arguments=_arguments(call),
-        outcome="succeeded" if has_succeeded else "failed",
-        result=_result(call.result) if has_succeeded else None,
-        error=None if has_succeeded else decode_failure(call.result),
+        outcome=_outcome(call),
+        result=_result(call.result) if has_returned else None,
+        error=None if has_returned else decode_failure(call.result),
         scheduled=call.is_scheduled,
         retry_at=_time_of(retry_at) if retry_at else None,
     )
+
+
+def _outcome(call: CallRecord) -> Literal["succeeded", "failed", "rolled_back"]:
+    if call.status != APPLIED:
+        return "failed"
+    return "rolled_back" if call.is_rolled_back else "succeeded"
 
 
 def _arguments(call: CallRecord) -> dict[str, Any]:

@@ -378,3 +378,14 @@ def test_the_read_model_of_the_how_to_counts_each_call_once_although_it_is_inter
     for _ in range(2):
         code["update_totals"]()
         assert dict(total.objects.values_list()) == {"7": 7, "": 8}
+
+
+def test_a_call_that_has_rolled_itself_back_has_not_succeeded(leader, declare):
+    @declare
+    def preview() -> int:
+        Item.objects.create(name="nail")
+        transaction.set_rollback(True)
+        return 7
+
+    assert preview.propose() == 7
+    assert [(call.outcome, call.result, call.error) for call in raftlog.history()] == [("rolled_back", 7, None)]
