@@ -135,7 +135,8 @@ def _signature(function: griffe.Function, name: str) -> str:
 
 def _return_type(function: griffe.Function) -> str:
     """Return the type that a caller gets, which for a `@contextmanager` is not the annotated one."""
-    if any(decorator.callable_path == "contextlib.contextmanager" for decorator in function.decorators):
+    managers = ("contextlib.contextmanager", "raftlog.utils.blocks.block")
+    if any(decorator.callable_path in managers for decorator in function.decorators):
         return str(function.returns).replace("Iterator", "AbstractContextManager")
     return str(function.returns)
 

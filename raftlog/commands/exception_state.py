@@ -157,7 +157,7 @@ def _is_anonymous_tuple(value: Any) -> bool:
 
 def _tag_record(instance: Any) -> Tagged:
     record = named.record_of(instance)
-    fields = named.Record({name: _tag(value) for name, value in record.items()}, record.at_default, record.is_tuple)
+    fields = named.Record({name: _tag(value) for name, value in record.items()}, record.at_default, record.is_tuple, {})
     return ["record", _path_of(type(instance)), fields, _other_attributes(instance, record)]
 
 

@@ -68,7 +68,7 @@ class _Guard:
         self, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]
     ) -> Any:
         connection = context["connection"]
-        if self._may_see_writes(connection, str(sql)):
+        if self._may_see_writes(connection, text_of(sql, connection.connection)):
             tables = ", ".join(sorted(table or "an unknown table" for table in self._tables))
             raise UncommittedRead(
                 f"the command queries DATABASES[{connection.alias!r}], where its caller has uncommitted changes to "

@@ -9,6 +9,7 @@ from psycopg.sql import SQL
 from raftlog import CommandFailed
 from raftlog.client.effects import Effects
 from raftlog.client.retry import writes_watched
+from tests import services
 from tests.apply.warehouse.models import Item
 
 
@@ -90,7 +91,7 @@ def test_the_hook_of_a_direct_call_runs_only_after_all_commits(other, declare, o
 @pytest.mark.postgresql
 @pytest.mark.parametrize("form", [str.encode, SQL, lambda text: SQL("{} {}").format(SQL(text), SQL(""))])
 def test_a_statement_for_another_database_need_not_be_a_str(node, declare, form, monkeypatch):
-    options = {"ENGINE": "django.db.backends.postgresql", "NAME": "test"} | STOCK_SERVER
+    options = services.postgresql("public")
     monkeypatch.setitem(connections.settings, "other", connections.configure_settings({"default": options})["default"])
 
     def run(text: str):

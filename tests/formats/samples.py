@@ -188,7 +188,7 @@ def payloads():
         frozenset({3}),
         ErrorDetail("Taken.", "taken"),
         named.Member(("PAID",), "paid", equals_value=True),
-        named.Record({"net": 100, "tax": 0}, ["tax"], is_tuple=True),
+        named.Record({"net": 100, "tax": 0}, ["tax"], is_tuple=True, attributes={"gross": 100}),
     ]
     values += [noon.replace(tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"))]
     rows = [write_set.Inserts(0, [[1, "nail"]]), write_set.Updates(0, [1], [[2, b"old", "bolt"]])]
