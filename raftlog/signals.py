@@ -8,6 +8,7 @@ from typing import Any
 from django.dispatch import Signal
 
 from raftlog.utils.log_fields import log_fields
+from raftlog.utils.reporting import report_exception
 
 __all__ = ["changes_reset", "damage_found", "divergence_found", "rows_changed"]
 
@@ -47,10 +48,6 @@ def send_logged(signal: Signal, logger: logging.Logger, **arguments: Any) -> Non
     """Send a signal to all receivers, logging any exceptions that they raise. Thread-safe."""
     for receiver, answer in signal.send_robust(**arguments):
         if isinstance(answer, Exception):
-            logger.error(
-                "signal receiver %r failed: %s. The signal will not be sent again",
-                receiver,
-                answer,
-                exc_info=answer,
-                extra=log_fields("receiver_failed", about=repr(receiver), reason=str(answer)),
-            )
+            text = f"signal receiver {receiver!r} failed. The signal will not be sent again"
+            fields = log_fields("receiver_failed", about=repr(receiver), reason=type(answer).__name__)
+            report_exception(logger, text, answer, extra=fields)

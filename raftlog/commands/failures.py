@@ -6,6 +6,7 @@ The functions take no lock and may be called from any thread.
 from __future__ import annotations
 
 import inspect
+import logging
 import traceback
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -18,13 +19,15 @@ from msgspec.structs import replace
 
 from raftlog.apply.failures import Failure, describe_failure, read_failure, storable, type_name
 from raftlog.commands.exception_state import encode_state, rebuild
-from raftlog.commands.reporting import report_exception
 from raftlog.commands.transient import is_transient
 from raftlog.conf import load_settings
 from raftlog.exceptions import CommandFailed, CommandNotSupported, CommandTimedOut, IdempotencyKeyReused
 from raftlog.exceptions.commands import CommandBlocked, CommandCrashed, NotMigrated
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.program import migrate_command, reword
+from raftlog.utils.reporting import report_exception
+
+logger = logging.getLogger("raftlog.commands")
 
 MAX_TRACEBACK: Final = 8_000  # characters that are kept from the end of a traceback
 _FIX_OR_DECLARE: Final = "Fix it, or list the exception in raises=[…]"
@@ -101,16 +104,13 @@ def report_stopped(
     error = _exception_for(failure)
     error.add_note(stack)  # the frames were in another process
     fields = log_fields("command_failed", about=name, reason=failure.name)
-    report_exception(failure.text, error, None, fields, shown=stack.rstrip())
+    report_exception(logger, failure.text, error, extra=fields, shown=stack.rstrip())
     return msgspec.msgpack.encode(failure)
 
 
 def _report(name: str, reason: str, what: str, error: BaseException, frames: TracebackType | None) -> None:
-    """The log's text leaves out the exception's message, which may quote an argument or a row (rule: secrets)."""
-    frames = frames or error.__traceback__
-    shown = "".join(["Traceback (most recent call last):\n", *traceback.format_tb(frames), reason])
     fields = log_fields("command_failed", about=name, reason=reason)
-    report_exception(f"the command {name!r} {what}", error, frames, fields, shown)
+    report_exception(logger, f"the command {name!r} {what}", error, extra=fields, frames=frames)
 
 
 def _frames_from(function: Callable[..., Any], frames: TracebackType | None) -> TracebackType | None:

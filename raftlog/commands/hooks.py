@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 from django.db import Error, connections
 
 from raftlog.client.propose import current_session
-from raftlog.commands.reporting import report_exception
 from raftlog.commands.request_cycle import run_like_request
 from raftlog.utils import forks
 from raftlog.utils.log_fields import log_fields
+from raftlog.utils.reporting import report_exception
 
 logger = logging.getLogger("raftlog.commands")
 
@@ -54,7 +54,7 @@ def _run_hook(hook: Hook) -> None:
     except BaseException as error:  # noqa: BLE001  (even SystemExit, which would end the thread)
         text = f"an on_commit() hook of the command {hook.command!r} failed, and will not be run again. Fix that code"
         fields = log_fields("receiver_failed", about=f"a hook of {hook.command}")
-        report_exception(text, error, error.__traceback__, fields)
+        report_exception(logger, text, error, extra=fields)
 
 
 class HookThreads:

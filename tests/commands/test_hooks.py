@@ -149,3 +149,10 @@ def test_a_failure_a_repeat_and_a_call_without_hooks_cause_no_message(leader, de
 def test_a_call_that_is_sent_again_has_no_hooks_to_wait_for(caller, declare):
     payload = caller.call(declare(lambda: transaction.on_commit(int)))
     assert [caller.outcomes(payload)[0].has_hooks for _ in range(2)] == [True, False]
+
+
+def test_the_log_omits_the_message_of_a_hooks_exception(node, declare, caplog):
+    declare(lambda address: transaction.on_commit(lambda: int(address))).propose("ada" + "@example.com")
+    node.settle()
+    assert "ValueError" in caplog.text
+    assert "ada@example.com" not in caplog.text

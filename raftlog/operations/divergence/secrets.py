@@ -1,8 +1,8 @@
 """Redacts secrets, such as Django session keys, password hashes and tokens, from rows and commands that are displayed.
 
 Permissions decide who sees a row at all (rule: secrets). This is a second precaution, because those who may view users
-or sessions must still not be able to log in as them. It goes by the name of the table, column, command or argument, and
-so cannot be complete. The functions are thread-safe.
+or sessions must still not be able to log in as them. It goes by the name of the table, column, command, argument or
+field, and so cannot be complete. The functions are thread-safe.
 """
 
 from __future__ import annotations
@@ -45,9 +45,18 @@ def without_secrets(table: str, values: Mapping[str, Any], former: Collection[st
     `former` has the columns that may have been renamed since, possibly to the name of a secret.
     """
     return {
-        name: hide(value) if _is_secret(table, name, is_former=name in former) else value
+        name: hide(value) if _is_secret(table, name, is_former=name in former) else _without_secret_fields(value)
         for name, value in values.items()
     }
+
+
+def _without_secret_fields(value: Any) -> Any:
+    """Redact the dicts inside a value, as which dataclasses are displayed too."""
+    if isinstance(value, dict):
+        return {
+            key: hide(item) if SECRET.search(str(key)) else _without_secret_fields(item) for key, item in value.items()
+        }
+    return type(value)(map(_without_secret_fields, value)) if type(value) in (list, tuple) else value
 
 
 def without_secret_literals(sql: str) -> str:

@@ -21,3 +21,10 @@ def test_an_unnamed_column_of_an_unknown_table_is_hidden_since_it_may_be_secret(
 def test_texts_are_hidden_only_in_a_statement_that_names_a_secret():
     assert without_secret_literals("UPDATE u SET token = 'it''s'") == "UPDATE u SET token = 'hidden'"
     assert without_secret_literals("UPDATE u SET name = 'ann'") == "UPDATE u SET name = 'ann'"
+
+
+def test_a_field_with_a_secret_name_is_hidden_at_any_depth():
+    def arguments(password):
+        return {"forms": [({"name": "ann", "login": {"password": password}},)]}
+
+    assert without_secrets("shop.sign_up", arguments("x")) == arguments(hide("x"))
