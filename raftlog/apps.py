@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import os
 import sys
 from types import ModuleType
 from typing import TYPE_CHECKING
@@ -59,19 +60,27 @@ class RaftlogConfig(AppConfig):
 def _let_runserver_run_scheduled_calls() -> None:
     """Django sends no signal when `runserver` starts, and staticfiles, Daphne and others replace that command.
 
-    Each of them checks the migrations in the process that is about to serve, and never in the autoreloader's parent.
+    Each of them checks the migrations in the process that is about to serve.
     """
     check_migrations = BaseCommand.check_migrations
 
     @functools.wraps(check_migrations)
     def check_and_start(command: BaseCommand) -> None:
         check_migrations(command)
-        if any(base.__module__.rpartition(".")[2].startswith("runserver") for base in type(command).__mro__):
+        if _is_about_to_serve(command):
             from raftlog.node.runserver import run_scheduled_calls
 
             run_scheduled_calls()
 
     BaseCommand.check_migrations = check_and_start  # type: ignore[method-assign,assignment]
+
+
+def _is_about_to_serve(command: BaseCommand) -> bool:
+    """`runserver_plus` also checks the migrations in the reloader's parent, whose code is never reloaded."""
+    names = {base.__module__.rpartition(".")[2] for base in type(command).__mro__}
+    if "runserver_plus" in names:
+        return os.environ.get("WERKZEUG_RUN_MAIN") == "true" or "--noreload" in sys.argv
+    return any(name.startswith("runserver") for name in names)
 
 
 def _local_proposer() -> Proposer:

@@ -29,6 +29,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions.storage import DirectoryInUse, DiskFull
 from raftlog.node import markers
 from raftlog.node.activity import ActivityMonitor
+from raftlog.node.deleted_database import warn_of_deleted_database
 from raftlog.node.disk_space import DiskSpace
 from raftlog.node.features import Features
 from raftlog.node.from_settings import first_members, first_peers, raft_settings, vendor_of
@@ -329,6 +330,8 @@ class Node:
         hard_state = storage.hard_state.load()
         is_recovering = hard_state.recovery_id != 0
         check_position(machine, log, storage.metadata.cluster_id, may_be_ahead=is_recovering)
+        if self._machine is None:
+            warn_of_deleted_database(settings, log, machine.last_applied)
         rng = random.Random(uuid.uuid4().int)
         raft = Raft(
             node_id=settings.node_id,

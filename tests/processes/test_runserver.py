@@ -3,9 +3,11 @@
 import os
 import signal
 import subprocess
+import sys
 
 import pytest
 
+from tests import services
 from tests.hosts import HostCluster
 from tests.waiting import wait_until
 
@@ -15,7 +17,15 @@ SETTINGS = """
 from tests.processes.orm_settings import *
 INSTALLED_APPS = [*INSTALLED_APPS, "notes"]
 DEBUG = True
+
+import os, pathlib, sys, threading
+def note_polling_thread(*arguments):
+    sys.setprofile(None)
+    if threading.current_thread().name == "raftlog-runserver":
+        pathlib.Path(__file__).with_name(f"{os.getpid()}.polls").touch()
+threading.setprofile(note_polling_thread)
 """
+PLUS = ["django-extensions==4.1", "werkzeug==3.1.3", "markupsafe"]
 COMMANDS = """
 import time
 from django.contrib.auth.models import Group
@@ -33,9 +43,16 @@ note.using(run_after=timedelta(seconds=1)).schedule()
 """
 
 
-def test_runserver_runs_the_calls_of_other_processes_and_reloads_their_code(tmp_path):
+@pytest.mark.parametrize("name", ["runserver", "runserver_plus"])
+def test_runserver_runs_the_calls_of_other_processes_and_reloads_their_code(tmp_path, name):
+    settings = SETTINGS
+    if name == "runserver_plus":
+        install = [sys.executable, "-m", "pip", "install", "-q", "--no-deps", "--target", tmp_path, *PLUS]
+        if subprocess.run(install, check=False).returncode:
+            services.missing(f"could not fetch {PLUS}")
+        settings += "INSTALLED_APPS += ['django_extensions']"
     (tmp_path / "notes").mkdir()
-    (tmp_path / "notes_settings.py").write_text(SETTINGS)
+    (tmp_path / "notes_settings.py").write_text(settings)
     commands, output = tmp_path / "notes/commands.py", tmp_path / "runserver.log"
     commands.write_text(COMMANDS.format(text="old"))
     with HostCluster(1, tmp_path, settings_module="notes_settings") as cluster, output.open("w") as log:
@@ -49,12 +66,13 @@ def test_runserver_runs_the_calls_of_other_processes_and_reloads_their_code(tmp_
             host.shell(SCHEDULE)
             wait_until(lambda: (text,) in host.query("SELECT name FROM auth_group"))
 
-        command = [*host.command, "runserver", "127.0.0.1:0"]
+        command = [*host.command, name, "127.0.0.1:0"]
         with subprocess.Popen(command, env=host.environment, stdout=log, stderr=log, start_new_session=True) as server:
             try:
                 run_a_call("old")
+                assert not (tmp_path / f"{server.pid}.polls").exists()  # the parent never reloads its code
                 commands.write_text(COMMANDS.format(text="edited"))
-                wait_until(lambda: output.read_text().count("Quit the server") == 2)
+                wait_until(lambda: len(list(tmp_path.glob("*.polls"))) == 2)
                 run_a_call("edited")
             finally:
                 os.killpg(server.pid, signal.SIGKILL)
