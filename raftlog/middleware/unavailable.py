@@ -20,6 +20,7 @@ from django.dispatch import receiver
 from django.http import Http404, HttpRequest, HttpResponse
 from django.template import TemplateDoesNotExist, loader
 from django.utils.html import format_html
+from django.utils.log import log_response
 from django.utils.translation import get_language
 from django.utils.translation import gettext as _
 
@@ -67,7 +68,7 @@ class ServiceUnavailableMiddleware(Middleware):
             except Error as error:  # the project's error page has run a query too
                 if not (failure := as_outage(error, effects)):
                     raise
-                response = unavailable(request, failure, effects)
+                response = without_error_page(request, failure, effects)
         if failure := explaining_failure(request, response, effects):
             response = unavailable(request, failure, effects)
         add_server_timing(response, seconds)
@@ -83,7 +84,7 @@ class ServiceUnavailableMiddleware(Middleware):
                 except Error as error:
                     if not (failure := as_outage(error, effects)):
                         raise
-                    response = await sync_to_async(unavailable)(request, failure, effects)
+                    response = await sync_to_async(without_error_page)(request, failure, effects)
         if failure := explaining_failure(request, response, effects):
             response = await sync_to_async(unavailable)(request, failure, effects)  # unavailable() renders a template
         add_server_timing(response, seconds)
@@ -103,16 +104,20 @@ class ServiceUnavailableMiddleware(Middleware):
         if failure := as_outage(exception, effects):
             return unavailable(request, failure, effects)
         if not isinstance(exception, _CLIENT_ERRORS):
-            request.raftlog_view_failed = True  # type: ignore[attr-defined]
+            request.raftlog_own_error = exception  # type: ignore[attr-defined]
         return None
 
 
 @receiver(got_request_exception)
-def note_outage(request: HttpRequest | None = None, **kwargs: Any) -> None:
+def note_exception(request: HttpRequest | None = None, **kwargs: Any) -> None:
     """Django turns the exception of another middleware into a response without calling process_exception()."""
     effects, error = getattr(request, "raftlog_effects", None), sys.exception()
-    if effects is not None and is_unavailable(error):
-        effects.record_failure(error)
+    if effects is None or not isinstance(error, Exception):
+        return
+    if failure := as_outage(error, effects):
+        effects.record_failure(failure)
+    else:
+        vars(request).setdefault("raftlog_own_error", error)
 
 
 def as_outage(exception: Exception, effects: Effects) -> BaseException | None:
@@ -137,12 +142,25 @@ def explaining_failure(request: HttpRequest, response: HttpResponse, effects: Ef
 
 def is_due_to_failure(request: HttpRequest, response: HttpResponse) -> bool:
     """Return whether a failed query outside the view, such as saving the Django session, can explain the response."""
-    if hasattr(request, "raftlog_view_failed") or hasattr(response, "raftlog_reports_outage"):
+    if hasattr(request, "raftlog_own_error") or hasattr(response, "raftlog_reports_outage"):
         return False
     if response.status_code == 400:  # Django mistakes a session that cannot be saved for a deleted one
         session = getattr(request, "session", None)
         return session is not None and (session.modified or settings.SESSION_SAVE_EVERY_REQUEST)
     return response.status_code == 500
+
+
+def without_error_page(request: HttpRequest, failure: BaseException, effects: Effects) -> HttpResponse:
+    """Return the response to a request whose error page has met an outage, which must not hide the project's error."""
+    own_error = getattr(request, "raftlog_own_error", None)
+    if own_error is None:
+        return unavailable(request, failure, effects)
+    response = HttpResponse(plain_page(_("Server Error (500)"), ""), status=500)
+    # Django logs an exception only after it has rendered the page.
+    log_response(
+        "%s: %s", response.reason_phrase, request.path, response=response, request=request, exception=own_error
+    )
+    return response
 
 
 def unavailable(request: HttpRequest, error: BaseException, effects: Effects) -> HttpResponse:
@@ -172,13 +190,24 @@ def unavailable(request: HttpRequest, error: BaseException, effects: Effects) ->
 
 def page(status: int, title: str, detail: str) -> HttpResponse:
     """Return an HTML error page."""
-    context = {"title": title, "detail": detail, "status": status}
-    try:
-        content = loader.render_to_string(TEMPLATE, context)
-    except (TemplateDoesNotExist, Error):  # the project's base template may run queries
-        content = format_html(PAGE, language=get_language() or settings.LANGUAGE_CODE, **context)
+    content = project_page({"title": title, "detail": detail, "status": status}) or plain_page(title, detail)
     headers = {"Retry-After": "1"} if status == 503 else {}
     return HttpResponse(content, status=status, headers={"Cache-Control": "no-store", **headers})
+
+
+def project_page(context: dict[str, Any]) -> str | None:
+    """Return the project's page, or None if it has none or rendering fails, as a base template's queries may."""
+    try:
+        return loader.render_to_string(TEMPLATE, context)
+    except Exception as error:
+        if not (isinstance(error, TemplateDoesNotExist) and error.args == (TEMPLATE,)):
+            text = "%s could not be rendered, so a plain page was sent. Fix the template, which must run no query"
+            logger.exception(text, TEMPLATE, extra=log_fields("error_page_failed"))
+        return None
+
+
+def plain_page(title: str, detail: str) -> str:
+    return format_html(PAGE, language=get_language() or settings.LANGUAGE_CODE, title=title, detail=detail)
 
 
 def problem(status: int, title: str, detail: str, *, retry: bool = False) -> HttpResponse:

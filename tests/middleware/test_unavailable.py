@@ -100,6 +100,10 @@ def fail(request):
     raise ZeroDivisionError
 
 
+def forget_response(request):
+    continue_without(request)
+
+
 def too_new(request):
     raise CommandNotSupported("b has older code")
 
@@ -144,7 +148,7 @@ def menu():
 
 
 VIEWS = [write, write_async, propose_async, propose_command, write_then_fail, read, remember]
-VIEWS += [continue_without, fail, too_new, missing, unknown]
+VIEWS += [continue_without, fail, forget_response, too_new, missing, unknown]
 urlpatterns = [path(f"{view.__name__}/", view) for view in VIEWS]
 NODE = []  # the running node, for views
 HTML = {"Accept": "text/html,application/xhtml+xml,application/xml;q=0.9,*/*;q=0.8"}
@@ -305,3 +309,30 @@ def test_any_outage_in_a_middleware_is_recognized(node, client, settings, path, 
     settings.MIDDLEWARE = [*settings.MIDDLEWARE, f"{__name__}.without_database"]
     assert client.post(path).status_code == status
     assert asyncio.run(AsyncClient(raise_request_exception=False).post(path)).status_code == status
+
+
+@pytest.fixture
+def templates(settings, tmp_path):
+    backend = "django.template.backends.django.DjangoTemplates"
+    settings.TEMPLATES = [{"BACKEND": backend, "DIRS": [tmp_path], "OPTIONS": {"builtins": [__name__]}}]
+    return tmp_path
+
+
+@pytest.mark.parametrize("source", [None, "{% menu %}", "{% extends 'gone.html' %}", "{% url 'gone' %}", "{% if %}"])
+def test_an_error_of_the_projects_page_is_logged(node, client, templates, caplog, source):
+    if source:
+        (templates / "503.html").write_text(source)
+    node.unavailable = True
+    response = client.post("/write/", headers=HTML)
+    assert (response.status_code, b"Nothing was changed" in response.content) == (503, True)
+    assert ("503.html could not be rendered" in caplog.text) == bool(source)
+
+
+@pytest.mark.parametrize("source", ["Sorry", "{% menu %}"])
+@pytest.mark.parametrize(("path", "kind"), [("/fail/", ZeroDivisionError), ("/forget_response/", ValueError)])
+def test_a_bug_during_an_outage_gets_500_and_is_logged(node, client, templates, caplog, source, path, kind):
+    (templates / "500.html").write_text(source)
+    node.unavailable = True
+    assert client.post(path).status_code == 500
+    assert asyncio.run(AsyncClient(raise_request_exception=False).post(path)).status_code == 500
+    assert [each.exc_info[0] for each in caplog.records if each.name == "django.request"] == [kind, kind]
