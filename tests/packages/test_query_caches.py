@@ -2,12 +2,14 @@
 
 import subprocess
 import sys
-import uuid
+import tempfile
+from pathlib import Path
 
 import pytest
 
 from tests import services
 from tests.lone_process import run_alone
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long("scenarios")
 
@@ -16,7 +18,6 @@ INSTALLED_APPS.insert({position}, {app!r})
 CACHALOT_DATABASES = ["default"]
 CACHEOPS = dict.fromkeys(["*.*", "raftlog_locks.Claim"], {{"ops": "all", "timeout": 60}})
 CACHEOPS_REDIS = {redis!r}
-CACHEOPS_PREFIX = lambda query: {prefix!r}
 """
 CACHED_APPS = """
 import django
@@ -38,12 +39,23 @@ print(*sorted({model._meta.app_label for model in apps.get_models() if is_cached
 REQUIREMENTS = {"cachalot": ["django-cachalot==2.9.1"], "cacheops": ["django-cacheops==7.2", "funcy"]}
 
 
+@pytest.fixture
+def redis_url():
+    with tempfile.TemporaryDirectory() as directory:  # a socket's path must be short
+        socket = Path(directory, "redis")
+        command = [services.program("redis-server"), "--port", "0", "--unixsocket", socket, "--save", ""]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as server:
+            wait_until(socket.exists)
+            yield f"unix://{socket}"
+            server.terminate()
+
+
 @pytest.mark.parametrize("app", REQUIREMENTS)
 def test_raftlogs_tables_are_not_cached_in_either_order_of_the_apps(tmp_path, app, redis_url):
     command = [sys.executable, "-m", "pip", "install", "-q", "--no-deps", "--target", tmp_path, *REQUIREMENTS[app]]
     if subprocess.run(command, check=False).returncode:
         services.missing(f"could not fetch {REQUIREMENTS[app]}")
     for position in (0, 99):
-        settings = SETTINGS.format(position=position, app=app, redis=redis_url, prefix=uuid.uuid4().hex)
+        settings = SETTINGS.format(position=position, app=app, redis=redis_url)
         done = run_alone(tmp_path, CACHED_APPS, apps=["raftlog.contrib.locks"], settings=settings)
         assert done.stdout.split() == ["auth", "contenttypes"], done.stderr

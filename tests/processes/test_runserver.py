@@ -66,13 +66,20 @@ def test_runserver_runs_the_calls_of_other_processes_and_reloads_their_code(tmp_
             host.shell(SCHEDULE)
             wait_until(lambda: (text,) in host.query("SELECT name FROM auth_group"))
 
+        def has_reloaded():
+            """Werkzeug misses an edit that is made before it has begun to watch."""
+            if len(list(tmp_path.glob("*.polls"))) > 1:
+                return True
+            commands.with_suffix(".new").write_text(COMMANDS.format(text="edited"))
+            commands.with_suffix(".new").replace(commands)
+            return False
+
         command = [*host.command, name, "127.0.0.1:0"]
         with subprocess.Popen(command, env=host.environment, stdout=log, stderr=log, start_new_session=True) as server:
             try:
                 run_a_call("old")
                 assert not (tmp_path / f"{server.pid}.polls").exists()  # the parent never reloads its code
-                commands.write_text(COMMANDS.format(text="edited"))
-                wait_until(lambda: len(list(tmp_path.glob("*.polls"))) == 2)
+                wait_until(has_reloaded)
                 run_a_call("edited")
             finally:
                 os.killpg(server.pid, signal.SIGKILL)

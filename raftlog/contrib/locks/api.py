@@ -21,11 +21,13 @@ from raftlog.utils import clock
 
 RELEASE_TIMEOUT: Final = 2.0  # seconds, after which the renewer releases the lock in the background
 
-_Holder = tuple[int, int, int, str]  # the process, the thread, the task and the lock's name
+_Holder = tuple[int, int, str]  # the thread, the task and the lock's name
 
 # One item for each lock that is held or awaited, to detect a caller that would deadlock with itself.
 # Each thread adds and removes only its own items, so the set needs no lock.
 _held: set[_Holder] = set()
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(after_in_child=_held.clear)
 
 
 class _Block(NamedTuple):
@@ -79,7 +81,7 @@ class LockContextManager:
                     await _release(steps, lease)
 
     def _caller(self) -> _Holder:
-        return os.getpid(), threading.get_ident(), _task_id(), self._wanted.name
+        return threading.get_ident(), _task_id(), self._wanted.name
 
     def _leaving_holder(self) -> _Holder:
         """A block may end in another thread or task than it began in, for example when a generator is closed."""
