@@ -60,7 +60,7 @@ class FormerModels:
     def _relations(self) -> Iterator[Link]:
         for app, operation in self._operations:
             for model_name, field in _fields_of(operation):
-                if field.remote_field is not None and field.remote_field.model != "self":
+                if field.remote_field is not None and str(field.remote_field.model) != "self":
                     yield _label(app, model_name), _label(app, field.remote_field.model)
 
 
