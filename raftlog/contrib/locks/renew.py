@@ -13,7 +13,6 @@ from raftlog.contrib.locks.lease import SURE, Lease, microseconds
 from raftlog.exceptions import RaftlogError
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
-from raftlog.utils.reporting import report_exception
 
 logger = logging.getLogger("raftlog.locks")
 
@@ -111,9 +110,12 @@ class Renewer:
         )
         try:
             lease.lost(reason)
-        except Exception as error:  # noqa: BLE001  (an error in the project's callback must not affect the other locks)
-            text = f"on_lost of the lock {lease.name!r} failed, so the work that it protected may still be running"
-            report_exception(logger, text, error, extra=log_fields("receiver_failed", about=f"on_lost of {lease.name}"))
+        except Exception:  # an error in the project's callback must not affect the other locks
+            logger.exception(
+                "on_lost of the lock %r failed, so the work that the lock protected may still be running",
+                lease.name,
+                extra=log_fields("receiver_failed", about=f"on_lost of {lease.name}"),
+            )
 
     def _due(self) -> dict[str, Lease]:
         """Return the leases to renew now, by owner. Once one is due, the ones that are due soon share that entry."""
