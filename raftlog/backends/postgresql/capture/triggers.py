@@ -33,7 +33,7 @@ import psycopg
 from raftlog.backends.postgresql.capture.stack import EMPTY
 from raftlog.backends.postgresql.catalog.settings import BY_INDEX, call
 from raftlog.backends.postgresql.catalog.table_schema import HAS_OWN_TRIGGER, IS_PROJECT_TABLE, OWN_TRIGGERS_SQL
-from raftlog.backends.postgresql.sql.row_text import CANONICAL, SEPARATOR
+from raftlog.backends.postgresql.sql.row_text import CANONICAL_OUTPUT, SEPARATOR
 from raftlog.sql.files import load_sql
 
 # SQLSTATEs of the triggers' messages and errors.
@@ -45,7 +45,7 @@ SWITCH_OFF: Final = "SET LOCAL raftlog.capture = off"
 BUFFER_BYTES: Final = 8_000  # each row copies the buffer, so a larger one costs more than the messages that it saves
 
 _CANONICAL_TEXT: Final = " ".join(
-    f"SET {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path"
+    f"SET {name} = '{value}'" for name, value in CANONICAL_OUTPUT.items() if name != "search_path"
 )
 
 _SQL: Final = load_sql(

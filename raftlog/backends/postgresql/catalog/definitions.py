@@ -35,7 +35,6 @@ _RARE_CATALOGS: Final = (
     *("pg_cast", "pg_collation", "pg_conversion", "pg_event_trigger", "pg_foreign_data_wrapper", "pg_foreign_server"),
     *("pg_operator", "pg_opclass", "pg_opfamily", "pg_ts_config", "pg_ts_dict"),
 )
-_SETTINGS: Final = CANONICAL | {"quote_all_identifiers": "off", "standard_conforming_strings": "on"}
 _SQL: Final = load_sql(
     __name__,
     own_table_names=OWN_TABLES_SQL,
@@ -44,7 +43,7 @@ _SQL: Final = load_sql(
     is_in_extension=IS_IN_EXTENSION,
     unfinished_prefix=UNFINISHED_INDEX,
     rare_objects=" UNION ALL ".join(f"SELECT tableoid AS catalog, oid, xmin FROM {name}" for name in _RARE_CATALOGS),
-    options=" ".join(f"SET {name} = '{value}'" for name, value in _SETTINGS.items() if name != "search_path")
+    options=" ".join(f"SET {name} = '{value}'" for name, value in CANONICAL.items() if name != "search_path")
     + f" {BY_INDEX}",
 )
 FUNCTIONS: Final = tuple(sql for name, sql in _SQL.items() if name.endswith("_function"))

@@ -13,15 +13,18 @@ from typing import Final
 Image = tuple[str | None, ...]
 
 # Under these settings, equal values have equal texts on every node.
-CANONICAL: Final = {
+CANONICAL_OUTPUT: Final = {
     "timezone": "UTC",
     "extra_float_digits": "1",
     "datestyle": "ISO, YMD",
     "intervalstyle": "postgres",
     "bytea_output": "hex",
     "lc_monetary": "C",
+    "quote_all_identifiers": "off",
     "search_path": "pg_catalog",
 }
+# Under these, such a text is also read back as the same value.
+CANONICAL: Final = CANONICAL_OUTPUT | {"array_nulls": "on", "xmloption": "content", "standard_conforming_strings": "on"}
 
 # Joins records. The backslashes inside a record come in pairs, so a single one between two parentheses is never data.
 SEPARATOR: Final = "\\"

@@ -83,3 +83,22 @@ def test_names_of_objects_have_the_same_text_under_every_search_path(cluster):
     ]
     for table in ("keyed", "keyless"):  # assert_equal() reads rows under the default path
         origin.run(f"DELETE FROM {table}")
+
+
+@pytest.mark.long("integration")
+@pytest.mark.parametrize(
+    "setting",
+    ["array_nulls = off", "xmloption = document", "quote_all_identifiers = on", "standard_conforming_strings = off"],
+)
+def test_a_statements_settings_do_not_change_how_later_rows_are_read(cluster, setting):
+    origin = cluster.hosts[0]
+    origin.run("CREATE TABLE note (id int PRIMARY KEY, body text, tags text[], page xml, about regclass)")
+    values = "NULL, ARRAY[NULL, chr(92)], XMLPARSE(CONTENT 'text'), 'pg_class'"
+    with transaction.atomic(origin.name):
+        origin.run(f"SET LOCAL {setting}")
+        origin.run("ALTER TABLE note ADD title text")
+        origin.run(f"INSERT INTO note SELECT n, {values} FROM generate_series(1, 40) AS n")
+    with transaction.atomic(origin.name):
+        origin.run(f"SET LOCAL {setting}")
+        origin.run("UPDATE note SET title = 'new'")
+    assert on_replica(cluster, "SELECT DISTINCT body, tags, title FROM note") == [(None, [None, "\\"], "new")]
