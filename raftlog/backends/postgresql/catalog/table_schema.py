@@ -56,7 +56,6 @@ class _Column(NamedTuple):
     declared: str
     is_generated: bool
     is_always_identity: bool
-    is_automatic: bool
     type: ColumnType
 
     @classmethod
@@ -270,6 +269,15 @@ class Schema:
         names = self._names(_SQL["names_that_need_primary"])
         return not names.isdisjoint(words) or any(f"{name}()" in names for name in calls)
 
+    def may_use_sequence(self, words: frozenset[str], calls: frozenset[str]) -> bool:
+        """Return whether a write with these names and calls may use a sequence, apart from defaults and triggers."""
+        names = self._names(_SQL["names_that_may_use_sequences"])
+        return not names.isdisjoint(words) or any(f"{name}()" in names for name in calls)
+
+    def sequence_columns(self, tables: Collection[str]) -> set[str]:
+        """Return the columns whose default may use a sequence, in the tables of any schema that have these names."""
+        return {name for (name,) in query(self._cursor, _SQL["sequence_columns"], list(tables))}
+
     def referenced(self, table: PostgreSQLTable, *, is_parent: bool) -> set[str]:
         """Return the tables on the other side of a table's foreign keys."""
         sql = _SQL["referring_tables"] if is_parent else _SQL["referenced_tables"]
@@ -292,7 +300,6 @@ class Schema:
         positions = {column.name: position for position, column in enumerate(stored)}
         by_number = {column.number: position for position, column in enumerate(stored)}
         always_identity = frozenset(positions[column.name] for column in stored if column.is_always_identity)
-        automatic = [column for column in stored if column.is_automatic]
 
         indexes = [_Index(*row) for row in query(self._cursor, _SQL["indexes"], oid)]
         key, unique = _key_and_unique(indexes, by_number)
@@ -312,7 +319,7 @@ class Schema:
             hidden_key=not key,
             unique=unique,
             foreign_keys=(),
-            autoincrement=automatic[0].name if automatic else "",
+            autoincrement="",
             comparable={},
             digest=hashlib.blake2b(msgspec.msgpack.encode(definition), digest_size=8).digest(),
             positions=positions,

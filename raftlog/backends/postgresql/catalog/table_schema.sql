@@ -34,13 +34,10 @@ SELECT
     concat_ws(' ', (SELECT nspname FROM pg_namespace WHERE oid = t.typnamespace), t.typname, a.atttypmod),
     a.attgenerated <> '',
     a.attidentity = 'a',
-    a.attidentity <> ''
-        OR coalesce(d.adbin::text ~ format(':funcid %%s ', 'pg_catalog.nextval'::regproc::oid), false),
     description.*
 FROM pg_attribute a
 -- Without OFFSET 0, the planner may scan pg_type, which has two rows for each table.
-CROSS JOIN LATERAL (SELECT * FROM pg_type WHERE oid = a.atttypid OFFSET 0) AS t
-LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum,
+CROSS JOIN LATERAL (SELECT * FROM pg_type WHERE oid = a.atttypid OFFSET 0) AS t,
 LATERAL ({{ description }}) AS description
 WHERE a.attrelid = %s
     AND a.attnum > 0
@@ -294,3 +291,61 @@ WHERE c.oid >= 16384
                 )
         )
     );
+
+-- name: may_use_sequence
+-- The condition that the function pg_proc p may use a sequence. A stable function can call a volatile one.
+(p.proname IN ('nextval', 'setval') OR p.oid >= 16384 AND p.provolatile <> 'i')
+
+-- name: expression_may_use_sequence
+-- The same for `expression`, which is the text of a pg_node_tree.
+EXISTS (
+    SELECT FROM regexp_matches(expression, 'funcid (\d+)', 'g') AS called
+    WHERE EXISTS (SELECT FROM pg_proc p WHERE p.oid = called[1]::oid AND {{ may_use_sequence }} OFFSET 0)
+)
+
+-- name: names_that_may_use_sequences
+-- The functions, with "()" after their names, and the relations through which any write may use a sequence.
+WITH RECURSIVE passes_on (source, target) AS (
+    {{ passes_on }}
+),
+expressions (id, expression) AS (
+    SELECT conrelid, conbin::text
+    FROM pg_constraint
+    WHERE contype = 'c'
+    UNION ALL
+    SELECT polrelid, concat(polqual, polwithcheck)
+    FROM pg_policy
+),
+users (id) AS (
+    SELECT id
+    FROM expressions
+    WHERE {{ expression_may_use_sequence }}
+    UNION
+    -- A foreign key with the action SET DEFAULT.
+    SELECT confrelid
+    FROM pg_constraint
+    WHERE 'd' IN (confdeltype, confupdtype)
+    UNION
+    SELECT source
+    FROM passes_on
+    JOIN users ON id = target
+)
+SELECT relname::text
+FROM pg_class
+WHERE oid IN (TABLE users) OR relkind = 'v' AND oid >= 16384
+UNION ALL
+SELECT proname || '()'
+FROM pg_proc p
+WHERE {{ may_use_sequence }} AND pronamespace::regnamespace::text <> 'raftlog';
+
+-- name: sequence_columns
+-- The columns whose default, or whose domain's default, may use a sequence. Parameter: the names of tables.
+SELECT a.attname
+FROM pg_class c
+JOIN pg_attribute a ON a.attrelid = c.oid
+LEFT JOIN pg_attrdef d ON (d.adrelid, d.adnum) = (a.attrelid, a.attnum),
+LATERAL (
+    SELECT coalesce(d.adbin, typdefaultbin)::text FROM pg_type WHERE oid = a.atttypid OFFSET 0
+) AS defaults (expression)
+WHERE c.relname = ANY(%s::name[])
+    AND (a.attidentity <> '' OR {{ expression_may_use_sequence }});

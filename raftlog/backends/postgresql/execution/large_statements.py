@@ -54,10 +54,22 @@ def may_be_large(schema: Schema, call: Call) -> bool:
     if call.is_many or not isinstance(call.cursor, psycopg.ClientCursor):
         return False
 
-    if info.inserts_into is not None:  # a restart must not use up the values of a sequence
-        table_name, given_columns = info.inserts_into
-        table = schema.find(table_name)
-        return table is not None and (not table.autoincrement or table.autoincrement in given_columns)
+    # A rollback does not give back the values that the first run has taken from a sequence.
+    return _may_change_many_rows(schema, call, info) and not _may_use_sequence(schema, info)
+
+
+def _may_use_sequence(schema: Schema, info: WriteInfo) -> bool:
+    if schema.may_use_sequence(info.words, info.calls):
+        return True
+    if info.inserts_into is not None:
+        target, given_columns = info.inserts_into
+        return not given_columns.issuperset(schema.sequence_columns([target]))
+    return "default" in info.words and not info.words.isdisjoint(schema.sequence_columns(info.words))
+
+
+def _may_change_many_rows(schema: Schema, call: Call, info: WriteInfo) -> bool:
+    if info.inserts_into is not None:
+        return schema.find(info.inserts_into[0]) is not None
 
     analysis = analyse(shorten_lists(call.sql), "%s")
     table = None if analysis is None else schema.find(analysis.sources[0].table)

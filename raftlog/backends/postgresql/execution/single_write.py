@@ -47,7 +47,10 @@ def try_to_run(transaction: Transaction, call: Call) -> bool:
     if not (call.can_share_message and router.can_reuse_session and _is_candidate(call)):
         return False
     try:
-        if not (_runs_no_code(call.info, router.last.schema) and transaction.open_for_single_write()):
+        schema = router.last.schema
+        if not _runs_no_code(call.info, schema) or _restart_may_skip_values(call.info, schema):
+            return False
+        if not transaction.open_for_single_write():
             return False
     except psycopg.OperationalError:  # the database session was lost while idle
         router.release()
@@ -101,6 +104,11 @@ def _runs_no_code(info: StatementInfo, schema: Schema) -> bool:
     if not (info.calls.isdisjoint(functions) and info.words.isdisjoint(tables)):
         return False
     return info.words.isdisjoint(schema.views()) and schema.session_effects(info.words) == NO_EFFECTS
+
+
+def _restart_may_skip_values(info: StatementInfo, schema: Schema) -> bool:
+    """Return whether the statement might be restarted after it has taken values from a sequence."""
+    return info.word != "INSERT" and ("default" in info.words or schema.may_use_sequence(info.words, info.calls))
 
 
 def _may_exceed_row_limit(schema: Schema, call: Call) -> bool:
