@@ -15,10 +15,9 @@ This runs in the connection's thread, inside the entry's transaction.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial
-from typing import Final
 
 import psycopg
 
@@ -43,6 +42,7 @@ from raftlog.backends.postgresql.apply.materialized_views import refilling
 from raftlog.backends.postgresql.apply.row_writer import RowWriter
 from raftlog.backends.postgresql.apply.session_settings import SessionSettings
 from raftlog.backends.postgresql.apply.table_rows import TableRows
+from raftlog.backends.postgresql.capture import deferred
 from raftlog.backends.postgresql.capture.changes import (
     BEGIN_SCHEMA_STATEMENT,
     END_SCHEMA_STATEMENT,
@@ -56,8 +56,6 @@ from raftlog.backends.postgresql.catalog.definitions import Tracker
 from raftlog.backends.postgresql.catalog.scope import Scope
 from raftlog.backends.postgresql.catalog.table_schema import Schema
 from raftlog.backends.postgresql.sql import rewriting
-
-_FIRE_DEFERRED: Final = "SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED"
 
 
 class StatementRepeater:
@@ -121,13 +119,17 @@ class StatementRepeater:
             self._settings.switch_to_origin(step.settings | {"check_function_bodies": "off"})
             check_constraints.run_statement(cursor, step.sql, execute)
             if with_triggers:  # now, so that what they write is undone too
-                check_constraints.attempt(cursor, partial(execute, _FIRE_DEFERRED))
+                check_constraints.attempt(cursor, partial(self._fire_deferred, execute))
             capture.discard_rolled_back()
             self._settings.switch_back()
             cursor.execute(END_SCHEMA_STATEMENT)
         scope.extend()
         self._relations = scope.relations
         return tracker.differences(result.definitions, result.major_version)
+
+    def _fire_deferred(self, execute: Callable[[str], object]) -> None:
+        deferred.fire_all(self._cursor, execute)
+        execute(deferred.DEFER)
 
     def _undo(self, capture: Capture) -> list[str]:
         """Step 3. Returns a difference for each table that was truncated here only, which cannot be undone."""

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from raftlog.apply.port import Blocked, GroupPort
 from raftlog.apply.transactions.write_set import CallGroup, EndOfCall
+from raftlog.backends.postgresql.capture import deferred
 from raftlog.backends.postgresql.gate import gate
 from raftlog.backends.postgresql.transaction import stored_code
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
@@ -20,7 +21,6 @@ MAX_SAVEPOINTS: Final = 32
 # Without this, the server would finish the statement of a worker that was stopped, and keep its locks until
 # then.
 _WATCH_CLIENT: Final = "SET LOCAL client_connection_check_interval = 250"
-_CHECK_DEFERRED: Final = "SET CONSTRAINTS ALL IMMEDIATE; SET CONSTRAINTS ALL DEFERRED"
 _LOCK_TIMEOUT: Final = "SELECT extract(epoch FROM current_setting('lock_timeout')::interval)::float"
 _BLOCKS_OTHERS: Final = (
     "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid)))"
@@ -61,13 +61,10 @@ class PostgreSQLGroup(GroupPort):
         current = self._current
         self.raise_if_aborted()
         with self._request():
-            statements = [current.session.capture.statement_to_note(EndOfCall(position))]
             if stored_code.may_have_deferred_triggers(current):
-                with stored_code.forbid_schema_changes(current):
-                    current.session.run(_CHECK_DEFERRED)
-            else:
-                statements.insert(0, _CHECK_DEFERRED)
-            current.session.run("; ".join(statements))
+                stored_code.fire_deferred_triggers(current)
+            note = current.session.capture.statement_to_note(EndOfCall(position))
+            current.session.run(f"{deferred.FIRE}; {deferred.DEFER}; {note}")
         if self.blocker:  # the function has caught the error, or has got its lock at the last moment
             raise Blocked
 
@@ -84,7 +81,7 @@ class PostgreSQLGroup(GroupPort):
         # PostgreSQL sends equal notifications only once in each transaction.
         if current.altering is not None or current.session.capture.has_notifications:
             return False
-        with self._request():  # _CHECK_DEFERRED leaves such a constraint in another mode than a new transaction has
+        with self._request():  # end_call() leaves such a constraint in another mode than a new transaction has
             return not current.session.schema.has_initially_immediate()
 
     def blocks_others(self) -> bool:

@@ -35,6 +35,7 @@ from raftlog.apply.transactions.write_set import (
 )
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
+from raftlog.backends.postgresql.capture import deferred
 from raftlog.backends.postgresql.capture.stack import EMPTY
 from raftlog.backends.postgresql.capture.triggers import NOT_CAPTURING
 from raftlog.backends.postgresql.gate import gate
@@ -56,17 +57,18 @@ from raftlog.exceptions.database import (
     TransactionOutcomeUnknown,
 )
 
-# COMMIT runs the rest of each held cursor's query, when it is too late to capture what that writes.
-COMMIT: Final = "SET TRANSACTION READ ONLY; COMMIT"
-# These run the deferred constraints and triggers as COMMIT would, which is without a time limit.
-_RUN_DEFERRED: Final = ("SET LOCAL statement_timeout = 0", "SET CONSTRAINTS ALL IMMEDIATE")
+_NO_TIME_LIMIT: Final = "SET LOCAL statement_timeout = 0"  # COMMIT would run the deferred triggers without one
 # These end the transaction's work, and return the FinalState.
-_FINAL_STATEMENTS: Final = (*_RUN_DEFERRED, FINAL_STATE)
+_FINAL_STATEMENTS: Final = (_NO_TIME_LIMIT, deferred.FIRE, FINAL_STATE)
 _HELD_CURSORS: Final = "SELECT statement FROM pg_cursors WHERE is_holdable AND creation_time >= now()"
 
 _HELD_CURSOR_WRITES: Final = (
     "the transaction was rolled back, because the query of a cursor WITH HOLD may write or use a sequence. Call "
     ".iterator() inside atomic(), declare the cursor without HOLD, or close it before the commit"
+)
+_DEFERRED_AGAIN: Final = (
+    "the transaction was rolled back, because a deferred trigger has written after raftlog had collected its changes. "
+    "Remove SET CONSTRAINTS from the trigger's function"
 )
 _CANNOT_PREPARE: Final = (
     "a SERIALIZABLE transaction that writes must be prepared before it commits, and this one cannot be. Set "
@@ -127,7 +129,7 @@ class Commit:
         """Prepare a single write with the same message that begins and runs it (rule: single writes)."""
         self.gid = self._new_gid(can_prepare=True)
         mark_if_changed = f"{_marker_sql(self.gid)} WHERE current_setting('raftlog.capture') <> '{EMPTY}'"
-        results = send([*_FINAL_STATEMENTS, mark_if_changed, *_prepare_sql(self.gid)])
+        results = send([*_FINAL_STATEMENTS, mark_if_changed, *self._prepare_sql(self.gid)])
         (row,) = self._session.rows_of(results[len(_FINAL_STATEMENTS) - 1])
         self.prepared_state = FinalState(*row)
 
@@ -135,8 +137,8 @@ class Commit:
         """Commit the transaction, or raise an exception."""
         current = self._current
         if stored_code.may_have_deferred_triggers(current):
-            with stored_code.forbid_schema_changes(current):
-                self._session.run("; ".join(_RUN_DEFERRED))
+            self._session.run(_NO_TIME_LIMIT)
+            stored_code.fire_deferred_triggers(current)
         if not (current.effects.may_write or current.group or self._session.capture.has_changes):
             self.commit_without_entry()
             return
@@ -202,14 +204,16 @@ class Commit:
         needs_more_statements = current.altering is not None or current.effects.may_be_read_only
         if can_prepare and capture.has_writes and capture.is_small and not needs_more_statements:
             self.gid = gid  # first, because the server may prepare the transaction although the call raises
-            return self._fetch_final_state([*_FINAL_STATEMENTS, _marker_sql(gid), *_prepare_sql(gid)])
+            return self._fetch_final_state([*_FINAL_STATEMENTS, _marker_sql(gid), *self._prepare_sql(gid)])
 
+        # Without PREPARE, a trigger that is still pending would fail only when the entry is already in the log.
+        if not can_prepare and (self._session.has_temporary or self._session.schema.has_deferrable_triggers()):
+            self._session.run(_NO_TIME_LIMIT)
+            deferred.fire_all(self._session.cursor, self._session.run)
         final = self._fetch_final_state(_FINAL_STATEMENTS)
-        savepoints = current.pending.savepoints
-        if final.is_read_only and current.effects.may_be_read_only and savepoints:
+        if final.is_read_only and current.effects.may_be_read_only and current.pending.savepoints:
             # The marker needs read-write mode, and each RELEASE restores the mode from before its savepoint.
-            releases = [f"RELEASE {name}" for name in reversed(savepoints)]
-            final = self._fetch_final_state([*releases, *_FINAL_STATEMENTS])
+            final = self._fetch_final_state([*current.pending.release_all(), *_FINAL_STATEMENTS])
         return final
 
     def _fetch_final_state(self, statements: Sequence[str]) -> FinalState:
@@ -218,7 +222,7 @@ class Commit:
     def _prepare_without_marker(self, gid: str) -> None:
         if self.prepared_state is None:
             self.gid = gid
-            self._session.run("; ".join(_prepare_sql(gid)))
+            self._session.run("; ".join(self._prepare_sql(gid)))
 
     def _check_can_commit_unprepared(self, final: FinalState) -> None:
         """Refuse what could fail during COMMIT, when the entry is already in the log."""
@@ -237,6 +241,27 @@ class Commit:
             calls_writer = not info.calls.isdisjoint({"nextval", "setval", *functions})
             if calls_writer or schema.needs_primary(info.words & schema.views(), frozenset()):
                 raise NotReplicable(_HELD_CURSOR_WRITES)
+
+    # The last statements
+
+    def _forbid_writes_sql(self) -> list[str]:
+        """PREPARE and COMMIT fire pending triggers, and COMMIT finishes held cursors, when capture has already ended.
+
+        Both would first release any open savepoint, which restores the access mode from before that savepoint. Once
+        `raftlog.capture` is empty, notifications are rejected too, although a read-only transaction may send them.
+        """
+        return [*self._current.pending.release_all(), "SET TRANSACTION READ ONLY", "SET LOCAL raftlog.capture = ''"]
+
+    def _prepare_sql(self, gid: str) -> list[str]:
+        """Return the statements that prepare the transaction.
+
+        The role is reset first, so that the transaction belongs to the role that has logged in. The node can act only
+        as that role when committing the transaction.
+        """
+        return [*self._forbid_writes_sql(), "SET LOCAL role = none", f"PREPARE TRANSACTION {quote(gid)}"]
+
+    def _commit_sql(self) -> str:
+        return "; ".join([*self._forbid_writes_sql(), "COMMIT"])
 
     # The three ways to commit
 
@@ -302,7 +327,7 @@ class Commit:
             with suppress(psycopg.Error, PrimaryLost, ReadNotConfirmed):
                 self._commit_prepared()
         elif self._session.status is not TransactionStatus.IDLE:  # InlineCommit has committed the transaction already
-            self._session.run(COMMIT)
+            self._session.run(self._commit_sql())
 
     def commit_without_entry(self, gid: str = "") -> None:
         """Commit on the server only. With a `gid`, the transaction is prepared first."""
@@ -310,7 +335,7 @@ class Commit:
             self._prepare_without_marker(gid)
             self._commit_prepared()
         else:
-            self._session.run(COMMIT)
+            self._session.run(self._commit_sql())
         self._run_listens()
 
     def _commit_prepared(self) -> None:
@@ -348,12 +373,12 @@ class Commit:
         """Insert the marker, and leave the transaction for the primary's node to commit."""
         self.gid = gid
         if gate.is_prepared(gid):
-            self._session.run("; ".join([_marker_sql(gid), *_prepare_sql(gid)]))
+            self._session.run("; ".join([_marker_sql(gid), *self._prepare_sql(gid)]))
             return
         self._session.run(_marker_sql(gid))
         # The server finishes this message even if the application dies.
         await_release = f"SELECT raftlog.await_release({quote(gid)}, {self._sender.log.timeout})"
-        psycopg_internals.send_without_waiting(self._session.connection, f"{await_release}; {COMMIT}")
+        psycopg_internals.send_without_waiting(self._session.connection, f"{await_release}; {self._commit_sql()}")
 
     def _error_for(self, apply_result: ApplyResult) -> Exception:
         if apply_result.kind is ApplyStatus.OLD_EPOCH:
@@ -429,18 +454,11 @@ def explain_failure(error: psycopg.Error, current: CurrentTransaction) -> str:
             return _MADE_READ_ONLY
         if current.effects.prevents_prepare:
             return _HELD_CURSOR_WRITES
+        if not current.effects.may_be_read_only:
+            return _DEFERRED_AGAIN
     return ""
 
 
 def _marker_sql(gid: str) -> str:
     """Return the statement that inserts a transaction's marker."""
     return f"SELECT raftlog.mark({quote(gid)}, {gate.is_prepared(gid)})"
-
-
-def _prepare_sql(gid: str) -> tuple[str, str]:
-    """Return the statements that prepare a transaction.
-
-    The role is reset first, so that the transaction belongs to the role that has logged in. The node can act only as
-    that role when committing the transaction.
-    """
-    return "SET LOCAL role = none", f"PREPARE TRANSACTION {quote(gid)}"

@@ -7,7 +7,7 @@ from psycopg.pq import TransactionStatus
 from raftlog.apply.transactions.results import ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.backends.postgresql.own_objects.setup import ADVISORY_KEY
-from raftlog.backends.postgresql.transaction.commit import COMMIT, Commit
+from raftlog.backends.postgresql.transaction.commit import Commit
 from raftlog.backends.postgresql.transaction.write_set import FinalState
 
 
@@ -31,7 +31,7 @@ class InlineCommit(Commit):
 
     def send_entry(self, write_set: WriteSet, body: bytes) -> ApplyResult:
         if self._session.status is not TransactionStatus.IDLE:
-            self._session.run(COMMIT)
+            self._session.run(self._commit_sql())
         applier = self._sender.applier
         applier.has_rows = True
         self.is_proposed = write_set.origin is not None

@@ -44,6 +44,12 @@ class PendingActions:
         if position is not None:
             self._actions[position:] = [action for action in self._actions[position:] if isinstance(action, Listen)]
 
+    def release_all(self) -> list[str]:
+        """Remove all savepoints, and return the statements that release them."""
+        statements = [f"RELEASE {name}" for name in reversed(self.savepoints)]
+        self._actions = [action for action in self._actions if isinstance(action, Listen)]
+        return statements
+
     def roll_back_to(self, name: str) -> None:
         """Remove everything after the savepoint, which stays open."""
         position = self._find_savepoint(name)

@@ -23,6 +23,7 @@ from psycopg.pq import TransactionStatus
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES
 from raftlog.apply.transactions.write_set import Statement, StatementResult
+from raftlog.backends.postgresql.capture import deferred
 from raftlog.backends.postgresql.catalog import catalog_changes, definitions
 from raftlog.backends.postgresql.catalog.catalog_changes import COUNT, STATE, CatalogState, Counts, Refilled
 from raftlog.backends.postgresql.catalog.scope import Locks, own_locks
@@ -92,7 +93,13 @@ def may_have_deferred_triggers(current: CurrentTransaction) -> bool:
     """Return whether triggers of the project may be waiting for the commit."""
     session = current.session
     is_usable = session.status is TransactionStatus.INTRANS
-    return current.effects.ran_code and is_usable and session.schema.has_deferrable_triggers()
+    may_have_run_code = current.effects.ran_code or current.altering is not None
+    return may_have_run_code and is_usable and session.schema.has_deferrable_triggers()
+
+
+def fire_deferred_triggers(current: CurrentTransaction) -> None:
+    with forbid_schema_changes(current):
+        deferred.fire_all(current.session.cursor, current.session.run)
 
 
 @contextmanager
