@@ -179,6 +179,10 @@ class BackendPort:
         """PostgreSQL: whether the open transaction accepts nothing but a rollback, because of an error."""
         return False
 
+    def has_conflicted(self) -> bool:
+        """Whether a conflict has aborted the open transaction, even if the application has caught the exception."""
+        return False
+
     def holds_write_lock(self) -> bool:
         """SQLite: whether this connection holds the cluster's write lock between transactions, for a schema editor."""
         return False

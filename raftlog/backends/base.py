@@ -86,6 +86,9 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
     def may_have_snapshot(self) -> bool:
         return self.connection is not None and self.local_transaction.state not in (State.IDLE, State.BEGUN)
 
+    def has_conflicted(self) -> bool:
+        return self.connection is not None and self.local_transaction.has_conflicted()
+
     def ensure_connection(self) -> None:
         forks.notice()
         # The second alias would miss the command's changes, and wait for its locks.

@@ -20,7 +20,13 @@ from raftlog.client.rejections import conflict, too_large
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.waits import count_conflict
 from raftlog.exceptions.base import NotInLog
-from raftlog.exceptions.database import DatabaseLocked, ReadNotConfirmed, TransactionNotProposed, WriteLockLost
+from raftlog.exceptions.database import (
+    DatabaseLocked,
+    ReadNotConfirmed,
+    TransactionConflict,
+    TransactionNotProposed,
+    WriteLockLost,
+)
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.backends")
@@ -116,6 +122,9 @@ class BaseTransaction(ABC):
         if self._fatal_error is not None:
             effects.note_error(self._fatal_error)
             raise type(self._fatal_error)(*self._fatal_error.args)
+
+    def has_conflicted(self) -> bool:
+        return isinstance(self._fatal_error, TransactionConflict)
 
     def die(self, fatal_error: Exception) -> None:
         """Roll back now, and make every statement raise `fatal_error` until the outermost block exits."""

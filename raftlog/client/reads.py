@@ -27,6 +27,7 @@ from raftlog.client.in_command import in_command
 from raftlog.client.node_log import log_for
 from raftlog.client.read_rounds import current_rounds, not_confirmed
 from raftlog.client.waits import Wait, WaitEvent
+from raftlog.conf.aliases import non_atomic_decorator
 from raftlog.exceptions import InsideTransaction
 from raftlog.exceptions.database import ReadNotConfirmed
 from raftlog.utils import clock, forks, staleness
@@ -56,7 +57,7 @@ def refuse_inside_transaction(alias: str, what: str) -> None:
         raise InsideTransaction(
             f"{what}: this thread has an open transaction on DATABASES[{alias!r}], which keeps reading its old "
             "snapshot. Call it before the atomic block. If ATOMIC_REQUESTS is on, mark the view with "
-            "@transaction.non_atomic_requests"
+            f"{non_atomic_decorator(alias)}"
         )
 
 

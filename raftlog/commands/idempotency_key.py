@@ -2,10 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
-from contextvars import ContextVar
-from itertools import count
 from typing import Any, Final, NamedTuple
 
 from raftlog.commands import codec
@@ -35,28 +31,3 @@ class IdempotencyName(NamedTuple):
                     f"{MAX_KEY_LENGTH} printable characters"
                 )
         return Keyed(self.scope, self.key, codec.digest(what), self.namespace)
-
-
-# Keys for the commands that one request proposes
-
-
-_numbered: ContextVar[Iterator[IdempotencyName] | None] = ContextVar("raftlog_numbered_keys", default=None)
-
-
-@contextmanager
-def numbered_keys(scope: str, key: str) -> Iterator[None]:
-    """Within this context, commands proposed without a key get `key`/1, `key`/2, … in order."""
-    # Leave room for the number by replacing a long key with its digest.
-    prefix = key if len(key) <= MAX_KEY_LENGTH - 10 else codec.digest(key).hex()
-    # Unlike a generator, map() may be advanced by several threads of the request at once.
-    token = _numbered.set(map(lambda number: IdempotencyName(scope, f"{prefix}/{number}"), count(1)))  # noqa: C417
-    try:
-        yield
-    finally:
-        _numbered.reset(token)
-
-
-def next_key() -> IdempotencyName | None:
-    """The next key of numbered_keys(), for a command without one of its own."""
-    numbered = _numbered.get()
-    return next(numbered) if numbered is not None else None

@@ -1,9 +1,8 @@
 """Stores idempotency keys, so that an operation runs once per key in any process (rule: idempotency keys).
 
-A call carries its key. The worker looks up the key before the function runs, and records the result in the same
-savepoint as the changes. A transaction (commands/idempotent_transaction.py) does the same with ordinary rows, and
-certification rejects the second of two transactions with the same key. The database therefore has both the changes and
-the key, or neither.
+A call carries its key. The worker claims the key before the function runs, and records the result in the same savepoint
+as the changes. A transaction (commands/idempotent_transaction.py) does the same. The database therefore has both the
+changes and the key, or neither.
 
 Only successful operations are recorded. A failed one has changed nothing and may be retried under the same key.
 
@@ -19,7 +18,7 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 import msgspec
-from django.db import IntegrityError, connections
+from django.db import IntegrityError, OperationalError, connections
 
 from raftlog.apply.metadata.tables import IdempotencyKey
 from raftlog.client import effects, propose
@@ -29,6 +28,16 @@ from raftlog.exceptions.database import TransactionConflict, UniqueConflict
 
 FORGET_EVERY: Final = 64  # expired keys are removed once in this many uses of a key
 FORGOTTEN_AT_ONCE: Final = 1_000  # or slightly more, because keys that expire together are removed together
+
+# The row counts as expired until record() completes it, so that its own transaction cannot take it for a result.
+_CLAIM: Final = (
+    f"INSERT INTO {IdempotencyKey._meta.db_table} (id, scope, key, digest, expires_at, result) "
+    "VALUES (%s, %s, %s, %s, -1, '') ON CONFLICT DO NOTHING"
+)
+_CLAIM_ATTEMPTS: Final = 2  # the first may find an expired row
+_SERIALIZATION_FAILURE: Final = "40001"
+_WAIT_ENDED: Final = ("40P01", "55P03", "57014")  # a deadlock, lock_timeout and statement_timeout
+_IN_USE: Final = "the idempotency key {!r} is in use by a concurrent transaction. Retry this transaction"
 
 
 class Recorded(NamedTuple):
@@ -67,24 +76,61 @@ def find(alias: str, keyed: Keyed, log_time: int) -> Recorded | None:
     return Recorded(bytes(result), expires_at, has_expired=False)
 
 
-def record(alias: str, keyed: Keyed, before: Recorded | None, *, log_time: int, result: bytes) -> None:
-    """Record an operation, in the transaction of its changes. `before`: the result of find(), which may have expired.
+def claim(alias: str, keyed: Keyed, log_time: int) -> Recorded | None:
+    """Like find(), but ensure that the work that follows cannot meet the changes of another one with the same key.
 
-    Raises UniqueConflict if another transaction has recorded the key meanwhile.
+    On SQLite, reading the key is enough, because the transaction conflicts before it sees a state that has the key.
+    On PostgreSQL, the key's row is inserted now, so the primary key's index makes a repeat wait for this transaction.
+
+    Raises UniqueConflict if the key was recorded after the transaction's snapshot, and TransactionConflict if the wait
+    was ended.
+    """
+    if connections[alias].vendor != "postgresql":
+        return find(alias, keyed, log_time)
+    try:
+        return _insert_or_find(alias, keyed, log_time)
+    except OperationalError as error:
+        sqlstate = getattr(error.__cause__, "sqlstate", None)
+        if sqlstate == _SERIALIZATION_FAILURE:
+            raise UniqueConflict(_IN_USE.format(keyed.key)) from error
+        if sqlstate in _WAIT_ENDED:
+            raise TransactionConflict(_IN_USE.format(keyed.key)) from error
+        raise
+
+
+def _insert_or_find(alias: str, keyed: Keyed, log_time: int) -> Recorded:
+    pk = row_id(keyed.scope, keyed.key, keyed.namespace)
+    for _ in range(_CLAIM_ATTEMPTS):
+        with connections[alias].cursor() as cursor:
+            cursor.execute(_CLAIM, [pk, keyed.scope, keyed.key, keyed.digest])
+            if cursor.rowcount:
+                return Recorded(b"", expires_at=-1, has_expired=True)
+        found = find(alias, keyed, log_time)
+        if found is not None and not found.has_expired:
+            return found
+        _delete(alias, "id = %s AND expires_at < %s", pk, log_time)
+    raise TransactionConflict(_IN_USE.format(keyed.key))
+
+
+def record(alias: str, keyed: Keyed, before: Recorded | None, *, log_time: int, result: bytes) -> None:
+    """Record an operation, in the transaction of its changes. `before` is the result of claim().
+
+    Raises UniqueConflict if the key has been recorded meanwhile.
     """
     pk = row_id(keyed.scope, keyed.key, keyed.namespace)
+    expires_at = log_time + lifetime()
     if before is not None:
-        _delete(alias, "id = %s AND expires_at = %s", pk, before.expires_at)
-    row = IdempotencyKey(pk, keyed.scope, keyed.key, keyed.digest, log_time + lifetime(), result)
+        unchanged = IdempotencyKey.objects.using(alias).filter(pk=pk, expires_at=before.expires_at)
+        if unchanged.update(digest=keyed.digest, expires_at=expires_at, result=result):
+            return
+    row = IdempotencyKey(pk, keyed.scope, keyed.key, keyed.digest, expires_at, result)
     try:
         IdempotencyKey.objects.using(alias).bulk_create([row])
     except TransactionConflict:
         raise
     except IntegrityError as error:
         effects.note_conflict()
-        raise UniqueConflict(
-            f"the idempotency key {keyed.key!r} is in use by a concurrent transaction. Retry this transaction"
-        ) from error
+        raise UniqueConflict(_IN_USE.format(keyed.key)) from error
 
 
 def _delete(alias: str, condition: str, *parameters: str | int) -> None:

@@ -1,7 +1,7 @@
 """`raftlog.idempotent` runs a transaction at most once per key, as a context manager or a decorator.
 
 The transaction also inserts a row for its key, so either both reach the log or neither does. If two transactions use
-the same key, certification rejects the second, which then finds the first one's row.
+the same key, the second waits on PostgreSQL and conflicts on SQLite, and then finds the first one's row.
 
 Modules with models are imported inside functions, so that this one can be imported before the app registry is ready.
 """
@@ -11,7 +11,7 @@ from __future__ import annotations
 import functools
 import logging
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from types import TracebackType
 from typing import Any, Final, ParamSpec, TypeVar
 
@@ -19,7 +19,8 @@ from asgiref.sync import iscoroutinefunction
 from django.db import DatabaseError, connections, transaction
 
 from raftlog.apply.introspection import is_inside_transaction
-from raftlog.client import propose
+from raftlog.apply.port import BackendPort
+from raftlog.client import effects, propose
 from raftlog.client.retry import retry_on_conflict
 from raftlog.commands.arguments import annotated_type, signature_of, without_defaults
 from raftlog.commands.idempotency_key import IdempotencyName
@@ -29,7 +30,7 @@ from raftlog.commands.schedule import cluster_time
 from raftlog.commands.values import ValueType, encode_result
 from raftlog.exceptions import InvalidArguments, OutcomeUnknown
 from raftlog.exceptions.base import NotInLog
-from raftlog.exceptions.database import TransactionConflict
+from raftlog.exceptions.database import TransactionConflict, UniqueConflict
 from raftlog.utils import clock
 
 logger = logging.getLogger("raftlog.backends")
@@ -70,12 +71,13 @@ class IdempotentRequest:
 
     # Called by idempotent, inside the transaction
 
-    def _find(self) -> bool:
+    def _find(self, *, claims: bool = False) -> bool:
         """Look up the key and return whether this is a repeat. Raises IdempotencyKeyReused."""
         from raftlog.commands import idempotency_table
 
         self._log_time = log_time(self._alias)
-        self._before = idempotency_table.find(self._alias, self._keyed, self._log_time)
+        find = idempotency_table.claim if claims else idempotency_table.find
+        self._before = find(self._alias, self._keyed, self._log_time)
         if self._before is not None and not self._before.has_expired:
             self.is_repeat = True
             self._recorded = self._before.result
@@ -119,8 +121,8 @@ class idempotent:
 
     The block is atomic. If the key was used before, the block's writes are rolled back even if the block ignores
     `is_repeat`. An exception rolls the block back and records nothing. If a concurrent transaction with the same key
-    commits first, the block ends as a repeat, unless it is nested in `atomic()`, where the whole transaction
-    must be retried.
+    commits first, the block ends as a repeat. Nested in `atomic()`, it may raise `TransactionConflict` instead, and the
+    whole transaction must be retried. On PostgreSQL, entering the block waits for such a transaction.
 
     As a decorator, `idempotent` records the function's return value and returns that value for a repeat without calling
     the function. Conflicts are retried as with `retry_on_conflict`, and each argument below may be a callable that
@@ -219,20 +221,53 @@ def once(name: IdempotencyName, fingerprint: Any, alias: str) -> Iterator[Idempo
     from raftlog.commands import idempotency_table
 
     request = IdempotentRequest(name, fingerprint, alias)
-    is_outermost = not is_inside_transaction(connections[alias])
-    has_begun = False  # a context manager cannot skip its block
+    connection = connections[alias]
+    is_outermost = not is_inside_transaction(connection)
+    block = _begin_outermost(request) if is_outermost else _begin(request)
+    # The block may catch a conflict, and then raise another exception or discard its work.
+    was_aborted = False
     try:
-        with transaction.atomic(using=alias):
-            request._find()
-            has_begun = True
-            yield request
-            request._close()
-    except TransactionConflict:
-        if not (has_begun and is_outermost and request._find()):
+        with block:
+            try:
+                yield request
+                request._close()
+            finally:
+                was_aborted = isinstance(connection, BackendPort) and connection.has_conflicted()
+    except Exception as error:
+        has_conflicted = was_aborted or isinstance(error, TransactionConflict)
+        if not (has_conflicted and is_outermost and request._find()):
             raise
+    else:
+        if was_aborted and is_outermost:
+            request._find()
     request._decode_result()
     if is_outermost and not request.is_repeat and idempotency_table.is_expiry_due(request._keyed):
         _forget_expired(alias)
+
+
+def _begin(request: IdempotentRequest) -> ExitStack:
+    """Enter atomic() and claim the key. The caller must exit the result."""
+    with ExitStack() as block:
+        block.enter_context(transaction.atomic(using=request._alias))
+        request._find(claims=True)
+        return block.pop_all()
+
+
+def _begin_outermost(request: IdempotentRequest) -> ExitStack:
+    """Above READ COMMITTED, a repeat that has waited for its key needs a new snapshot to read the result."""
+    with effects.own_retries():
+        try:
+            return _begin(request)
+        except UniqueConflict:
+            return _begin(request)
+
+
+def look_up(name: IdempotencyName, fingerprint: Any, alias: str) -> IdempotentRequest:
+    """Return what idempotent() would find, without a transaction. Raises IdempotencyKeyReused."""
+    request = IdempotentRequest(name, fingerprint, alias)
+    if request._find():
+        request._decode_result()
+    return request
 
 
 def position(alias: str) -> tuple[int, int]:

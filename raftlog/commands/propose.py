@@ -6,6 +6,8 @@ hooks), or raises an error from raftlog.exceptions.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
@@ -20,9 +22,11 @@ from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, inline_proposer, 
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.commands.failures import decode_failure
 from raftlog.commands.hooks import in_hook
-from raftlog.commands.idempotency_key import IdempotencyName, next_key
-from raftlog.commands.middleware.capturing import Captured, acapture
+from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.middleware.capturing import Captured, capture
+from raftlog.commands.numbered_keys import NumberedCall, current_keys
 from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, decode_result
+from raftlog.conf.aliases import non_atomic_decorator
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown
 from raftlog.raft.consensus.entries import format_proposal_id
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
@@ -40,15 +44,15 @@ def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: st
 
     A retry with a `proposal_id` that cannot be proposed raises OutcomeUnknown again, never NotProposed.
     """
-    entry = _entry(command, arguments, **options)
-    with effects.proposing(), forks.using_node:
+    captured = _check_and_capture(command)
+    with _proposing(command, arguments, captured, proposal_id, **options) as (entry, numbered):
         with Wait(WaitEvent.COMMIT):
             outcome = entry.propose_again(proposal_id) if proposal_id else entry.propose()
         if _waits_for_hooks(outcome):
             ended, timeout = entry.watch_hooks(outcome)
             with _hooks_wait(command):
                 ended.wait(timeout)
-        return value_of(outcome)
+        return _deliver(outcome, numbered)
 
 
 async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
@@ -56,15 +60,48 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
     # That proposer uses the connection, which belongs to the thread of synchronous code.
     if inline_proposer() is not None:
         return await sync_to_async(propose)(command, arguments, proposal_id, **options)
-    entry = _entry(command, arguments, captured=await acapture(command.middleware), **options)
-    with effects.proposing(), forks.using_node:
+    captured = await sync_to_async(_check_and_capture)(command)
+    with _proposing(command, arguments, captured, proposal_id, **options) as (entry, numbered):
         with Wait(WaitEvent.COMMIT):
             outcome = await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async())
         if _waits_for_hooks(outcome):
             ended, timeout = entry.watch_hooks(outcome)
             with _hooks_wait(command):
                 await ended.wait_async(timeout)
-        return value_of(outcome)
+        return _deliver(outcome, numbered)
+
+
+def _check_and_capture(command: CommandFunction) -> Captured:
+    """This must run in the thread of the caller's queries, because an event loop has other connections.
+
+    In the event loop, no transaction would seem to be open, and django-tenants would report the public schema.
+    """
+    refuse_inside_transaction(limits().alias, command.name, alternative=_CALL_DIRECTLY)
+    return capture(command.middleware)
+
+
+@contextmanager
+def _proposing(
+    command: CommandFunction,
+    arguments: dict[str, Any],
+    captured: Captured,
+    proposal_id: str,
+    timeout: float | None = None,
+    key: IdempotencyName | None = None,
+) -> Iterator[tuple[EntryProposal, NumberedCall | None]]:
+    """Wrap one attempt at a call. Yields its entry, and its place among the request's calls if it gets a key there."""
+    keys = current_keys() if key is None and command.auto_idempotency_key else None
+    attempt = keys.attempt(command.digest(arguments, captured.key_namespace), proposal_id) if keys else nullcontext()
+    with attempt as numbered:
+        entry = _entry(command, arguments, timeout, numbered.name if numbered else key, captured)
+        with effects.proposing(), forks.using_node:
+            yield entry, numbered
+
+
+def _deliver(outcome: Outcome, numbered: NumberedCall | None) -> Any:
+    if numbered is not None:
+        numbered.has_succeeded = outcome.status == APPLIED
+    return value_of(outcome)
 
 
 def _waits_for_hooks(outcome: Outcome) -> bool:
@@ -82,14 +119,13 @@ def _hooks_wait(command: CommandFunction) -> Wait:
 def _entry(
     command: CommandFunction,
     given: dict[str, Any],
-    timeout: float | None = None,
-    key: IdempotencyName | None = None,
-    captured: Captured | None = None,
+    timeout: float | None,
+    key: IdempotencyName | None,
+    captured: Captured,
 ) -> EntryProposal:
     """Validate and encode the call. If this raises, nothing was proposed."""
-    alias, default_timeout, max_bytes, *_ = limits()
-    refuse_inside_transaction(alias, command.name, alternative=_CALL_DIRECTLY)
-    body = command.encode(given, max_bytes, key or (next_key() if command.auto_idempotency_key else None), captured)
+    _, default_timeout, max_bytes, *_ = limits()
+    body = command.encode(given, max_bytes, key, captured)
     seconds = timeout
     if seconds is None:
         seconds = min(default_timeout + max(command.time_limit - DEFAULT_TIME_LIMIT, 0), MAX_TIMEOUT)
@@ -114,7 +150,7 @@ def refuse_inside_transaction(alias: str, name: str, alternative: str = "") -> N
     if connection.in_atomic_block if inline_proposer() is None else is_inside_transaction(connection):
         raise InsideTransaction(
             f"{name}: this thread has an open transaction on DATABASES[{alias!r}], which would block the proposal. "
-            "Propose before or after the atomic block, or mark the view with @transaction.non_atomic_requests. "
+            f"Propose before or after the atomic block, or mark the view with {non_atomic_decorator(alias)}. "
             f"{alternative}In tests, use the raft_inline fixture or RaftInlineTestCase"
         )
 

@@ -203,7 +203,7 @@ def _call(alias: str, command: CommandFunction, body: CommandBody, context: Comm
     in_command.set(True)
     time_of_call.set(context.log_time)
     keyed = body.keyed
-    recorded = idempotency_table.find(alias, keyed, context.log_time) if keyed is not None else None
+    recorded = idempotency_table.claim(alias, keyed, context.log_time) if keyed is not None else None
     if recorded is not None and not recorded.has_expired:
         return recorded.result, True
     chain = command.middleware

@@ -6,7 +6,7 @@ import os
 from collections.abc import Mapping
 from typing import Any
 
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 
 
 def same_database(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
@@ -29,3 +29,9 @@ def is_second_alias(alias: str, replicated: str) -> bool:
         return False
     own, first = connections[alias], connections[replicated]  # a test may have pointed these elsewhere
     return own.vendor == first.vendor and same_database(own.settings_dict, first.settings_dict)
+
+
+def non_atomic_decorator(alias: str) -> str:
+    """Return the decorator that exempts a view from ATOMIC_REQUESTS on this alias, for a message."""
+    arguments = "" if alias == DEFAULT_DB_ALIAS else f"(using={alias!r})"
+    return f"@transaction.non_atomic_requests{arguments}"

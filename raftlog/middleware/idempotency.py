@@ -14,22 +14,31 @@ import os
 import re
 import threading
 from collections.abc import Generator, Iterator
-from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
 from django.conf import settings
-from django.db import connections, transaction
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.http import HttpRequest, HttpResponse
 from django.urls import Resolver404, resolve
 from django.utils.translation import gettext as _
 
 from raftlog.client import propose
+from raftlog.client.handling import is_unavailable
 from raftlog.client.request_name import name_of
-from raftlog.commands.idempotency_key import IdempotencyName, numbered_keys
-from raftlog.commands.idempotent_transaction import idempotent
+from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.idempotent_transaction import idempotent, look_up
 from raftlog.commands.middleware.capturing import key_namespace
-from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, OutcomeUnknown, SessionExpired
+from raftlog.commands.numbered_keys import NumberedKeys
+from raftlog.exceptions import (
+    IdempotencyKeyReused,
+    InvalidArguments,
+    OutcomeUnknown,
+    RetryableError,
+    SessionExpired,
+    TransactionConflict,
+)
 from raftlog.exceptions.base import NotInLog
 from raftlog.middleware.base import Middleware
 from raftlog.middleware.unavailable import problem
@@ -63,6 +72,8 @@ class IdempotencyMiddleware(Middleware):
 
     A view marked with `@transaction.non_atomic_requests` runs outside a transaction. The view's commands get keys
     derived from the request's key, so that they are not applied again if the view is repeated.
+
+    Only writes to the replicated database are covered. A repeat may write to any other database again.
 
     Subclass the middleware to change the attributes or override `scope()`. One instance is shared by all threads.
 
@@ -131,7 +142,7 @@ class IdempotencyMiddleware(Middleware):
         fingerprint = request_fingerprint(request)
         with _running.alone(name.within(key_namespace()), self.timeout) as is_alone:
             if not is_alone:
-                return problem(409, "A request with this idempotency key is being processed", "Try again.", retry=True)
+                return still_running()
             return (yield from self._answer(request, name, fingerprint))
 
     def process_exception(self, request: HttpRequest, exception: Exception) -> None:
@@ -193,11 +204,18 @@ class IdempotencyMiddleware(Middleware):
         # SessionMiddleware must not save the changes of a view that was rolled back.
         session = getattr(request, "session", None)
         before = {key: copy.deepcopy(getattr(session, key)) for key in SESSION_STATE if hasattr(session, key)}
-        with idempotent(name.key, scope=name.scope, request_fingerprint=fingerprint) as once:
+        with ExitStack() as block:
+            try:
+                once = block.enter_context(idempotent(name.key, scope=name.scope, request_fingerprint=fingerprint))
+            except TransactionConflict as conflict:
+                if is_unavailable(conflict):
+                    raise
+                return still_running()
             if not once.is_repeat:
                 # A hook of the view may raise NotProposed after the commit.
                 transaction.on_commit(lambda: setattr(request, "raftlog_is_committed", True), propose.limits().alias)
-                response = yield nullcontext()
+                # A command that the view proposes from another thread is outside the transaction, so it needs a key.
+                response = yield NumberedKeys(name.scope, name.key).in_use()
                 # Django rolls back a broken transaction, whatever the view's response says.
                 is_broken = connections[propose.limits().alias].needs_rollback
                 has_raised = getattr(request, "raftlog_view_has_raised", False)
@@ -218,24 +236,32 @@ class IdempotencyMiddleware(Middleware):
 
     def _outside(self, request: HttpRequest, name: IdempotencyName, fingerprint: Any) -> Steps:
         """Run the view outside a transaction, and record its response afterwards."""
-        with idempotent(name.key, scope=name.scope, request_fingerprint=fingerprint) as once:
-            once.discard()
-        if once.is_repeat:
+        earlier = look_up(name, fingerprint, propose.limits().alias)
+        if earlier.is_repeat:
+            return replayed(earlier.result)
+        keys = NumberedKeys(name.scope, name.key)
+        response = yield keys.in_use()
+        if not is_final(response):
+            return response
+        # Another run has got further, so the view may have refused because of that run's effects, such as a payment.
+        if response.status_code >= 400 and _is_used(keys.next_name()):
+            return still_running()
+        try:
+            with idempotent(name.key, scope=name.scope, request_fingerprint=fingerprint) as once:
+                if not once.is_repeat:
+                    once.result = self._recorded(name, response)
+        except (NotInLog, OutcomeUnknown, RetryableError) as error:
+            logger.warning(
+                "the response to %s was not recorded: %s. A repeat will run the view again, "
+                "but not its commands, which have their own keys",
+                name_of(request),
+                error,
+                extra=log_fields("response_not_recorded", about=name_of(request), reason=str(error)),
+            )
+            return response
+        if once.is_repeat and once.result is not None:  # an overlapping request has recorded its response first
+            response.close()
             return replayed(once.result)
-        response = yield numbered_keys(name.scope, name.key)
-        if is_final(response):
-            try:
-                with idempotent(name.key, scope=name.scope, request_fingerprint=fingerprint) as once:
-                    if not once.is_repeat:
-                        once.result = self._recorded(name, response)
-            except (NotInLog, OutcomeUnknown) as error:
-                logger.warning(
-                    "the response to %s was not recorded: %s. A repeat will run the view again, "
-                    "but not its commands, which have their own keys",
-                    name_of(request),
-                    error,
-                    extra=log_fields("response_not_recorded", about=name_of(request), reason=str(error)),
-                )
         return response
 
     def _recorded(self, name: IdempotencyName, response: HttpResponse) -> dict[str, Any] | None:
@@ -261,6 +287,17 @@ def _advance(steps: Steps, response: HttpResponse | None) -> AbstractContextMana
 def is_final(response: HttpResponse) -> bool:
     """Return whether the response should be recorded for repeats."""
     return response.status_code < 500 and response.status_code not in RETRIABLE
+
+
+def _is_used(name: IdempotencyName) -> bool:
+    try:
+        return look_up(name, None, propose.limits().alias).is_repeat
+    except IdempotencyKeyReused:
+        return True
+
+
+def still_running() -> HttpResponse:
+    return problem(409, "A request with this idempotency key is being processed", "Try again.", retry=True)
 
 
 def replayed(recorded: dict[str, Any] | None) -> HttpResponse:
@@ -308,7 +345,12 @@ def is_atomic(request: HttpRequest) -> bool:
         view = resolve(request.path_info, getattr(request, "urlconf", None)).func
     except Resolver404:
         return True
-    return propose.limits().alias not in getattr(view, "_non_atomic_requests", ())
+    alias = propose.limits().alias
+    exempt = getattr(view, "_non_atomic_requests", ())
+    if alias in exempt:
+        return False
+    # Without `using`, the decorator names "default". That counts too, unless Django opens a transaction anyway.
+    return DEFAULT_DB_ALIAS not in exempt or bool(connections[alias].settings_dict["ATOMIC_REQUESTS"])
 
 
 class _Running:

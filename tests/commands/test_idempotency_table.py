@@ -16,7 +16,8 @@ from raftlog.client import propose
 from raftlog.client.session import ClientSession
 from raftlog.commands import codec, idempotency_table
 from raftlog.commands.decorator import Command
-from raftlog.commands.idempotency_key import IdempotencyName, numbered_keys
+from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.numbered_keys import NumberedKeys
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, OutcomeUnknown
 from raftlog.exceptions.commands import NotMigrated
 from raftlog.models import IdempotencyKey
@@ -100,7 +101,7 @@ def test_a_key_that_cannot_be_one_is_refused_before_anything_is_proposed(nails, 
 
 def test_commands_of_one_request_get_keys_in_their_order(nails, table):
     def request():
-        with numbered_keys("ann", "r"):
+        with NumberedKeys("ann", "r").in_use():
             return [
                 commands.take.propose(name="nail", quantity=1),
                 take(key="own", quantity=2),

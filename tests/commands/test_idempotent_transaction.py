@@ -22,6 +22,9 @@ from tests.backends import postgresql
 from tests.backends.things import Thing, things
 from tests.marks import LONG_POSTGRESQL
 
+# On PostgreSQL, the second block waits, as tests/backends/postgresql/transaction/test_idempotency_keys.py shows.
+ONLY_SQLITE = pytest.mark.parametrize("hosts", ["sqlite"], indirect=True)
+
 
 class Hosts:
     """Two hosts of one cluster. on() chooses the host on which the application runs."""
@@ -99,6 +102,7 @@ def test_the_writes_of_a_repeat_are_rolled_back(hosts):
     assert hosts.names() == ["thing 0"]
 
 
+@ONLY_SQLITE
 def test_two_concurrent_transactions_with_one_key_run_once_and_give_one_result(hosts):
     """The second transaction looks for the key before the first one has stored it."""
     with raftlog.idempotent("k", request_fingerprint="one") as second:
@@ -110,6 +114,23 @@ def test_two_concurrent_transactions_with_one_key_run_once_and_give_one_result(h
     assert second.is_repeat
     assert second.result == ("made", "one")
     assert hosts.names() == ["one"]
+
+
+@ONLY_SQLITE
+@pytest.mark.parametrize("reaction", ["raise", "discard", "return"])
+def test_a_repeat_that_catches_its_conflict_still_gets_the_first_result(hosts, reaction):
+    with raftlog.idempotent("k", request_fingerprint="one") as second:
+        hosts.on(1).catch_up()
+        add(hosts)
+        hosts.on(0).catch_up()
+        with pytest.raises(TransactionConflict), transaction.atomic(hosts.here.name):
+            things(hosts.here).create(name="mine")
+        second.result = "failed"
+        if reaction == "raise":
+            raise ValueError("the payment has failed")
+        if reaction == "discard":
+            second.discard()
+    assert (second.is_repeat, second.result) == (True, ("made", "one"))
 
 
 def test_a_transaction_stays_committed_if_expired_keys_cannot_be_removed(hosts, monkeypatch):
@@ -133,6 +154,7 @@ def test_different_keys_do_not_conflict(hosts):
     assert hosts.names() == ["one", "two"]
 
 
+@ONLY_SQLITE
 def test_a_conflict_inside_an_open_transaction_ends_the_outer_transaction(hosts):
     alias = hosts.here.name
 

@@ -17,7 +17,7 @@ from django.db import connection, transaction
 import raftlog
 from raftlog import contrib
 from raftlog.commands import propose as proposing
-from raftlog.commands.idempotency_key import next_key, numbered_keys
+from raftlog.commands.numbered_keys import NumberedKeys
 from raftlog.contrib import locks
 from raftlog.contrib.locks import acquire as attempt
 from raftlog.contrib.locks import api, renew, tables
@@ -268,9 +268,10 @@ def test_a_request_with_an_idempotency_key_may_take_locks(lock_node):
         editor.create_model(IdempotencyKey)
     try:
         for _ in range(2):
-            with numbered_keys("ann", "r"):
+            keys = NumberedKeys("ann", "r")
+            with keys.in_use():
                 hold()
-                assert next_key().key == "r/1"
+                assert keys.next_name().key == "r/1"
     finally:
         with connection.schema_editor() as editor:
             editor.delete_model(IdempotencyKey)

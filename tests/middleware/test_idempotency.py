@@ -3,6 +3,8 @@
 import json
 import os
 import threading
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from django.apps import apps
@@ -114,7 +116,22 @@ def raise_404(request):
     raise Http404
 
 
+@transaction.non_atomic_requests
+def propose_and_overlap(request):
+    """A repeat arrives after the first run's command."""
+    if "checks" in request.GET and Item.objects.exists():
+        return HttpResponse(status=402)
+    commands.add_item.propose(name="nail", stock=10)
+    if RUNS:
+        return HttpResponse("second")
+    RUNS.append("run")
+    with patch.object(module, "_running", module._Running()):  # as in another process
+        RUNS.append(post(request.get_full_path()))
+    return HttpResponse("first")
+
+
 urlpatterns = [
+    path("overlap/", propose_and_overlap),
     path("propose_under_lock/", propose_under_lock),
     path("raise_404/", raise_404),
     path("shop/", lambda request: shop(request)),
@@ -458,6 +475,26 @@ def test_the_commands_of_a_repeated_view_are_applied_once():
         assert [entry.result for entry in inline.entries] == [1, 7, 1, 7]
     assert RUNS == ["run", "run"]
     assert Item.objects.get().stock == 7
+
+
+def test_overlapping_runs_of_a_view_give_one_response():
+    with Inline("default"):
+        assert post("/overlap/").content == RUNS[1].content == post("/overlap/").content == b"second"
+
+
+def test_a_repeat_does_not_report_a_refusal_that_the_first_run_has_caused():
+    with Inline("default"):
+        assert post("/overlap/?checks").content == post("/overlap/?checks").content == b"first"
+    assert (RUNS[1].status_code, RUNS[1]["Retry-After"]) == (409, "1")
+
+
+@pytest.mark.parametrize("atomic_requests", [False, True])
+def test_the_decorator_needs_an_alias_only_under_atomic_requests(monkeypatch, atomic_requests):
+    replicated = SimpleNamespace(settings_dict={"ATOMIC_REQUESTS": atomic_requests})
+    monkeypatch.setattr(module, "connections", {"replicated": replicated})
+    monkeypatch.setattr(module, "propose", SimpleNamespace(limits=lambda: SimpleNamespace(alias="replicated")))
+    assert module.is_atomic(RequestFactory().post("/propose/")) == atomic_requests
+    assert module.is_atomic(RequestFactory().post("/create/"))
 
 
 def test_a_long_key_is_shortened_for_the_commands():

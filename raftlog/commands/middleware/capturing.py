@@ -5,9 +5,6 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlencode
 
-from asgiref.sync import sync_to_async
-
-from raftlog.client.actor import needs_user
 from raftlog.commands.codec import CannotEncode
 from raftlog.commands.middleware.base import CommandMiddleware
 from raftlog.commands.middleware.loading import BUILT_IN, Chain, configured, has_project_middleware
@@ -35,17 +32,6 @@ def capture(chain: Chain) -> Captured:
         if value is not None or middleware.required:
             values[middleware.name] = value if middleware in BUILT_IN else _checked(middleware, value)
     return Captured(values, required, key_namespace() if has_project_middleware(chain) else "")
-
-
-async def acapture(chain: Chain) -> Captured:
-    """Asynchronous version of capture().
-
-    Packages keep their state on the connection or in a thread-local, in the thread that runs the request's queries.
-    In the event loop, django-tenants would report the public schema.
-    """
-    if has_project_middleware(chain) or needs_user():
-        return await sync_to_async(capture)(chain)
-    return capture(chain)
 
 
 def key_namespace() -> str:

@@ -116,7 +116,7 @@ def _key_not_looked_up() -> list[Patch]:
         IdempotencyKey.objects.using(self._alias).filter(pk=idempotency_table.row_id(self.scope, self.key)).delete()
         original(self)
 
-    def find(self: Any) -> bool:
+    def find(self: Any, *, claims: bool = False) -> bool:
         self._before, self._log_time = None, idempotent_transaction.log_time(self._alias)
         return False
 
