@@ -5,7 +5,9 @@ from contextlib import nullcontext
 import pytest
 from django.db import DatabaseError, IntegrityError, transaction
 
+from raftlog.apply.transactions.write_set import Inserts, decode_write_set
 from raftlog.exceptions.database import NotReplicable
+from raftlog.raft.consensus.entries import HEADER_BYTES
 from tests.apply.warehouse import commands
 from tests.backends.postgresql import require_prepared_transactions
 from tests.commands.conftest import leader
@@ -97,3 +99,5 @@ def test_a_command_fires_all_of_its_triggers(leader):
     commands.run_sql(sql=CHAIN)
     commands.run_sql.propose(sql=START)
     assert commands.run_sql(sql="SELECT count(*) FROM step") == (9,)
+    write_set = decode_write_set(leader.worker.entries[-1][HEADER_BYTES:])
+    assert sum(len(step.rows) for step in write_set.steps if isinstance(step, Inserts)) == 9
