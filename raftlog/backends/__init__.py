@@ -11,3 +11,4 @@ ENGINES: Final = {
 }
 SERVICE_UNAVAILABLE: Final = "raftlog.middleware.ServiceUnavailableMiddleware"
 RETRY_CONFLICTS: Final = "raftlog.middleware.RetryConflictsMiddleware"
+IDEMPOTENCY: Final = "raftlog.middleware.IdempotencyMiddleware"

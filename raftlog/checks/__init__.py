@@ -24,7 +24,7 @@ from django.db.utils import load_backend
 from django.utils.module_loading import import_string
 
 from raftlog import conf
-from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
+from raftlog.backends import ENGINES, IDEMPOTENCY, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.backends.base import ReplicatedWrapper
 from raftlog.backends.creation import is_test_database
 from raftlog.backends.sqlite3 import checks as sqlite_checks
@@ -32,7 +32,6 @@ from raftlog.commands.registry import registry
 from raftlog.conf import Settings
 from raftlog.conf.aliases import is_second_alias, non_atomic_decorator
 from raftlog.exceptions.apply import DatabaseNotAdopted
-from raftlog.middleware import IdempotencyMiddleware
 from raftlog.operations.ask import made_certificates
 from raftlog.operations.backup.encryption import load_identities
 from raftlog.operations.backup.errors import KeyUnavailable
@@ -364,7 +363,7 @@ def _is_idempotency_middleware(path: str) -> bool:
         middleware = import_string(path)
     except ImportError:  # Django reports this when it loads the middleware
         return False
-    return isinstance(middleware, type) and issubclass(middleware, IdempotencyMiddleware)
+    return isinstance(middleware, type) and issubclass(middleware, import_string(IDEMPOTENCY))
 
 
 @check(multi_node=True)
