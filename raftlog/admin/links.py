@@ -180,5 +180,9 @@ def refused() -> HttpResponse:
 @cache
 def templates() -> Engine:
     """Return an engine for raftlog's templates, because the project's own may not be able to load them."""
-    libraries = {"i18n": "django.templatetags.i18n", "raftlog_cluster": "raftlog.templatetags.raftlog_cluster"}
+    libraries = {
+        "i18n": "django.templatetags.i18n",
+        "l10n": "django.templatetags.l10n",
+        "raftlog_cluster": "raftlog.templatetags.raftlog_cluster",
+    }
     return Engine(dirs=[PACKAGE / "templates"], libraries=libraries)
