@@ -7,6 +7,9 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Final
 
+from django.conf import settings
+from django.utils import timezone
+
 from raftlog.client.actor import Actor
 from raftlog.utils import clock
 
@@ -14,6 +17,12 @@ EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 
 # The log time of the call that is running, or 0. runner.py sets this.
 time_of_call: Final = ContextVar("raftlog_time_of_call", default=0)
+
+
+def datetime_of(log_time: int) -> datetime.datetime:
+    """Return a log time in the form of timezone.now(), which is the one that the project's DateTimeFields take."""
+    moment = EPOCH + datetime.timedelta(microseconds=log_time)
+    return moment if settings.USE_TZ else timezone.make_naive(moment, timezone.get_default_timezone())
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -34,8 +43,8 @@ class CommandContext:
 
     @property
     def now(self) -> datetime.datetime:
-        """The cluster's time, read after the call reached the leader, as an aware datetime in UTC.
+        """The cluster's time, read after the call reached the leader. It is in UTC, or naive and local without USE_TZ.
 
         Unlike `timezone.now()`, this time follows the clocks of a majority, so one host's wrong clock has no effect.
         """
-        return EPOCH + datetime.timedelta(microseconds=self.log_time)
+        return datetime_of(self.log_time)

@@ -28,6 +28,7 @@ from raftlog.commands.hooks import Hook, hook_threads
 from raftlog.commands.registry import CommandFunction, Registry, registry
 from raftlog.commands.request_cycle import closing_old_connections
 from raftlog.commands.runner import Ended, UnbalancedAtomic, failed, find_command, run_call
+from raftlog.conf import query_caches
 from raftlog.exceptions import CommandNotSupported, RaftlogError
 from raftlog.exceptions.commands import CommandBlocked
 from raftlog.exceptions.database import TransactionConflict
@@ -90,6 +91,7 @@ class Group:
         self._watch = watch
         self._commands = commands
         self._may_extend = may_extend
+        self._has_query_cache = query_caches.is_installed()
         self._records: list[CallRecord] = []
         self._result_bytes = 0
         self._started: list[_Started] = []  # the calls whose functions have run
@@ -208,7 +210,8 @@ class Group:
             raise Blocked
         self._record(call, ended.status, ended.result, port, command.name)
         self._records[-1] = replace(self._records[-1], is_repeat=ended.is_repeat, is_rolled_back=ended.is_rolled_back)
-        if ended.hooks:
+        # A query cache is invalidated after the commit, so the caller waits as for a hook before it reads its change.
+        if ended.hooks or self._has_query_cache:
             self._add_hooks(call, ended)
 
     def _add_hooks(self, call: Call, ended: Ended) -> None:

@@ -90,6 +90,10 @@ class HookThreads:
         """
         # This thread's proposer is the node that has committed the call. A new thread might start another node.
         release_caller = partial(current_session().proposer.note_hooks_ended, key) if key is not None else None
+        if not hooks:
+            if release_caller is not None:
+                release_caller()
+            return
         job = _Job(hooks, decimal.getcontext().copy(), release_caller)
         with self._changed:
             has_free_thread = self._threads < MAX_THREADS

@@ -13,9 +13,17 @@ from django.conf import settings
 APP_LABELS: Final = ("raftlog", "raftlog_locks")
 
 
+def is_installed() -> bool:
+    return not _installed_packages().isdisjoint(("cachalot", "cacheops"))
+
+
+def _installed_packages() -> set[str]:
+    return {app.partition(".")[0] for app in settings.INSTALLED_APPS}
+
+
 def exclude_own_tables() -> None:
     """Extend the packages' documented settings. Call this before models are imported, when cacheops reads its own."""
-    packages = {app.partition(".")[0] for app in settings.INSTALLED_APPS}
+    packages = _installed_packages()
     if "cachalot" in packages:
         settings.CACHALOT_UNCACHABLE_APPS = sorted({*getattr(settings, "CACHALOT_UNCACHABLE_APPS", ()), *APP_LABELS})
     if "cacheops" in packages:

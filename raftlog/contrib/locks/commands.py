@@ -6,21 +6,11 @@ request does not create a second claim. Commands run one at a time, in the leade
 
 from __future__ import annotations
 
-from datetime import datetime
-
-from django.conf import settings
-from django.utils import timezone
-
 from raftlog import CommandContext, command
 from raftlog.contrib.locks.models import Claim, Done, LockClock
 from raftlog.exceptions import LockLost
 
 KEPT_DONE = 100  # `--once` keys to remember per lock
-
-
-def _now(context: CommandContext) -> datetime:
-    """Return the cluster's time in the form that this project's DateTimeFields take."""
-    return context.now if settings.USE_TZ else timezone.make_naive(context.now, timezone.get_default_timezone())
 
 
 def tick(context: CommandContext) -> LockClock:
@@ -67,9 +57,9 @@ def acquire(
     waiting = [claim.owner for claim in claims if not claim.token]
     ahead = waiting.index(owner) if owner in waiting else len(waiting)
     found = next((claim for claim in claims if claim.owner == owner), None)
-    claim = found or Claim(ticket=clock.counter, name=name, owner=owner, label=label, since=_now(context))
+    claim = found or Claim(ticket=clock.counter, name=name, owner=owner, label=label, since=context.now)
     if not claim.token and ahead < limit - (len(claims) - len(waiting)):
-        claim.token, claim.since = clock.counter, _now(context)
+        claim.token, claim.since = clock.counter, context.now
     if claim.token or found or queue_ttl:
         claim.ttl, claim.queue_ttl, claim.renewed = ttl, queue_ttl, clock.counter
         claim.expires_at = clock.elapsed + claim.lifetime
@@ -101,7 +91,7 @@ def release(context: CommandContext, *, owners: list[str]) -> int:
         if waiting.exists():
             clock = tick(context)
             if first := waiting.first():
-                first.token, first.since, first.renewed = clock.counter, _now(context), clock.counter
+                first.token, first.since, first.renewed = clock.counter, context.now, clock.counter
                 first.expires_at = clock.elapsed + first.ttl
                 first.save()
     return count
@@ -121,6 +111,6 @@ def complete(context: CommandContext, *, name: str, owner: str, key: str) -> Non
     if not Claim.objects.filter(name=name, owner=owner, token__isnull=False).exists():
         raise LockLost(f"{name!r} was lost before {key!r} could be recorded as done, so the next holder will repeat it")
     if not Done.objects.filter(name=name, key=key).exists():
-        Done.objects.create(number=clock.counter, name=name, key=key, at=_now(context))
+        Done.objects.create(number=clock.counter, name=name, key=key, at=context.now)
     kept = Done.objects.filter(name=name).order_by("-number").values_list("number", flat=True)[:KEPT_DONE]
     Done.objects.filter(name=name, number__lt=min(kept)).delete()

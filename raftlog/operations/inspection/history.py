@@ -24,6 +24,7 @@ from raftlog.apply.transactions.write_set import SKIPPED, Actor, CallRecord, act
 from raftlog.client import propose
 from raftlog.client.reads import linearizable
 from raftlog.commands import codec, named
+from raftlog.commands.context import datetime_of
 from raftlog.commands.decorator import Command
 from raftlog.commands.failures import decode_failure
 from raftlog.commands.registry import decode_result, registry
@@ -47,8 +48,8 @@ class RecordedCall:
     Attributes:
         index: The index of the call's entry, which calls that have committed together share.
         position: The index and the call's number in that entry. Pass the position as `since` to resume after this call.
-        time: The cluster's time when the call's entry was written, in UTC. This time may be a little later than
-            `context.now`.
+        time: The cluster's time when the call's entry was written. It has the same form as `context.now`, and may be a
+            little later.
         command: The name of the command.
         actor: Who made the call, or None.
         arguments: The arguments that the caller gave, without defaults. They have their annotated types if the command
@@ -58,7 +59,7 @@ class RecordedCall:
         result: What the function returned, or None if the call failed.
         error: The exception that `propose()` raised for a failed call, or None.
         scheduled: Whether the command ran as a scheduled call.
-        retry_at: The time of the next attempt, in UTC, if this attempt at a scheduled call has failed and the call was
+        retry_at: The time of the next attempt, if this attempt at a scheduled call has failed and the call was
             to be retried. Otherwise None.
     """
 
@@ -195,7 +196,7 @@ def _recorded(position: Position, log_time: int, call: CallRecord) -> RecordedCa
     return RecordedCall(
         index=position[0],
         position=position,
-        time=_time_of(log_time),
+        time=datetime_of(log_time),
         command=call.name,
         actor=actor_of(call),
         arguments=_arguments(call),
@@ -203,7 +204,7 @@ def _recorded(position: Position, log_time: int, call: CallRecord) -> RecordedCa
         result=_result(call.result) if has_returned else None,
         error=None if has_returned else decode_failure(call.result),
         scheduled=call.is_scheduled,
-        retry_at=_time_of(retry_at) if retry_at else None,
+        retry_at=datetime_of(retry_at) if retry_at else None,
     )
 
 
