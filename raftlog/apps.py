@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from django.apps import AppConfig
 from django.core.management.base import BaseCommand
+from django.db import connections
 from django.db.models.signals import post_migrate, pre_migrate
 
 from raftlog.conf import query_caches
@@ -39,11 +40,12 @@ class RaftlogConfig(AppConfig):
         from raftlog.commands import discovery
         from raftlog.utils import blocks, forks, loggers, program
 
+        self.project_databases = dict(connections.settings)  # before a test replaces any
         loggers.keep_enabled()
         blocks.start_threads_outside_blocks()
         conf.hide_from_error_reports()
         program.reword_exceptions_and_logs()
-        propose.set_proposer_factory(_local_proposer)
+        propose.set_proposer_factory(_local_proposer, is_real=True)
         forks.pauses[forks.LOADING] = forks.Pause(_load_node, lambda: None)
         discovery.autodiscover()
         let_checks_read_locally()
@@ -85,11 +87,6 @@ def _is_about_to_serve(command: BaseCommand) -> bool:
 
 def _local_proposer() -> Proposer:
     require_unix()
-    test_state = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
-    if hasattr(test_state, "saved_data"):  # between setup_test_environment() and its teardown
-        from raftlog.backends.creation import refuse_node
-
-        refuse_node()
     # Imported on the first proposal, because most management commands make none and need no sockets.
     from raftlog.node.local_proposer import local_proposer
 

@@ -11,14 +11,14 @@ import secrets
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any
 
 from django.conf import settings
 from django.db.backends.base.creation import BaseDatabaseCreation
 from django.utils.module_loading import import_string
 
 from raftlog.client.node_log import log_replaced
-from raftlog.client.propose import NodeOffLimits, limits, proposing_to, set_proposer_factory
+from raftlog.client.propose import limits, proposing_to, refuse_node, set_proposer_factory
 from raftlog.client.transaction_log import InlineLog
 from raftlog.conf import absorb_environment
 from raftlog.conf.platforms import require_unix
@@ -31,13 +31,6 @@ _isolated: dict[str, ExitStack] = {}
 
 def is_test_database(alias: str) -> bool:
     return alias in _isolated
-
-
-def refuse_node() -> NoReturn:
-    raise NodeOffLimits(
-        "A test process cannot use this host's node, because that would change the real database. Write from a test "
-        "that has database access."
-    )
 
 
 class InlineTestDatabases(BaseDatabaseCreation):
@@ -76,6 +69,7 @@ class InlineTestDatabases(BaseDatabaseCreation):
             return
         # This stays in effect after the test database is gone, for example when a lock is released at exit.
         set_proposer_factory(refuse_node)
+        stack.enter_context(import_string("raftlog.testing.isolation.stopping_after_each_test")())
         inline = import_string("raftlog.testing.inline.DefaultInline")(alias)
         stack.enter_context(proposing_to(inline, inline=inline))
         stack.enter_context(inline.worker)

@@ -11,7 +11,7 @@ import functools
 import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Final, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar
 
 from django.core.signals import setting_changed
 from django.dispatch import receiver
@@ -30,6 +30,7 @@ from raftlog.raft.consensus.entries import COMMAND, client_payload
 from raftlog.raft.server.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Outcome, Proposer, RequiredSpace
 from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock, forks
+from raftlog.utils.testing import is_testing
 
 MAX_TIMEOUT: Final = 86_400  # seconds
 HOOKS_TIMEOUT: Final = 1.0  # seconds for which the caller of a command waits for its hooks
@@ -40,7 +41,14 @@ Result = TypeVar("Result")
 
 
 class NodeOffLimits(NodeUnavailable):
-    """Raised by the proposer factory of a test process, which must not use this host's node."""
+    """Raised in a test process, which must not use this host's node."""
+
+
+def refuse_node() -> NoReturn:
+    raise NodeOffLimits(
+        "A test process cannot use this host's node, because that would change the real database. Write from a test "
+        "that has database access."
+    )
 
 
 class InlineProposer(Proposer, Protocol):
@@ -92,6 +100,8 @@ class _Process:
         self.lock = threading.Lock()
         # Creates the proposer. None until the app is ready.
         self.factory: Callable[[], Proposer] | None = None
+        # The factory that leads to this host's node.
+        self.real_factory: Callable[[], Proposer] | None = None
         # Created by current(), and again after a fork or a change of factory. _has_expired() replaces an expired one.
         self.session: ClientSession | None = None
         # Only set in tests, to apply entries immediately on the caller's connection (raftlog.testing.inline).
@@ -101,11 +111,17 @@ class _Process:
         """Return this process's session. Raises NodeUnavailable and whatever the factory raises."""
         forks.notice()
         with self.lock:
+            self.check_test_isolation()
             if self.session is None:
                 if self.factory is None:
                     raise NodeUnavailable("this process cannot reach a node: add 'raftlog' to INSTALLED_APPS")
                 self.session = ClientSession(self.factory())
             return self.session
+
+    def check_test_isolation(self) -> None:
+        """A session may be older than the tests, for example because of a query in AppConfig.ready()."""
+        if self.factory is not None and self.factory is self.real_factory and is_testing():
+            refuse_node()
 
     def forked(self) -> None:
         """Reset the state in a forked child, because the session's threads and sockets belong to the parent."""
@@ -142,12 +158,14 @@ def proposing_directly(proposer: Proposer) -> Iterator[None]:
         del _of_thread.process
 
 
-def set_proposer_factory(factory: Callable[[], Proposer] | None) -> None:
+def set_proposer_factory(factory: Callable[[], Proposer] | None, *, is_real: bool = False) -> None:
     """Set or clear the factory that is called on the first proposal of this process and of each forked child.
 
-    The factory may block. The proposer that the factory returns must not.
+    The factory may block. The proposer that the factory returns must not. Tests cannot use a factory that `is_real`.
     """
     with _process.lock:
+        if is_real:
+            _process.real_factory = factory
         _process.factory = factory
         _process.session = None
 
@@ -307,6 +325,7 @@ class EntryProposal:
 
     def _submit(self) -> Pending:
         """Propose the entry without waiting for its outcome, opening the session first if necessary."""
+        _here().check_test_isolation()
         session = _here().session or _here().current()
         if not session.is_open:
             session.open(self._remaining(), waits_for_progress=self._waits_for_progress)

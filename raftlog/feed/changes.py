@@ -130,6 +130,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
                 'the change feed is disabled because RAFTLOG["CHANGE_FEED_ENTRIES"] is 0. Remove or raise that setting'
             )
         self.index = since
+        self.is_stopped = False  # any thread may set this, to end the iteration at its next wait
         self._tables = tables
         self._timeout = float("inf") if timeout is None else timeout
         self._progress = progress
@@ -168,7 +169,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         if self._ends_at is None:
             self._ends_at = now + self._timeout
         left = self._ends_at - now
-        if left <= 0:
+        if left <= 0 or self.is_stopped:
             self._ends_at = None
             raise end
         if self._read_error or self.index is None:

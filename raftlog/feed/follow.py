@@ -19,7 +19,8 @@ logger = logging.getLogger("raftlog.feed")
 
 # The thread that sends the signals, or None if it has not been started.
 _thread: threading.Thread | None = None
-_lock = threading.Lock()  # held to change `_thread`
+_feed: ChangeFeed  # the one that `_thread` reads
+_lock = threading.Lock()  # held to change both
 
 
 def _forked() -> None:
@@ -44,14 +45,25 @@ def follow_changes(since: int | None = None) -> None:
     Raises:
         PermanentError: The change feed is disabled on this host.
     """
-    global _thread
+    global _thread, _feed
     forks.notice()
     if _thread is None or not _thread.is_alive():
         feed = changes(since)  # this reads the database, so the call stays outside the lock
         with _lock:
             if _thread is None or not _thread.is_alive():
                 _thread = threading.Thread(target=_send_all, args=(feed,), name="raftlog-follower", daemon=True)
+                _feed = feed
                 _thread.start()
+
+
+def stop_following() -> None:
+    """For tests: end the thread of follow_changes(), if there is one."""
+    with _lock:
+        if (thread := _thread) is None:
+            return
+        if thread.is_alive():
+            _feed.is_stopped = True
+    thread.join()
 
 
 def has_receivers() -> bool:
@@ -68,6 +80,8 @@ def _send_all(feed: ChangeFeed) -> None:
             # The feed was unreadable, so the feed begins later than follow_changes() has returned, and may miss
             # changes.
             while feed.index is None:
+                if feed.is_stopped:
+                    return
                 clock.sleep(RETRY)
                 feed.begin()
             _send_reset(None, feed.index)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from django.test import SimpleTestCase, TestCase
+from django.test import SimpleTestCase, TestCase, TransactionTestCase
 
 from raftlog.testing.cluster.cluster import Cluster
 from raftlog.testing.inline import Inline, Proposed, with_replicated
@@ -38,7 +38,9 @@ class RaftInlineMixin:
 
     @classmethod
     def setUpClass(cls) -> None:
-        cls.raft_inline = cls.enterClassContext(Inline())  # type: ignore[attr-defined]
+        if not issubclass(cls, TransactionTestCase):
+            raise TypeError(f"{cls.__name__} would leave its rows behind. Derive it from django.test.TestCase")
+        cls.raft_inline = cls.enterClassContext(Inline())
         super().setUpClass()  # type: ignore[misc]
 
     def setUp(self) -> None:
@@ -56,13 +58,17 @@ class RaftInlineTestCase(RaftInlineMixin, TestCase):
     """A TestCase in which commands can be proposed."""
 
 
-class RaftClusterTestCase(SimpleTestCase):
-    """A test case that can start a cluster with `self.raft_cluster(nodes=3)`.
+class RaftClusterTestCase(TransactionTestCase):
+    """A TransactionTestCase that can start a cluster with `self.raft_cluster(nodes=3)`.
 
-    The cluster has its own databases, so Django's test database is left unchanged.
+    Each node has its own copy of the replicated database. The other aliases refer to Django's test databases.
     """
 
     databases = "__all__"
+
+    def __init_subclass__(cls, **kwargs: Any) -> None:
+        super().__init_subclass__(**kwargs)
+        cls.databases = with_replicated(cls.databases)  # type: ignore[assignment]
 
     def raft_cluster(self, nodes: int = 3, **options: Any) -> Cluster:
         """Start and return a cluster that is stopped when the test ends. See Cluster for arguments and errors."""

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import datetime
+from contextlib import ExitStack
 
+from raftlog.testing import query_cache
 from raftlog.utils import clock
 
 
@@ -15,14 +17,15 @@ class FrozenClock:
 
         # time-machine would also change the process's time zone for a datetime, and a float is not exact.
         self._seconds, self._microseconds = divmod(clock.wall_microseconds(), 1_000_000)
-        self._travel = time_machine.travel(self._seconds, tick=False)
-        self._traveller = self._travel.start()
+        self._entered = ExitStack()
+        self._traveller = self._entered.enter_context(time_machine.travel(self._seconds, tick=False))
+        self._entered.enter_context(query_cache.using_clock(time_machine.escape_hatch.time.time))
         self._travellers = time_machine.traveller_stack
         self.reset()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._travel.stop()
+        self._entered.close()
 
     def reset(self) -> None:
         """Go back to the time at which the clock was stopped."""

@@ -29,7 +29,7 @@ from raftlog.client.node_log import log_for, log_replaced
 from raftlog.client.propose import limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
 from raftlog.commands import schedule_table
-from raftlog.commands.context import CommandContext
+from raftlog.commands.context import CommandContext, datetime_of
 from raftlog.commands.failures import decode_failure, encode_failure
 from raftlog.commands.hooks import Hook, run_hooks
 from raftlog.commands.named import plain
@@ -45,10 +45,11 @@ from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimS
 from raftlog.raft.server.calls import Call
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
 from raftlog.testing.frozen_clock import FrozenClock
+from raftlog.testing.isolation import refuse_real_databases
 from raftlog.testing.worker_thread import WorkerThread
 from raftlog.utils import clock
+from raftlog.utils.testing import is_testing
 
-_EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 TERM: Final = 1
 
 
@@ -100,6 +101,8 @@ class Inline:
     def __enter__(self) -> Inline:
         require_unix()
         port_of(connections[self.alias])  # raises unless the database has a raftlog ENGINE
+        if is_testing():
+            refuse_real_databases(self.alias)
         self._stop_clock()
         if not log_for(self.alias).is_inline:  # the test has made its own database
             self._entered.enter_context(log_replaced(self.alias, InlineLog()))
@@ -123,7 +126,7 @@ class Inline:
     @property
     def now(self) -> datetime.datetime:
         """The `context.now` of the next command."""
-        return _EPOCH + datetime.timedelta(microseconds=self.log_time)
+        return datetime_of(self.log_time)
 
     def travel(self, seconds: float | datetime.timedelta) -> datetime.datetime:
         """Move `context.now` and `timezone.now()` forward, and return the new value of `now`.

@@ -26,14 +26,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 class PytestDjango:
-    """With pytest-django, the test database comes from that package's fixture `db`."""
+    """With pytest-django, the test databases come from that package's marker `django_db`."""
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
-        """Give the users of raft_inline the replicated database. Without a marker, they would only get `default`."""
+        """Mark the users of the fixtures, because pytest-django creates only the test databases that a marker names."""
         from django.apps import apps
 
-        users = [item for item in items if "raft_inline" in getattr(item, "fixturenames", ())]
+        users = [item for item in items if "raft_test_database" in getattr(item, "fixturenames", ())]
         if not users or not apps.ready:
             return
         from raftlog.testing.inline import with_replicated
@@ -41,23 +41,46 @@ class PytestDjango:
         for item in users:
             marker = item.get_closest_marker("django_db") or pytest.mark.django_db.mark
             options = dict(zip(_DJANGO_DB_PARAMETERS, marker.args, strict=False)) | dict(marker.kwargs)
+            if "raft_cluster" in getattr(item, "fixturenames", ()):
+                options["transaction"] = True  # the nodes' threads have their own connections
+                options["databases"] = options.get("databases") or "__all__"
             options["databases"] = with_replicated(options.get("databases"))
             item.add_marker(pytest.mark.django_db(**options), append=False)
 
     @pytest.fixture
-    def raft_test_database(self, db: None) -> None:
-        """The database of raft_inline."""
+    def raft_test_database(self, request: pytest.FixtureRequest, raft_database_setup: None) -> None:
+        """The databases of raft_inline and raft_cluster."""
+        if request.node.get_closest_marker("django_db") is None:
+            pytest.fail("getfixturevalue() is too late to create test databases: give this test the django_db marker")
 
 
 class NoPytestDjango:
     """Without pytest-django, the project sets up Django and its databases."""
 
     @pytest.fixture
-    def raft_test_database(self) -> None:
-        """The database of raft_inline."""
+    def raft_test_database(self) -> Iterator[None]:
+        """The databases of raft_inline and raft_cluster."""
+        from raftlog.testing.isolation import stop_background_work
+
+        _refuse_real_databases()
+        yield
+        stop_background_work()
 
 
-@pytest.fixture
+@pytest.fixture(scope="session")
+def raft_database_setup(django_db_setup: None) -> None:
+    """A project may override django_db_setup. The wide scope puts this check before the fixture that flushes."""
+    _refuse_real_databases()
+
+
+def _refuse_real_databases() -> None:
+    from raftlog.client.propose import limits
+    from raftlog.testing.isolation import refuse_real_databases
+
+    refuse_real_databases(limits().alias)
+
+
+@pytest.fixture(scope="session")
 def raft_needs_app() -> None:
     """Fail with a hint if raftlog's fixtures cannot work."""
     from django.apps import apps
@@ -78,7 +101,9 @@ def raft_inline(raft_needs_app: None, raft_test_database: None) -> Iterator[Inli
 
 
 @pytest.fixture
-def raft_cluster(request: pytest.FixtureRequest, raft_needs_app: None) -> Iterator[Callable[..., Cluster]]:
+def raft_cluster(
+    request: pytest.FixtureRequest, raft_needs_app: None, raft_test_database: None
+) -> Iterator[Callable[..., Cluster]]:
     """Yield a function that starts and returns an in-process Cluster, which is stopped when the test ends.
 
     The function takes the same arguments as Cluster. A marker such as `raft_cluster(nodes=5)` sets their defaults.
@@ -90,8 +115,6 @@ def raft_cluster(request: pytest.FixtureRequest, raft_needs_app: None) -> Iterat
     if marker and marker.args:
         defaults["nodes"] = marker.args[0]
     with ExitStack() as stack:
-        if request.config.pluginmanager.hasplugin("django"):
-            stack.enter_context(request.getfixturevalue("django_db_blocker").unblock())
 
         def start(nodes: int | None = None, **options: Any) -> Cluster:
             arguments: dict[str, Any] = {**defaults, **options} | ({"nodes": nodes} if nodes is not None else {})

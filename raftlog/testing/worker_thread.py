@@ -7,7 +7,6 @@ database is in memory, because no other connection could read the test's rows.
 from __future__ import annotations
 
 import decimal
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -18,6 +17,7 @@ from typing import Any, TypeVar
 from django.db import connections
 from django.db.backends.signals import connection_created
 
+from raftlog.testing.query_cache import transaction_caches
 from raftlog.testing.uncommitted import UncommittedWrites
 
 T = TypeVar("T")
@@ -45,7 +45,7 @@ class WorkerThread:
     def run(self, function: Callable[[], T]) -> T:
         """Call the function in a new thread, and return its result or raise its exception."""
         lent = [connection for connection in connections.all(initialized_only=True) if _must_be_lent(connection)]
-        query_caches = _cachalot_transactions()
+        query_caches = transaction_caches()
         result: Future[T] = Future()
 
         def main() -> None:
@@ -53,7 +53,7 @@ class WorkerThread:
                 decimal.setcontext(self._decimal_context.copy())
                 for connection in lent:
                     connections[connection.alias] = connection
-                    _cachalot_transactions()[connection.alias] = query_caches.get(connection.alias, [])
+                    transaction_caches()[connection.alias] = query_caches.get(connection.alias, [])
                 result.set_result(function())
             except BaseException as error:  # noqa: BLE001  (the caller raises it)
                 result.set_exception(error)
@@ -112,12 +112,3 @@ class _ConnectionWatch(UncommittedWrites):
 def _must_be_lent(connection: Any) -> bool:
     is_in_memory = connection.vendor == "sqlite" and connection.is_in_memory_db()
     return is_in_memory or any(block._from_testcase for block in connection.atomic_blocks)
-
-
-def _cachalot_transactions() -> Any:
-    """Return django-cachalot's caches of this thread's open transactions, by alias.
-
-    They go with a lent connection, because each thread would otherwise miss the other's invalidations.
-    """
-    module = sys.modules.get("cachalot.cache")
-    return module.cachalot_caches.atomic_caches if module else {}

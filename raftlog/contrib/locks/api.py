@@ -5,15 +5,19 @@ from __future__ import annotations
 import asyncio
 import os
 import threading
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import Final, NamedTuple
+
+from django.db import router
 
 import raftlog
 from raftlog.contrib import require_tables
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.acquire import RETRYABLE, Attempt, Wanted
 from raftlog.contrib.locks.lease import Lease
+from raftlog.contrib.locks.models import Claim
 from raftlog.contrib.locks.renew import renewer
+from raftlog.contrib.locks.scope import LeaseScope
 from raftlog.contrib.locks.steps import Blocking, EventLoop, Steps, at_once
 from raftlog.contrib.locks.tables import LABEL, claims_of
 from raftlog.exceptions import PermanentError, RaftlogError, SessionExpired
@@ -116,8 +120,16 @@ def release(lease: Lease) -> None:
     at_once(_release(Blocking(), lease))
 
 
+def abandon_all() -> None:
+    """For tests: give up this process's locks without releasing them, because their rows are about to be removed."""
+    renewer.stop()
+    LeaseScope.running_test += 1
+    _held.clear()
+
+
 async def _acquire(steps: Steps, wanted: Wanted) -> Lease:
     await steps.call(require_tables, LABEL)
+    scope = await steps.call(LeaseScope, router.db_for_write(Claim)) if LeaseScope.running_test else None
     attempt = Attempt(wanted)
     lease: Lease | None = None
     try:
@@ -137,9 +149,11 @@ async def _acquire(steps: Steps, wanted: Wanted) -> Lease:
                 if lease is not None or attempt.should_ask():
                     break
                 await steps.sleep(attempt.pause())
-        renewer.keep(lease)
+        lease.scope = scope
+        if _can_use_renewer(scope):
+            renewer.keep(lease)
     except BaseException:
-        renewer.release_later(attempt.owner, wanted.ttl)
+        await _give_up(steps, attempt.owner, wanted.ttl, scope)
         raise
     return lease
 
@@ -149,7 +163,20 @@ async def _release(steps: Steps, lease: Lease) -> None:
     try:
         await steps.propose(commands.release.using(timeout=RELEASE_TIMEOUT), owners=[lease.owner])
     except RaftlogError:
-        renewer.release_later(lease.owner, lease.ttl)
+        await _give_up(steps, lease.owner, lease.ttl, lease.scope)
     except asyncio.CancelledError:
-        renewer.release_later(lease.owner, lease.ttl)
+        await _give_up(steps, lease.owner, lease.ttl, lease.scope)
         raise
+
+
+async def _give_up(steps: Steps, owner: str, ttl: float, scope: LeaseScope | None) -> None:
+    if _can_use_renewer(scope):
+        renewer.release_later(owner, ttl)
+        return
+    with suppress(RaftlogError):
+        await steps.propose(commands.release, owners=[owner])
+
+
+def _can_use_renewer(scope: LeaseScope | None) -> bool:
+    """In a TestCase, the renewer would wait for the test's transaction, and then commit rows that outlive the test."""
+    return scope is None or not scope.is_uncommitted

@@ -14,6 +14,7 @@ from typing import Any, Final
 from django.db import router, transaction
 
 from raftlog.contrib import require_app
+from raftlog.contrib.locks.scope import LeaseScope
 from raftlog.exceptions import LockLost, PermanentError, StaleToken
 from raftlog.utils import clock
 
@@ -48,6 +49,7 @@ class Lease:
         self._lost = ""  # why the lock was lost, which is final, or "" if no loss has been noticed
         self._on_lost = on_lost  # reset to None once the function has been called
         self._pid = os.getpid()
+        self.scope: LeaseScope | None = None  # only in tests
 
     def __repr__(self) -> str:
         return f"<Lease {self.name!r} token {self.token}, {self.remaining:.1f} s left>"
@@ -57,6 +59,8 @@ class Lease:
         """Seconds for which the lock is guaranteed to be held without another renewal, or 0.0 if the lock is lost."""
         if not self.is_mine:  # a thread of the parent may have held _guard at the fork
             return 0.0
+        if self.scope is not None and self.scope.is_uncommitted:  # no other process can take this lock
+            return self.ttl * SURE
         with self._guard:
             return self._remaining()
 
@@ -67,8 +71,11 @@ class Lease:
 
     @property
     def is_mine(self) -> bool:
-        """Whether this process acquired the lock. False in a forked child."""
-        return os.getpid() == self._pid
+        """Whether this process acquired the lock. False in a forked child, and after the test that acquired it."""
+        return os.getpid() == self._pid and not self._has_test_ended()
+
+    def _has_test_ended(self) -> bool:
+        return self.scope is not None and self.scope.has_ended
 
     def check(self) -> None:
         """Raise `LockLost` unless the lock is guaranteed to be held right now. This check does no I/O.
@@ -79,6 +86,8 @@ class Lease:
         if self.is_valid:
             return
         reason = self._lost if self.is_mine else f"it belongs to process {self._pid}, from which this one was forked"
+        if self._has_test_ended():
+            reason = "the test that acquired it has ended"
         raise LockLost(f"the lock {self.name!r} (token {self.token}) is no longer held: {reason}. Stop its work")
 
     def guard(self, resource: str) -> None:

@@ -8,6 +8,8 @@ import os
 import threading
 from typing import Any, Final
 
+from django.db import connections
+
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.lease import SURE, Lease, microseconds
 from raftlog.exceptions import RaftlogError
@@ -41,6 +43,7 @@ class Renewer:
         self._thread: threading.Thread | None = None
         # After a failure, nothing is proposed before this time, by clock.monotonic().
         self._retry_at = 0.0
+        self._is_stopping = False
         self._pid = os.getpid()
 
     def _condition(self) -> threading.Condition:
@@ -71,6 +74,17 @@ class Renewer:
         with self._condition():
             self._changed.wait_for(lambda: not self._given_up, timeout)
 
+    def stop(self) -> None:
+        """For tests: forget all claims without releasing them, and wait for the thread to end."""
+        with self._condition():
+            thread, self._kept, self._given_up = self._thread, {}, {}
+            self._is_stopping = True
+            self._changed.notify_all()
+        if thread is not None:
+            thread.join()
+        with self._changed:
+            self._is_stopping, self._retry_at = False, 0.0
+
     def _wake(self) -> None:
         """Called with _changed held."""
         if self._thread is None:
@@ -81,7 +95,7 @@ class Renewer:
     def _main(self) -> None:
         """Body of the thread, which alone runs the methods below. If the thread dies, all locks count as lost."""
         try:
-            while True:
+            while not self._is_stopping:
                 self._notice_losses()
                 if due := self._due():
                     self._renew(due)
@@ -92,6 +106,7 @@ class Renewer:
                 kept, self._kept, self._thread = self._kept, {}, None
             for lease, _ in kept.values():
                 lease.lost("the thread that renews locks has died")
+            connections.close_all()
 
     def _notice_losses(self) -> None:
         with self._changed:
@@ -176,6 +191,8 @@ class Renewer:
 
     def _wait(self) -> None:
         with self._changed:
+            if self._is_stopping:
+                return
             now = clock.monotonic()
             moments = [now + lease.remaining for lease, _ in self._kept.values()]
             moments += [max(at, self._retry_at) for _, at in self._kept.values()]

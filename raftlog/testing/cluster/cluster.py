@@ -9,8 +9,8 @@
 
 The network is in memory, as are the nodes' data directories on Linux. Both commands and transactions work.
 
-A cluster does not need Django's test database. A cluster cannot run inside the transaction of a TestCase, because a
-thread of the leader runs the commands, on another connection and without a time limit.
+A cluster replaces only the replicated database, so the others must be Django's test databases. They cannot be inside
+the transaction of a TestCase, because threads of the leader run the commands and their hooks on other connections.
 """
 
 from __future__ import annotations
@@ -21,6 +21,8 @@ from itertools import combinations, product
 from pathlib import Path
 from typing import Any
 
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
 from django.test.utils import override_settings
 
 from raftlog.backends.sqlite3.inspection.contents import MAX_SHOWN, differences, read_contents
@@ -34,9 +36,12 @@ from raftlog.operations.inspection.logged_calls import log_directory_replaced
 from raftlog.testing.cluster.databases import NodeDatabases, temporary_directory
 from raftlog.testing.cluster.network import MemoryNetwork
 from raftlog.testing.cluster.node import ClusterNode
+from raftlog.testing.isolation import refuse_real_databases, stop_background_work
 from raftlog.utils import clock
+from raftlog.utils.testing import is_testing
 
 START_TIMEOUT = 30.0  # seconds: the machine may be busy
+HOOKS_TIMEOUT = 30.0  # seconds for the hooks that are still running at the end
 
 
 class Cluster:
@@ -56,8 +61,9 @@ class Cluster:
 
     Raises:
         ValueError: `nodes` is invalid.
-        ImproperlyConfigured: On entering, a timeout is outside the limits of the corresponding RAFTLOG key.
-        AssertionError: On leaving, a thread of one of the nodes has failed.
+        ImproperlyConfigured: On entering, a timeout is outside the limits of the corresponding RAFTLOG key, or the
+            test's other databases are real ones or inside a TestCase's transaction.
+        AssertionError: On leaving, a thread of one of the nodes has failed, or a command's hook does not end.
     """
 
     def __init__(
@@ -77,6 +83,8 @@ class Cluster:
 
     def __enter__(self) -> Cluster:
         require_unix()
+        self._check_other_databases()
+        stop_background_work()
         with ExitStack() as entering:
             directory = entering.enter_context(temporary_directory())
             own = {**absorb_environment(), "DATABASE": self.alias, "PROPOSAL_TIMEOUT": self._timeout}
@@ -88,15 +96,29 @@ class Cluster:
             entering.enter_context(log_replaced(self.alias, log))
             entering.callback(self.network.close)
             self._nodes = {name: ClusterNode(self._settings_of(name, directory), self.network) for name in self.names}
+            proposer: Any = OfThisThread(lambda: self._node_here().server)
+            entering.enter_context(proposing_to(proposer))
+            entering.callback(stop_background_work)
+            entering.callback(_wait_for_hooks)  # of the scheduled calls that ran while the nodes were stopping
             for node in reversed(self._nodes.values()):  # they stop starting with a, which needs the fewest transfers
                 entering.callback(node.stop)
                 node.start()
-            proposer: Any = OfThisThread(lambda: self._node_here().server)
-            entering.enter_context(proposing_to(proposer))
             entering.enter_context(log_directory_replaced(lambda: directory / self._node_here().name))
             self.wait_applied(timeout=START_TIMEOUT)
+            entering.callback(hook_threads.wait, HOOKS_TIMEOUT)  # while hooks can still write
             self._entered = entering.pop_all()
         return self
+
+    def _check_other_databases(self) -> None:
+        others: list[Any] = [connections[alias] for alias in connections if alias != self.alias]
+        if others and is_testing():
+            refuse_real_databases(self.alias)
+        for connection in others:
+            if any(block._from_testcase for block in connection.atomic_blocks):
+                raise ImproperlyConfigured(
+                    f"DATABASES[{connection.alias!r}] is inside a TestCase's transaction, which would not roll back "
+                    "what the cluster's threads write. Use RaftClusterTestCase"
+                )
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         failures = [f"node {node.name}: {node.failure}" for node in self._nodes.values() if node.failure]
@@ -275,6 +297,11 @@ class Cluster:
                 f"({others}): with cluster.on(…)"
             )
         return node
+
+
+def _wait_for_hooks() -> None:
+    if not hook_threads.wait(HOOKS_TIMEOUT):
+        raise AssertionError(f"a command's hook did not end within {HOOKS_TIMEOUT:g} s. Look for one that blocks")
 
 
 class OfThisThread:

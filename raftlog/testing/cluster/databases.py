@@ -15,11 +15,14 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
+from asgiref.local import Local
 from django.apps import apps
 from django.core.management import call_command
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import load_backend
+
+from raftlog.testing import query_cache
 
 STOCK: Final = "django.db.backends.sqlite3"
 REPLICATED: Final = "raftlog.backends.sqlite3"
@@ -41,6 +44,28 @@ class _OfThread(threading.local):
         self.depth = 0  # the number of on() blocks that the thread is in
 
 
+class _ConnectionStorage:
+    """Replaces Django's storage of each thread's connections, and keeps those of one alias apart.
+
+    A thread that outlives the cluster, such as that of sync_to_async(), would otherwise stay with its first database.
+    """
+
+    def __init__(self, alias: str, original: Any) -> None:
+        vars(self).update(_alias=alias, _original=original, _own=Local(thread_critical=True))
+
+    def _storage_of(self, alias: str) -> Any:
+        return self._own if alias == self._alias else self._original
+
+    def __getattr__(self, alias: str) -> Any:
+        return getattr(self._storage_of(alias), alias)
+
+    def __setattr__(self, alias: str, connection: Any) -> None:
+        setattr(self._storage_of(alias), alias, connection)
+
+    def __delattr__(self, alias: str) -> None:
+        delattr(self._storage_of(alias), alias)
+
+
 class NodeDatabases:
     """Redirects `alias` between open() and close(). Any thread may call the other methods, which take no lock."""
 
@@ -58,19 +83,19 @@ class NodeDatabases:
         for path in self.paths.values():
             path.write_bytes(migrated(self.alias))
         # close() restores these two.
-        self._before = connections[self.alias]
-        del connections[self.alias]
+        self._storage = connections._connections  # type: ignore[attr-defined]
         self._create = connections.create_connection
+        connections._connections = _ConnectionStorage(self.alias, self._storage)  # type: ignore[attr-defined]
         connections.create_connection = self._create_connection  # type: ignore[method-assign]
-        forget_content_types()
+        clear_caches(self.alias)
 
     def close(self) -> None:
         connections.create_connection = self._create  # type: ignore[method-assign]
         for wrapper in self._made:
             wrapper.inc_thread_sharing()  # so that this thread may close the connection of another
             wrapper.close()
-        connections[self.alias] = self._before
-        forget_content_types()
+        connections._connections = self._storage  # type: ignore[attr-defined]
+        clear_caches(self.alias)
 
     def node_here(self) -> str:
         """The node whose database this thread is connected to."""
@@ -132,8 +157,9 @@ def make_wrapper(alias: str, engine: str, path: Path) -> BaseDatabaseWrapper:
     return wrapper
 
 
-def forget_content_types() -> None:
-    """Clear Django's cache of content types. Their ids differ from database to database."""
+def clear_caches(alias: str) -> None:
+    """Forget what was read from the previous database of `alias`, such as the IDs of content types."""
+    query_cache.invalidate(alias)
     if apps.is_installed("django.contrib.contenttypes"):
         from django.contrib.contenttypes.models import ContentType
 
@@ -145,13 +171,13 @@ def redirected(alias: str, path: Path) -> Iterator[Any]:
     """Temporarily point this thread's `alias` at the plain SQLite file at `path`. Yields the connection."""
     before = connections[alias]
     wrapper = connections[alias] = make_wrapper(alias, STOCK, path)
-    forget_content_types()
+    clear_caches(alias)
     try:
         yield wrapper
     finally:
         wrapper.close()
         connections[alias] = before
-        forget_content_types()
+        clear_caches(alias)
 
 
 @cache
