@@ -30,6 +30,7 @@ STAGES = (
     "planted-bugs",
     "release",
     "scenarios",
+    "setups",
     "storages",
     "suites",
     "torture",
