@@ -6,17 +6,19 @@ hooks), or raises an error from raftlog.exceptions.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Any, Final
 
-from asgiref.sync import sync_to_async
+from asgiref.sync import SyncToAsync, sync_to_async
 from django.db import connections
 
 from raftlog.apply.failures import proposal_failure, refusal_of
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.port import BackendPort
 from raftlog.client import effects
+from raftlog.client.actor import needs_user
 from raftlog.client.in_command import in_command
 from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, inline_proposer, limits
 from raftlog.client.waits import Wait, WaitEvent
@@ -24,6 +26,7 @@ from raftlog.commands.failures import decode_failure
 from raftlog.commands.hooks import in_hook
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.middleware.capturing import Captured, capture
+from raftlog.commands.middleware.loading import has_project_middleware
 from raftlog.commands.numbered_keys import NumberedCall, current_keys
 from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, decode_result
 from raftlog.conf.aliases import non_atomic_decorator
@@ -60,7 +63,7 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
     # That proposer uses the connection, which belongs to the thread of synchronous code.
     if inline_proposer() is not None:
         return await sync_to_async(propose)(command, arguments, proposal_id, **options)
-    captured = await sync_to_async(_check_and_capture)(command)
+    captured = await _acheck_and_capture(command)
     with _proposing(command, arguments, captured, proposal_id, **options) as (entry, numbered):
         with Wait(WaitEvent.COMMIT):
             outcome = await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async())
@@ -78,6 +81,33 @@ def _check_and_capture(command: CommandFunction) -> Captured:
     """
     refuse_inside_transaction(limits().alias, command.name, alternative=_CALL_DIRECTLY)
     return capture(command.middleware)
+
+
+async def _acheck_and_capture(command: CommandFunction) -> Captured:
+    """Use the event loop's thread only if that of the queries cannot be reached, and has no context to capture."""
+    if has_project_middleware(command.middleware) or needs_user():
+        return await sync_to_async(_check_and_capture)(command)
+    if _is_loop_inside_sync_to_async():
+        return _check_and_capture(command)
+    has_started = False
+
+    def run() -> Captured:
+        nonlocal has_started
+        has_started = True
+        return _check_and_capture(command)
+
+    try:
+        return await sync_to_async(run)()
+    except RuntimeError:
+        if has_started:
+            raise
+    return run()  # this task has outlived its request, and so that request's thread and transaction
+
+
+def _is_loop_inside_sync_to_async() -> bool:
+    """Under ASGI, sync_to_async() would wait forever for the thread of a synchronous view that calls asyncio.run()."""
+    outer = getattr(SyncToAsync.threadlocal, "main_event_loop", None)
+    return outer is not None and outer is not asyncio.get_running_loop() and outer.is_running()
 
 
 @contextmanager
