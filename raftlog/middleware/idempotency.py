@@ -40,6 +40,7 @@ from raftlog.exceptions import (
     TransactionConflict,
 )
 from raftlog.exceptions.base import NotInLog
+from raftlog.exceptions.database import DatabaseLocked
 from raftlog.middleware.base import Middleware
 from raftlog.middleware.unavailable import problem
 from raftlog.utils.log_fields import log_fields
@@ -145,9 +146,12 @@ class IdempotencyMiddleware(Middleware):
                 return still_running()
             return (yield from self._answer(request, name, fingerprint))
 
-    def process_exception(self, request: HttpRequest, exception: Exception) -> None:
+    def process_exception(self, request: HttpRequest, exception: Exception) -> HttpResponse | None:
         """Note that the view raised, such as Http404, so that the view's writes roll back as under ATOMIC_REQUESTS."""
         request.raftlog_view_has_raised = True  # type: ignore[attr-defined]
+        if isinstance(exception, DatabaseLocked) and self._has_key(request):
+            return _locked(request, exception)
+        return None
 
     def scope(self, request: HttpRequest) -> str:
         """Return the owner of the request's key, in up to 200 characters. Responses are only replayed to their owner.
@@ -185,15 +189,12 @@ class IdempotencyMiddleware(Middleware):
             return (yield from self._outside(request, name, fingerprint))
         except IdempotencyKeyReused as error:
             return problem(422, "This idempotency key was used for another request", str(error))
+        except DatabaseLocked as error:
+            return _locked(request, error)
         except SessionExpired:  # not an outage, so the status is 500
             raise
         except (NotInLog, OutcomeUnknown) as error:
-            logger.warning(
-                "%s with an idempotency key: %s. The client may repeat the request with the same key",
-                name_of(request),
-                error,
-                extra=log_fields("response_not_recorded", about=name_of(request), reason=str(error)),
-            )
+            _log_repeatable(request, error)
             is_known = isinstance(error, NotInLog) and not hasattr(request, "raftlog_is_committed")
             title = _("Nothing was changed") if is_known else _("The outcome of your request is unknown")
             return problem(503, title, _("Retry with the same key."), retry=True)
@@ -294,6 +295,21 @@ def _is_used(name: IdempotencyName) -> bool:
         return look_up(name, None, propose.limits().alias).is_repeat
     except IdempotencyKeyReused:
         return True
+
+
+def _log_repeatable(request: HttpRequest, error: Exception) -> None:
+    logger.warning(
+        "%s with an idempotency key: %s. The client may repeat the request with the same key",
+        name_of(request),
+        error,
+        extra=log_fields("response_not_recorded", about=name_of(request), reason=str(error)),
+    )
+
+
+def _locked(request: HttpRequest, error: DatabaseLocked) -> HttpResponse:
+    """SQLite's write lock may be held by an earlier request with the same key, which may yet succeed."""
+    _log_repeatable(request, error)
+    return problem(503, _("The outcome of your request is unknown"), _("Retry with the same key."), retry=True)
 
 
 def still_running() -> HttpResponse:

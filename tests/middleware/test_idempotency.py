@@ -22,7 +22,7 @@ from raftlog.client.transaction_log import InlineLog
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.propose import refuse_inside_transaction
 from raftlog.contrib.locks.models import Claim
-from raftlog.exceptions.database import TransactionOutcomeUnknown
+from raftlog.exceptions.database import DatabaseLocked, TransactionOutcomeUnknown
 from raftlog.exceptions.proposals import NoLeader
 from raftlog.middleware import IdempotencyMiddleware
 from raftlog.middleware import idempotency as module
@@ -475,6 +475,14 @@ def test_the_commands_of_a_repeated_view_are_applied_once():
         assert [entry.result for entry in inline.entries] == [1, 7, 1, 7]
     assert RUNS == ["run", "run"]
     assert Item.objects.get().stock == 7
+
+
+@pytest.mark.parametrize("waits_in", ["raftlog.commands.idempotency_table.claim", f"{__name__}.add"])
+def test_a_request_that_times_out_on_the_write_lock_is_told_to_retry(waits_in):
+    with patch(waits_in, side_effect=DatabaseLocked("database is locked")):
+        response = post("/create/")
+    assert (response.status_code, response["Retry-After"]) == (503, "1")
+    assert post("/create/").json() == {"made": 1}
 
 
 def test_overlapping_runs_of_a_view_give_one_response():
