@@ -60,6 +60,9 @@ def direct_call(alias: str) -> Iterator[None]:
 
 def _on_both_commits(replicated: Any, other: Any, func: Callable[[], object], robust: bool = False) -> None:
     """The transaction of a caller who has one on `other` may end before or after that on `replicated`."""
+    if _is_in_test_case(replicated) and _is_in_test_case(other):
+        _on_either_capture([replicated, other], func, robust)
+        return
     if not is_inside_transaction(other):
         replicated.on_commit(func, robust)
         return
@@ -71,6 +74,23 @@ def _on_both_commits(replicated: Any, other: Any, func: Callable[[], object], ro
 
     replicated.on_commit(run_after_second_commit, robust)
     type(other).on_commit(other, run_after_second_commit, robust)
+
+
+def _is_in_test_case(connection: Any) -> bool:
+    return any(block._from_testcase for block in connection.atomic_blocks)
+
+
+def _on_either_capture(both: list[Any], func: Callable[[], object], robust: bool) -> None:
+    """A TestCase never commits, and captureOnCommitCallbacks() runs the hooks of only one database."""
+    runs = itertools.count(1)
+
+    def run_unless_rolled_back() -> None:
+        is_kept = all(run_unless_rolled_back in [hook for _, hook, _ in each.run_on_commit] for each in both)
+        if is_kept and next(runs) == 1:
+            func()
+
+    for connection in both:
+        type(connection).on_commit(connection, run_unless_rolled_back, robust)
 
 
 def is_read(sql: str) -> bool:

@@ -3,6 +3,7 @@
 from contextlib import ExitStack, closing
 
 import pytest
+from django import test
 from django.db import IntegrityError, connections, transaction
 from psycopg.sql import SQL
 
@@ -86,6 +87,26 @@ def test_the_hook_of_a_direct_call_runs_only_after_all_commits(other, declare, o
             if rolled_back in outer:
                 transaction.set_rollback(True, rolled_back)
         assert seen == ([] if rolled_back else ["hook"])
+
+
+@pytest.mark.parametrize("captured", [["other"], ["default"], ["default", "other"]], ids=str)
+def test_a_test_case_captures_the_hook_of_a_direct_call(other, declare, captured):
+    @declare
+    def send(fails: bool):
+        transaction.on_commit(lambda: seen.append(fails), using="other")
+        transaction.set_rollback(fails)
+
+    class Case(test.TestCase):
+        databases = frozenset({"default", "other"})
+
+    seen = []
+    with ExitStack() as stack:
+        stack.callback(Case._rollback_atomics, Case._enter_atomics())
+        for alias in captured:
+            stack.enter_context(Case.captureOnCommitCallbacks(using=alias, execute=True))
+        send(fails=True)
+        send(fails=False)
+    assert seen == [False]
 
 
 @pytest.mark.postgresql
