@@ -295,7 +295,23 @@ def _pack_member(member: named.Member) -> Ext:
 
 
 def _pack_record(record: named.Record) -> _Nested:
-    return _Nested(EXT_RECORD, [_pack_dict(record), record.at_default, record.is_tuple, _pack_dict(record.attributes)])
+    # An attribute that cannot be stored, such as a datetime in a zone of pytz, is computed again.
+    attributes = {name: value for name, value in record.attributes.items() if try_to_encode(value) is not None}
+    return _Nested(EXT_RECORD, [_pack_dict(record), record.at_default, record.is_tuple, _pack_dict(attributes)])
+
+
+def try_to_encode(value: Any) -> bytes | None:
+    try:
+        return encode(value)
+    except CannotEncode:
+        return None
+
+
+def _plain_timedelta(value: datetime.timedelta) -> datetime.timedelta:
+    """pendulum adds a duration's months by the calendar, but counts each as 30 days in the timedelta."""
+    if getattr(value, "months", 0) or getattr(value, "years", 0):
+        raise CannotEncode("", "has months or years, whose length varies; pass a datetime.timedelta or a date")
+    return datetime.timedelta.__pos__(value)
 
 
 def _pack_subclass(value: Any) -> Any:
@@ -329,7 +345,7 @@ _SUBCLASSED: Final[dict[type, Callable[[Any], Any]]] = {
     datetime.datetime: lambda value: datetime.datetime.combine(value, datetime.datetime.timetz(value)),
     datetime.date: lambda value: datetime.date(value.year, value.month, value.day),
     datetime.time: lambda value: datetime.datetime.combine(_EPOCH, value).timetz(),
-    datetime.timedelta: datetime.timedelta.__pos__,
+    datetime.timedelta: _plain_timedelta,
     uuid.UUID: lambda value: uuid.UUID(int=value.int),
 }
 _PACKERS: Final[dict[type, Any]] = {

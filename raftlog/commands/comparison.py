@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import functools
+from datetime import datetime
 from decimal import Decimal
 from typing import Any, Final
 
@@ -73,6 +74,9 @@ def _is_equal(sent: Any, arrived: Any) -> bool:
             return False  # otherwise 0.5 would be accepted for a Decimal, and 0.1 refused
         if str(sent) == str(arrived):  # NaN is not equal to itself
             return True
+    if isinstance(sent, datetime) and isinstance(arrived, datetime):
+        # In the hour that repeats when summer time ends, `==` is false unless both have the same tzinfo object.
+        return sent == arrived or sent.isoformat() == arrived.isoformat()
     return bool(sent == arrived)
 
 

@@ -16,8 +16,8 @@ from typing import Annotated, Any, Final, Literal, get_args
 
 import msgspec
 
-from raftlog.commands import codec, hints, named
-from raftlog.commands.codec import CannotEncode
+from raftlog.commands import hints, named
+from raftlog.commands.codec import CannotEncode, try_to_encode
 from raftlog.commands.comparison import compare
 from raftlog.commands.named import Member, Mismatch, Record
 
@@ -232,12 +232,12 @@ class ReaderBuilder:
 
 def _initialized(kind: Any, fields: dict[str, Any], stored: dict[str, Any], readers: dict[str, Reader]) -> Any:
     """Run `__post_init__()`, and undo its changes to the stored fields, because it may read a clock or a price."""
-    before = {name: _encoded(value) for name, value in fields.items()}
+    before = {name: try_to_encode(value) for name, value in fields.items()}
     instance = named.new_instance(kind, fields)
     if dataclasses.is_dataclass(kind):  # a Struct has run it already
         instance.__post_init__()
     for name in fields:
-        if _encoded(getattr(instance, name)) not in (before[name], _encoded(stored[name])):
+        if try_to_encode(getattr(instance, name)) not in (before[name], try_to_encode(stored[name])):
             named.set_attribute(instance, name, readers[name](stored[name]))  # it may have been changed in place
     return instance
 
@@ -246,13 +246,6 @@ def _restore_attributes(instance: Any, stored: dict[str, Any]) -> None:
     for name, computed in named.attributes_of(instance).items():
         if name in stored and not named.is_same(computed, stored[name]):
             named.set_attribute(instance, name, stored[name])
-
-
-def _encoded(value: Any) -> bytes | None:
-    try:
-        return codec.encode(value)
-    except CannotEncode:
-        return None
 
 
 def _convert(plain: Any, annotation: Any) -> Any:

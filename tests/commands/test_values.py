@@ -443,3 +443,33 @@ def test_a_librarys_time_zone_is_accepted_only_if_its_offset_is_fixed():
         assert decode_result(echo.encode_result(value)).isoformat() == value.isoformat()
     with pytest.raises(InvalidArguments, match="convert it to a ZoneInfo"):
         echo.encode({"value": moment.replace(tzinfo=LibraryZone(1, 2))}, 1000)
+
+
+def test_a_librarys_datetime_is_accepted_in_the_hour_that_repeats():
+    echo, _ = echo_of(datetime.datetime)
+    zone = type("Subclass", (ZoneInfo,), {})("Europe/Berlin")
+    moment = datetime.datetime(2030, 10, 27, 2, 30, fold=1, tzinfo=zone)
+    assert decode_result(echo.encode_result(moment)).isoformat() == "2030-10-27T02:30:00+01:00"
+
+
+def test_a_duration_of_calendar_months_is_refused():
+    echo, _ = echo_of(datetime.timedelta)
+    month = type("Duration", (datetime.timedelta,), {"months": 1})(days=30)
+    with pytest.raises(InvalidArguments, match="has months or years"):
+        echo.encode({"value": month}, 1000)
+
+
+SEASONAL_ZONE = LibraryZone(1, 2)
+
+
+@dataclass
+class Opening:
+    hour: int
+
+    def __post_init__(self):
+        self.moment = datetime.datetime(2030, 1, 1, self.hour, tzinfo=SEASONAL_ZONE)
+
+
+def test_an_attribute_that_cannot_be_stored_is_computed_again():
+    echo, _ = echo_of(Opening)
+    assert decode_result(echo.encode_result(Opening(9)), echo.result_type).moment == Opening(9).moment
