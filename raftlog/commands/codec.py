@@ -295,7 +295,7 @@ def _pack_member(member: named.Member) -> Ext:
 
 
 def _pack_record(record: named.Record) -> _Nested:
-    # An attribute that cannot be stored, such as a datetime in a zone of pytz, is computed again.
+    # An attribute that cannot be stored, such as a datetime in a zone of pytz, is refused by comparison.py.
     attributes = {name: value for name, value in record.attributes.items() if try_to_encode(value) is not None}
     return _Nested(EXT_RECORD, [_pack_dict(record), record.at_default, record.is_tuple, _pack_dict(attributes)])
 

@@ -11,7 +11,7 @@ from typing import Any, Final
 from django.utils.functional import cached_property
 
 from raftlog.commands import named
-from raftlog.commands.codec import CannotEncode
+from raftlog.commands.codec import CannotEncode, try_to_encode
 
 # Decoding is recursive, and a value that the sender can just decode would exceed the recursion limit in the worker.
 MAX_DEPTH: Final = 64
@@ -56,6 +56,9 @@ def _compare_attributes(sent: Any, arrived: Any, path: str, depth: int) -> None:
             continue
         if not (hasattr(arrived, name) and named.is_same(value, getattr(arrived, name))):
             raise CannotEncode(f"{path}.{name}", f"would be lost; declare it as a field of {type(sent).__qualname__}")
+        if not named.is_built_in(value) or try_to_encode(value) is None:
+            advice = "declare it as a field, or use a cached_property to compute it on arrival"
+            raise CannotEncode(f"{path}.{name}", f"cannot be stored, so it might arrive changed; {advice}")
 
 
 def _sort_key(item: Any) -> str:

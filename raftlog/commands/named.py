@@ -119,16 +119,16 @@ def record_of(instance: Any) -> Record:
     fields = {name: getattr(instance, name) for name in declared}
     at_default = [name for name, value in fields.items() if _is_at_default(value, declared[name])]
     others = {name: value for name, value in attributes_of(instance).items() if name not in fields}
-    attributes = {name: value for name, value in others.items() if _is_built_in(value)}
+    attributes = {name: value for name, value in others.items() if is_built_in(value)}
     return Record(fields, at_default, isinstance(instance, tuple), attributes)
 
 
-def _is_built_in(value: Any) -> bool:
+def is_built_in(value: Any) -> bool:
     if type(value) is dict:
-        return all(type(key) in _BUILT_IN and _is_built_in(item) for key, item in value.items())
+        return all(type(key) in _BUILT_IN and is_built_in(item) for key, item in value.items())
     if type(value) in (set, frozenset):
         return all(type(item) in _BUILT_IN for item in value)
-    return all(map(_is_built_in, value)) if type(value) in (list, tuple) else type(value) in _BUILT_IN
+    return all(map(is_built_in, value)) if type(value) in (list, tuple) else type(value) in _BUILT_IN
 
 
 def _is_at_default(value: Any, default: Default) -> bool:

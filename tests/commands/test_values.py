@@ -470,6 +470,14 @@ class Opening:
         self.moment = datetime.datetime(2030, 1, 1, self.hour, tzinfo=SEASONAL_ZONE)
 
 
-def test_an_attribute_that_cannot_be_stored_is_computed_again():
-    echo, _ = echo_of(Opening)
-    assert decode_result(echo.encode_result(Opening(9)), echo.result_type).moment == Opening(9).moment
+@dataclass
+class Booking:
+    def __post_init__(self):
+        self.kind = Kind.CHARGE
+
+
+@pytest.mark.parametrize("value", [Opening(9), Booking()])
+def test_an_attribute_that_cannot_be_stored_is_refused(value):
+    echo, _ = echo_of(type(value))
+    with pytest.raises(InvalidArguments, match="cannot be stored, so it might arrive changed"):
+        echo.encode({"value": value}, 1000)
