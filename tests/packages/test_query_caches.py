@@ -17,6 +17,7 @@ SETTINGS = """
 INSTALLED_APPS.insert({position}, {app!r})
 CACHALOT_DATABASES = ["default"]
 CACHEOPS = dict.fromkeys(["*.*", "raftlog_locks.Claim"], {{"ops": "all", "timeout": 60}})
+CACHEOPS["migrations.*"] = None  # cacheops cannot read these rows back
 CACHEOPS_REDIS = {redis!r}
 """
 CACHED_APPS = """

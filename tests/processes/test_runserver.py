@@ -50,7 +50,7 @@ def test_runserver_runs_the_calls_of_other_processes_and_reloads_their_code(tmp_
         install = [sys.executable, "-m", "pip", "install", "-q", "--no-deps", "--target", tmp_path, *PLUS]
         if subprocess.run(install, check=False).returncode:
             services.missing(f"could not fetch {PLUS}")
-        settings += "INSTALLED_APPS += ['django_extensions']"
+        settings += "INSTALLED_APPS += ['django_extensions']; RUNSERVERPLUS_POLLER_RELOADER_TYPE = 'stat'"
     (tmp_path / "notes").mkdir()
     (tmp_path / "notes_settings.py").write_text(settings)
     commands, output = tmp_path / "notes/commands.py", tmp_path / "runserver.log"
