@@ -21,6 +21,7 @@ from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.node.from_settings import vendor_of
 from raftlog.operations.ask import ask
+from raftlog.operations.backup.cluster_ids import is_drill
 from raftlog.operations.membership.members import poll
 from raftlog.operations.membership.peer_addresses import PeerAddresses
 from raftlog.raft.consensus.configuration import Server
@@ -30,6 +31,7 @@ from raftlog.raft.server.component import Component, request
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus, in_background
 from raftlog.raft.transport.client_messages import RequestFailed
+from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
@@ -40,6 +42,7 @@ LEAVE: Final = "leave_temporarily"
 INTERVAL: Final = 0.5  # seconds between attempts to join
 REQUEST_TIMEOUT: Final = 2.0  # seconds
 LEAVE_TIMEOUT: Final = 3.0  # seconds, after which the leader is left to notice the silence
+REPLACED_AFTER: Final = 10.0  # seconds in which only another cluster has a leader; longer than a usual election
 
 
 class KnownLeader(msgspec.Struct, frozen=True):
@@ -127,10 +130,11 @@ class TemporaryMembership(Component):
         self._storage = storage
         self._addresses = addresses
         self._on_refused = on_refused
-        # Only this component's thread changes these three.
+        # Only this component's thread changes these four, until it has ended.
         self._problem = ""  # why the last attempt to join failed
         self._may_be_member = False
         self._was_unreachable = False  # for the leader, at the last attempt
+        self._foreign_since: float | None = None  # since when only another cluster has had a leader
         self.add_thread("join", self._main)
 
     def status(self) -> dict[str, Any]:
@@ -145,6 +149,7 @@ class TemporaryMembership(Component):
             if not must_ask:
                 self._may_be_member = True
                 self._was_unreachable = False
+                self._foreign_since = None
             try:
                 set_status("asking to join")
                 self._note_problem(self._ask_to_join() if must_ask else "")
@@ -189,14 +194,14 @@ class TemporaryMembership(Component):
         """Ask all members at once, so that one which is down costs no time.
 
         Raises:
-            ConfigurationChangeRefused: A majority of MEMBERS now belongs to another cluster.
+            ConfigurationChangeRefused: Another cluster has replaced this node's.
             RaftlogError: No member knows a leader.
         """
         members = set(self._settings.members.values())
         addresses = members | {server.address for server in self._state.raft.configuration.servers.values()}
         asked = {in_background("finds-leader", partial(self._ask, each, FIND_LEADER)): each for each in addresses}
         own_id = self._storage.metadata.cluster_id
-        errors, foreign = [], set()
+        errors, foreign = [], {}
         for answer in as_completed(asked):
             try:
                 leader = msgspec.convert(answer.result(), KnownLeader)
@@ -204,16 +209,32 @@ class TemporaryMembership(Component):
                 errors.append(f"{asked[answer]}: {error}")
                 continue
             if own_id in ("", leader.cluster_id):
+                self._foreign_since = None
                 return leader
-            foreign.add(asked[answer])
+            foreign[asked[answer]] = leader.cluster_id
             errors.append(f"{asked[answer]} belongs to cluster {leader.cluster_id}")
         found = "; ".join(sorted(errors))
-        if 2 * len(foreign & members) > len(members):
+        if self._is_replaced(own_id, foreign):
             raise ConfigurationChangeRefused(
                 f"its copy of the data is from cluster {own_id}, which has been replaced ({found}). "
                 f"Delete {self._settings.data_dir} and this host's database, or replace the container"
             )
         raise RaftlogError(f"no member knows a leader ({found})")
+
+    def _is_replaced(self, own_id: str, foreign: dict[str, str]) -> bool:
+        """Call this if no member knows a leader of this node's cluster. `foreign` maps addresses to other clusters.
+
+        A recovered or restored cluster begins with one member, and may never get a majority of MEMBERS.
+        """
+        members = set(self._settings.members.values())
+        if 2 * len(foreign.keys() & members) > len(members):
+            return True
+        if not any(is_drill(own_id) or not is_drill(each) for each in foreign.values()):
+            self._foreign_since = None
+            return False
+        if self._foreign_since is None:
+            self._foreign_since = clock.monotonic()
+        return clock.monotonic() - self._foreign_since >= REPLACED_AFTER
 
     def _ask(self, address: str, name: str, arguments: dict[str, Any] | None = None) -> Any:
         return ask(self._settings, name, arguments, target=address, timeout=REQUEST_TIMEOUT)

@@ -10,6 +10,7 @@ import pytest
 
 from raftlog.exceptions import RaftlogError
 from tests.hosts import TIMEOUT, HostCluster
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.processes
 scenario = pytest.mark.long("scenarios")
@@ -176,6 +177,31 @@ def test_a_learner_does_not_join_the_cluster_that_replaces_its_own(tmp_path):
         assert learner.wait(TIMEOUT) == 3
         assert "which has been replaced" in learner.output()
         assert cluster["a"].status(TIMEOUT)["temporary_learners"] == {}
+
+
+@scenario
+@pytest.mark.parametrize("how", ["recover", "restore"])
+def test_a_learner_and_its_program_exit_once_one_host_has_begun_a_new_cluster(tmp_path, how):
+    with HostCluster(3, tmp_path) as cluster:
+        cluster.begin()
+        host, backup = cluster["a"], str(tmp_path / "backup.raftlog")
+        host.manage("raft", "backup", backup)
+        learner = cluster.new_temporary_learner("worker", "sleep", "600")
+        learner.start()
+        wait_until(lambda: "starting sleep" in learner.output(1000))
+        for name in "abc":
+            cluster[name].kill()
+        if how == "recover":
+            host.manage("raft", "recover", "--execute", "--noinput")
+        else:
+            for name in "abc":
+                shutil.rmtree(cluster[name].directory)
+            host.directory.mkdir()
+            host.manage("raft", "restore", backup, "--noinput")
+            cluster["b"].start()  # it waits to be added
+        host.start()
+        assert learner.wait(TIMEOUT) == 3
+        assert "which has been replaced" in learner.output()
 
 
 @scenario
