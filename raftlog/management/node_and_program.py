@@ -22,8 +22,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from raftlog.contrib.locks.run_command import has_terminal, start_supervisor
-from raftlog.contrib.locks.supervisor import NO_DEADLINE, PASSED_ON
+from raftlog.conf import load_settings
+from raftlog.contrib.locks.wrapped import STOP_SIGNALS, Inherited, WrappedCommand, wrapping
 from raftlog.node.node import Node
 from raftlog.node.run import FAILED
 from raftlog.node.worker.fork_server import close_database_connections, flush_output
@@ -33,7 +33,6 @@ KILL_TIMEOUT: Final = 10.0  # seconds between SIGTERM and SIGKILL for a program 
 POLL_INTERVAL: Final = 0.1  # seconds between checks of the node's readiness
 FIRST_REPORT: Final = 3.0  # seconds until the output says why the program has not started
 REPORT_INTERVAL: Final = 15.0
-STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 READY: Final = b"r"
 
 Say = Callable[[str], None]
@@ -46,17 +45,22 @@ def run_with_program(run_node: RunNode, command: Sequence[str], say: Say) -> int
     close_database_connections()
     flush_output()
     to_node, to_parent = socket.socketpair()
-    mask = signal.pthread_sigmask(signal.SIG_BLOCK, PASSED_ON)  # until each process is prepared for them
-    node_pid = os.fork()
-    if not node_pid:
-        to_node.close()
-        os.setsid()  # Ctrl-C must reach the program first
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-        sys.exit(run_node(lambda node: _ParentWatch(node, to_parent, command[0], say).start()))
-    to_parent.close()
-    with to_node, closing(_Events()) as events:
-        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
-        return _Parent(node_pid, to_node, events, say).run(command)
+    with wrapping() as inherited:
+        # Signals are held until each process is prepared for them.
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, inherited.forwarded_signals)
+        node_pid = os.fork()
+        if not node_pid:
+            to_node.close()
+            os.setsid()  # Ctrl-C must reach the program first
+            if inherited.stdout is not None:
+                os.dup2(2, inherited.stdout, inheritable=False)  # the node must not get it back while it exits
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)  # the parent stops the node with it, even if it was ignored
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+            sys.exit(run_node(lambda node: _ParentWatch(node, to_parent, command[0], say).start()))
+        to_parent.close()
+        with to_node, closing(_Events(inherited.forwarded_signals)) as events:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+            return _Parent(node_pid, to_node, events, inherited, say).run(command)
 
 
 class _ParentWatch(threading.Thread):
@@ -93,11 +97,12 @@ class _ParentWatch(threading.Thread):
 class _Events:
     """Receives this process's signals through a pipe, so that no handler runs in the middle of a step."""
 
-    def __init__(self) -> None:
+    def __init__(self, forwarded: set[int]) -> None:
+        self._forwarded = forwarded
         self._read_end, self._write_end = os.pipe()
         os.set_blocking(self._write_end, False)
         signal.set_wakeup_fd(self._write_end, warn_on_full_buffer=False)
-        for number in (*PASSED_ON, signal.SIGCHLD):
+        for number in (*forwarded, signal.SIGCHLD):
             signal.signal(number, lambda *_: None)
         signal.raise_signal(signal.SIGCHLD)  # the node may have ended already
 
@@ -105,7 +110,7 @@ class _Events:
         """Wait for a signal, the end of a child or a readable socket. Returns the signals that are for the program."""
         if self._read_end not in wait([self._read_end, *sockets]):
             return []
-        return [number for number in os.read(self._read_end, 4096) if number in PASSED_ON]
+        return [number for number in os.read(self._read_end, 4096) if number in self._forwarded]
 
     def close(self) -> None:
         """The handlers stay, so that a late signal cannot replace the exit code."""
@@ -117,15 +122,15 @@ class _Events:
 class _Parent:
     """The first process. It starts the program after the node, and stops the node after the program."""
 
-    def __init__(self, node_pid: int, to_node: socket.socket, events: _Events, say: Say) -> None:
+    def __init__(self, node_pid: int, to_node: socket.socket, events: _Events, inherited: Inherited, say: Say) -> None:
         self._node_pid = node_pid
         self._to_node = to_node
         self._events = events
+        self._inherited = inherited
         self._say = say
         self._supervisor_pid = 0  # until the program starts
-        self._has_group = not has_terminal()  # whether the supervisor and the program get their own process group
         self._exit_codes: dict[int, int] = {}  # of those two children, by PID
-        self._stop_signal = 0  # the first of STOP_SIGNALS that has arrived
+        self._stop_signal = 0  # the first of STOP_SIGNALS that has arrived and is not ignored
 
     def run(self, command: Sequence[str]) -> int:
         try:
@@ -134,10 +139,7 @@ class _Parent:
             self._say(f"{command[0]} was not started")
             return 128 + self._stop_signal if self._stop_signal else self._exit_codes[self._node_pid] or FAILED
         finally:
-            # A shell ends at SIGTERM, and leaves its children behind. The node still lets their requests finish.
-            self._signal_group(signal.SIGTERM)
             self._stop_node()
-            self._signal_group(signal.SIGKILL)
 
     def _wait_for_node(self) -> bool:
         """Return True once the node is ready, or False if it ends or this process is asked to stop."""
@@ -153,43 +155,30 @@ class _Parent:
 
     def _run_program(self, command: Sequence[str]) -> int:
         self._say(f"the node is ready; starting {command[0]}")
-        read_end, write_end = os.pipe()
         node_failure = 0
-        with open(write_end, "wb", buffering=0) as pipe:
-            pipe.write(NO_DEADLINE)
-            # Only the program gets the signals. The workers of gunicorn and Celery expect them from their own parent.
-            supervisor = start_supervisor(command, read_end, KILL_TIMEOUT, os.environ, signals_children=False)
+        orphan_timeout = max(KILL_TIMEOUT, load_settings().shutdown_timeout)
+        with closing(WrappedCommand(self._inherited)) as program:
+            supervisor = program.start(command, os.environ, grace=KILL_TIMEOUT, orphan_timeout=orphan_timeout)
             self._supervisor_pid = supervisor.pid
             while supervisor.pid not in self._exit_codes:
                 if not node_failure and (node_failure := self._node_failure()):
                     self._say(f"the node has ended, so {command[0]} is stopped")
-                    pipe.close()
+                    program.terminate()
                 for number in self._wait():
-                    self._forward(number)
+                    program.forward(number)
         supervisor.returncode = self._exit_codes[supervisor.pid]  # Popen must not wait for it again
         return node_failure or self._exit_codes[supervisor.pid]
 
     def _node_failure(self) -> int:
         """Return the exit code to report for a node that has ended before the program, or 0."""
         code = self._exit_codes.get(self._node_pid)
-        if code is None or (code == 0 and self._stop_signal):  # systemd signals all processes of a service
+        if code is None or (code == 0 and self._stop_signal):  # by default, systemd signals the node too
             return 0
         return code or FAILED
-
-    def _forward(self, number: int) -> None:
-        if number == signal.SIGINT:  # as a terminal does. If there is one, it has done so already
-            self._signal_group(number)
-        else:
-            self._signal_child(self._supervisor_pid, number)
 
     def _signal_child(self, pid: int, number: int) -> None:
         if pid not in self._exit_codes:
             os.kill(pid, number)
-
-    def _signal_group(self, number: int) -> None:
-        if self._supervisor_pid and self._has_group:
-            with suppress(ProcessLookupError, PermissionError):  # macOS raises the second if only zombies are left
-                os.killpg(self._supervisor_pid, number)
 
     def _stop_node(self) -> None:
         self._signal_child(self._node_pid, signal.SIGTERM)
@@ -200,7 +189,9 @@ class _Parent:
     def _wait(self, *sockets: socket.socket) -> list[int]:
         """Like _Events.wait(), but also collect every child that has ended, including orphans."""
         received = self._events.wait(*sockets)
-        self._stop_signal = self._stop_signal or next((each for each in received if each in STOP_SIGNALS), 0)
+        for number in received:
+            if number in STOP_SIGNALS and number not in self._inherited.ignored_signals:
+                self._stop_signal = self._stop_signal or number
         with suppress(ChildProcessError):
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 pid, code = ended[0], os.waitstatus_to_exitcode(ended[1])

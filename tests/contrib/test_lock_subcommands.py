@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import threading
+from contextlib import closing, contextmanager
 from io import StringIO
 from unittest import mock
 
@@ -15,9 +16,10 @@ from django.db import connection
 
 from raftlog import contrib
 from raftlog.contrib.locks import acquire as attempt
-from raftlog.contrib.locks import api, commands, supervisor
+from raftlog.contrib.locks import api, commands, long_wait, supervisor
 from raftlog.contrib.locks import run_command as running
 from raftlog.contrib.locks.models import Claim, Done
+from raftlog.contrib.locks.wrapped import Inherited, WrappedCommand
 from raftlog.exceptions.proposals import NoLeader
 from raftlog.management.raft import singleton
 from raftlog.utils import clock
@@ -153,6 +155,24 @@ def test_a_signal_ends_waiting_and_leaves_the_queue(lock_node):
     api.release(held)
 
 
+def test_a_long_wait_names_the_holder_once_with_a_command_that_releases_the_lock(lock_node, monkeypatch):
+    monkeypatch.setattr(long_wait, "REPORT_AFTER", 0.05)
+    held = api.take(attempt.Wanted("x", label="somebody"))
+    _, output, errors = raft("lock", "x", "--timeout", "1", "--", "true")
+    assert (output, errors.count("which somebody has held since")) == ("", 1)
+    advice = errors.split("`")[1].partition(" raft ")[2]
+    assert "released 1 holder" in raft(*advice.split(), "--noinput")[1]
+    api.release(held)
+
+
+@pytest.mark.parametrize(("ignored", "reload_time", "stops"), [([], 60, True), ([], 0, False), ([1], 60, False)])
+def test_sighup_is_a_request_to_stop_only_if_the_command_ends_soon(monkeypatch, ignored, reload_time, stops):
+    monkeypatch.setattr(running, "RELOAD_TIME", reload_time)
+    with running.Signals(Inherited(None, ignored, has_terminal=False)) as signals, signals.forward_to(mock.Mock()):
+        signal.raise_signal(signal.SIGHUP)
+    assert bool(signals.received) == stops
+
+
 def nobody_answers(prompt):
     raise EOFError
 
@@ -204,18 +224,15 @@ def test_errors_name_the_wrong_option_or_the_missing_app(lock_node, monkeypatch)
 # The supervisor alone
 
 
-def start_supervisor(tmp_path, script, *, grace="0.2", group="1"):
-    read_end, write_end = os.pipe()
-    process = subprocess.Popen(
-        [sys.executable, "-I", "-S", supervisor.__file__, str(read_end), grace, group, "sh", "-c", script],
-        pass_fds=[read_end],
-    )
-    os.close(read_end)
-    return process, write_end
+def start_supervisor(wrapped, script):
+    wrapped.set_deadline(clock.monotonic() + 60)
+    return wrapped.start(["sh", "-c", script], os.environ, grace=0.2, orphan_timeout=0.2)
 
 
-def say(pipe, seconds):
-    os.write(pipe, f"{clock.monotonic() + seconds}\n".encode())
+@contextmanager
+def supervised(script, *, has_terminal=False):
+    with closing(WrappedCommand(Inherited(None, [], has_terminal))) as wrapped:
+        yield wrapped, start_supervisor(wrapped, script)
 
 
 STUBBORN = "trap 'echo term >> {log}' TERM; echo started >> {log}; while true; do sleep 0.02; done"
@@ -224,44 +241,50 @@ STUBBORN = "trap 'echo term >> {log}' TERM; echo started >> {log}; while true; d
 @pytest.mark.parametrize("how", ["silent", "gone"])
 def test_the_supervisor_ends_the_command_where_its_parent_is_stopped_or_dead(tmp_path, how):
     log = tmp_path / "log"
-    process, pipe = start_supervisor(tmp_path, STUBBORN.format(log=log))
-    say(pipe, 60)
+    wrapped = WrappedCommand(Inherited(None, [], has_terminal=False))
+    process = start_supervisor(wrapped, STUBBORN.format(log=log))
     wait_until(log.exists)
     if how == "silent":
-        say(pipe, 0.5)
+        wrapped.set_deadline(clock.monotonic() + 0.5)
     else:
-        os.close(pipe)
+        wrapped.close()
     assert process.wait(60) == supervisor.LOST == running.LOST
     assert log.read_text().split()[:2] == ["started", "term"]
     if how == "silent":
-        os.close(pipe)
+        wrapped.close()
 
 
 def test_the_supervisor_ends_the_processes_that_the_command_has_started(tmp_path):
     log = tmp_path / "log"
-    process, pipe = start_supervisor(tmp_path, f"sleep 600 & echo $! > {log}.new; mv {log}.new {log}")
-    say(pipe, 60)
-    assert process.wait(60) == 0
-    os.close(pipe)
-    pid = int(log.read_text())
-    wait_until(lambda: is_gone(pid))
+    with supervised(f"trap '' TERM; sleep 600 & echo $! > {log}") as (_, process):
+        assert process.wait(60) == 0
+    wait_until(lambda: is_gone(int(log.read_text())))
 
 
-@pytest.mark.parametrize(("group", "passed_on"), [("0", []), ("1", ["int"])])
-def test_the_supervisor_passes_ctrl_c_on_only_to_another_process_group(tmp_path, group, passed_on):
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.parametrize("has_terminal", [False, True])
+def test_a_lost_lock_ends_children_orphans_and_daemons(tmp_path, has_terminal):
     log = tmp_path / "log"
-    traps = f"trap 'echo int >> {log}' INT; trap 'echo hup >> {log}' HUP; trap exit TERM"
-    with running.Signals():  # a shell cannot trap a signal that this process ignores
-        process, pipe = start_supervisor(tmp_path, f"{traps}; : > {log}; while true; do sleep 0.02; done", group=group)
-    say(pipe, 60)
-    wait_until(log.exists)
-    process.send_signal(signal.SIGHUP)
-    wait_until(log.read_text)  # the supervisor has its handlers now
-    process.send_signal(signal.SIGINT)
-    process.terminate()
-    process.wait(60)
-    os.close(pipe)
-    assert log.read_text().split() == ["hup", *passed_on]
+    worker = f"""sh -c 'trap "" TERM; echo $$ >> {log}; exec sleep 600'"""
+    script = f"({worker} &); (setsid {worker} &); {worker}; true"
+    with supervised(script, has_terminal=has_terminal) as (wrapped, process):
+        wait_until(lambda: log.exists() and len(log.read_text().split()) == 3)
+        wrapped.terminate()
+        assert process.wait(60) == supervisor.LOST
+    assert all(is_gone(int(pid)) for pid in log.read_text().split())
+
+
+STARTS_SLOWLY = """
+import os, select, sys
+from raftlog.contrib.locks.supervisor import Options, OwnSignals, main
+clear = OwnSignals.clear
+OwnSignals.clear = lambda self: (select.select([self.pipe], [], []), clear(self))
+sys.exit(main(Options(os.pipe()[0], 1, 1, True, []), ["sh", "-c", "exit 7"]))
+"""
+
+
+def test_the_supervisor_notices_a_command_that_ends_before_it_is_watched():
+    assert subprocess.call([sys.executable, "-c", STARTS_SLOWLY], timeout=60) == 7
 
 
 def is_gone(pid):

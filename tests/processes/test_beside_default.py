@@ -2,6 +2,7 @@
 
 import contextlib
 import sqlite3
+import subprocess
 import urllib.request
 
 import pytest
@@ -120,6 +121,13 @@ def test_a_cron_job_runs_on_one_host(cluster):
     assert 0 in codes
     assert set(codes) <= {0, 75}, logs(cluster)  # 75: another host has the lock
     assert cluster["a"].query("SELECT count(*) FROM shop_item WHERE name = 'tick'") == [(1,)]
+
+
+def test_the_key_of_a_cron_job_does_not_depend_on_the_offset_of_local_time():
+    key = recipe(SINGLETON, "crontab").partition("--once ")[2].partition(" -- ")[0].replace("\\%", "%")
+    script = f"for TZ in CET-1 CEST-2 CET-1; do export TZ; echo {key}; done"
+    before, summer, after = subprocess.check_output(["sh", "-c", script]).split()
+    assert summer in (before, after)  # a minute may end meanwhile
 
 
 def test_a_program_runs_on_the_leader_of_an_election(cluster):

@@ -1,6 +1,7 @@
 """A node in a container: with a program of its own, or beside an application in another container."""
 
 import os
+import shlex
 import signal
 import subprocess
 from contextlib import closing, contextmanager
@@ -181,6 +182,62 @@ def test_as_process_1_it_collects_orphans_and_receives_sigterm(host, container):
     with raft_run(host, "sh", "-c", script, prefix=container) as process:
         output, _ = process.communicate(timeout=TIMEOUT)
     assert process.returncode == 128 + signal.SIGTERM, output
+
+
+# An entry point that migrates under a lock
+
+MIGRATES = """
+from django.db import connection
+with connection.schema_editor() as editor:
+    editor.execute("CREATE TABLE slow (id integer PRIMARY KEY)")
+    write()
+    pause()
+    editor.execute("DROP TABLE slow")
+"""
+CLAIMS = "SELECT token IS NOT NULL FROM raftlog_locks_claim WHERE name = 'deploy'"
+
+
+def migration(host):
+    return [*host.command, "raft", "lock", "deploy", "--ttl", "3600", "--", *shell(host, MIGRATES)]
+
+
+def entry_point(host):
+    return "sh", "-ec", f"false || {shlex.join(migration(host))}; exec echo the site is served"
+
+
+def stop_entry_point(process):
+    process.terminate()
+    assert process.wait(30) == 128 + signal.SIGTERM  # Kubernetes would kill it then
+    assert "the site is served" not in process.stdout.read()
+
+
+def test_one_sigterm_ends_a_migration_and_releases_its_lock(host):
+    with raft_run(host, *entry_point(host)) as process:
+        read_until(process, "paused")
+        assert host.query(CLAIMS) == [(True,)]
+        stop_entry_point(process)
+    assert host.query(CLAIMS) == []
+    assert host.query("SELECT name FROM sqlite_master WHERE name = 'slow'") == []
+
+
+@pytest.mark.parametrize("role", ["follower", "leader"])
+def test_one_sigterm_ends_the_wait_for_a_migration_and_the_lock_does_not_go_to_the_waiter(tmp_path, role):
+    with HostCluster(3, tmp_path, settings_module="tests.contrib.locks_settings") as cluster:
+        cluster.begin()
+        holder, waiter = cluster.followers
+        waiter.stop()
+        *arguments, script = entry_point(waiter)
+        with raft_run(waiter, *arguments, f"echo paused; read line; {script}") as waiting:
+            read_until(waiting, "paused")
+            if role == "leader":
+                holder.manage("raft", "transfer", waiter.node_id)
+            with running(holder, *migration(holder)) as migrating:
+                read_until(migrating, "paused")
+                print(file=waiting.stdin, flush=True)
+                read_until(waiting, "raft locks --release deploy")
+                stop_entry_point(waiting)
+                migrating.communicate("\n", TIMEOUT)
+        wait_until(lambda: (True,) not in holder.query(CLAIMS), "the lock is free", timeout=10)
 
 
 # A node in a container of its own

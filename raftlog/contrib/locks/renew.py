@@ -6,6 +6,7 @@ import atexit
 import logging
 import os
 import threading
+from functools import partial
 from typing import Any, Final
 
 from django.db import connections
@@ -69,6 +70,18 @@ class Renewer:
             self._given_up[owner] = clock.monotonic() + seconds
             self._wake()
 
+    def queue_releases(self) -> None:
+        """Before this process exits, propose a release of the abandoned claims that can wait longer than flush() does.
+
+        During a migration, a request for a lock waits on the leader, and still runs after its sender has exited. Unless
+        a release waits behind that request, the lock goes to the dead process for its whole ttl.
+        """
+        with self._condition():
+            if self._given_up:
+                timeout = max(self._given_up.values()) - clock.monotonic()
+                release = partial(self._propose, commands.release, timeout, owners=sorted(self._given_up))
+                threading.Thread(target=release, name="raftlog-locks-release", daemon=True).start()
+
     def flush(self, timeout: float) -> None:
         """Wait up to `timeout` seconds until all abandoned claims are released. Called when the process exits."""
         with self._condition():
@@ -93,7 +106,7 @@ class Renewer:
         self._changed.notify_all()
 
     def _main(self) -> None:
-        """Body of the thread, which alone runs the methods below. If the thread dies, all locks count as lost."""
+        """Body of the thread that renews and releases. If the thread dies, all locks count as lost."""
         try:
             while not self._is_stopping:
                 self._notice_losses()

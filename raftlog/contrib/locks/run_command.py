@@ -5,15 +5,15 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager
+from math import inf
 from types import FrameType
 from typing import Any, Final
 
-from raftlog.contrib.locks import supervisor
 from raftlog.contrib.locks.lease import Lease
 from raftlog.contrib.locks.supervisor import LOST
+from raftlog.contrib.locks.wrapped import STOP_SIGNALS, Inherited, WrappedCommand
 from raftlog.utils import clock
 
 NOT_HELD: Final = 75  # exit code: the lock was not free, and the command was not run
@@ -22,6 +22,7 @@ NOT_HELD: Final = 75  # exit code: the lock was not free, and the command was no
 GRACE: Final = 0.2
 LONGEST_GRACE: Final = 10.0
 TELL_INTERVAL: Final = 0.1  # seconds between messages to the supervisor
+RELOAD_TIME: Final = 30.0  # seconds; a command that outlives SIGHUP by this long has taken it as a request to reload
 
 
 class Stopped(BaseException):
@@ -29,21 +30,19 @@ class Stopped(BaseException):
 
 
 class Signals:
-    """Handles SIGTERM, SIGINT and SIGHUP inside its block, in the main thread.
+    """Inside its block, forwards signals to the running command, and remembers a request to stop. Main thread only."""
 
-    This object remembers the first signal and forwards all of them to the running command, except for Ctrl-C in a
-    terminal, which reaches the command directly.
-    """
-
-    def __init__(self) -> None:
-        self.received = 0  # the first signal that arrived, or 0
-        self.target: subprocess.Popen[bytes] | None = None  # the running command, set by run_under()
+    def __init__(self, inherited: Inherited) -> None:
+        self.inherited = inherited
+        self.received = 0  # the first signal that asked this process to stop, or 0
+        self._target: WrappedCommand | None = None  # inside forward_to()
+        self._hangup_at = -inf  # when SIGHUP was last forwarded
         self._is_waiting = False  # inside end_waiting()
         self._before: dict[int, Any] = {}  # signal -> the handler that __exit__ restores
 
     def __enter__(self) -> Signals:
-        for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
-            self._before[number] = signal.signal(number, self._take)
+        for number in self.inherited.forwarded_signals:
+            self._before[number] = signal.signal(number, self._take) or signal.SIG_DFL
         return self
 
     def __exit__(self, *exc_info: object) -> None:
@@ -52,7 +51,7 @@ class Signals:
 
     @contextmanager
     def end_waiting(self) -> Iterator[None]:
-        """Inside this block, a signal raises Stopped."""
+        """Inside this block, a request to stop raises Stopped."""
         self._is_waiting = True
         try:
             if self.received:
@@ -61,67 +60,56 @@ class Signals:
         finally:
             self._is_waiting = False
 
+    @contextmanager
+    def forward_to(self, target: WrappedCommand) -> Iterator[None]:
+        self._target = target
+        try:
+            yield
+        finally:
+            self._target = None
+            if clock.monotonic() < self._hangup_at + RELOAD_TIME:
+                self.received = self.received or signal.SIGHUP
+
     def _take(self, number: int, frame: FrameType | None) -> None:
-        self.received = self.received or number
-        if self._is_waiting:
-            raise Stopped
-        if self.target is not None and not (number == signal.SIGINT and has_terminal()):
-            self.target.send_signal(number)
-
-
-def has_terminal() -> bool:
-    return sys.stdin is not None and sys.stdin.isatty()
-
-
-def start_supervisor(
-    command: Sequence[str], pipe: int, grace: float, environment: Mapping[str, str], *, signals_children: bool
-) -> subprocess.Popen[bytes]:
-    """Start a command under supervisor.py, which takes over `pipe`. `grace` is the seconds from SIGTERM to SIGKILL."""
-    arguments = [str(pipe), str(grace), str(int(signals_children)), *command]
-    try:
-        return subprocess.Popen(
-            [sys.executable, "-I", "-S", supervisor.__file__, *arguments],
-            env=environment,
-            pass_fds=[pipe],
-            # In a terminal the kernel forwards Ctrl-C. Otherwise the caller does.
-            process_group=None if has_terminal() else 0,
-        )
-    finally:
-        os.close(pipe)
+        if self._target is not None:
+            self._target.forward(number)
+        if number in self.inherited.ignored_signals:
+            return
+        if number == signal.SIGHUP and self._target is not None:
+            self._hangup_at = clock.monotonic()
+        elif number in (*STOP_SIGNALS, signal.SIGHUP):
+            self.received = self.received or number
+            if self._is_waiting:
+                self._is_waiting = False  # a second signal must not interrupt the withdrawal from the queue
+                raise Stopped
 
 
 def run_under(lease: Lease, command: Sequence[str], signals: Signals, *, say: Callable[[str], None]) -> int:
     """Run a command and return its exit code, 128 + N if signal N killed the command, or LOST if the lock was lost.
 
-    The command gets the token in RAFTLOG_FENCING_TOKEN and the lock's name in RAFTLOG_LOCK. Without a terminal the
-    command runs in its own process group, so its children are terminated too. With a terminal they are not.
+    The command gets the token in RAFTLOG_FENCING_TOKEN and the lock's name in RAFTLOG_LOCK.
     """
-    read_end, write_end = os.pipe()
-    os.set_blocking(write_end, False)
     environment = os.environ | {"RAFTLOG_FENCING_TOKEN": str(lease.token), "RAFTLOG_LOCK": lease.name}
     grace = min(lease.ttl * GRACE, LONGEST_GRACE)
-    _tell(write_end, lease)
-    process = start_supervisor(command, read_end, grace, environment, signals_children=not has_terminal())
-    try:
-        signals.target = process
+    with closing(WrappedCommand(signals.inherited)) as wrapped, signals.forward_to(wrapped):
         if signals.received:
-            process.send_signal(signals.received)
+            return 128 + signals.received
+        wrapped.set_deadline(clock.monotonic() + lease.remaining)
+        process = wrapped.start(command, environment, grace=grace, orphan_timeout=LONGEST_GRACE)
         while True:
             try:
                 code = process.wait(TELL_INTERVAL)
                 break
             except subprocess.TimeoutExpired:
-                _tell(write_end, lease)
-    finally:
-        signals.target = None
-        os.close(write_end)
+                _tell(wrapped, lease)
     if code == LOST and lease.remaining <= grace + TELL_INTERVAL:  # the supervisor acts while that much time is left
         say(f"the lock {lease.name!r} (token {lease.token}) was lost, so {command[0]} was stopped. Try a longer --ttl")
     return 128 - code if code < 0 else code  # negative if the supervisor was killed, and the command with it
 
 
-def _tell(pipe: int, lease: Lease) -> None:
-    remaining = lease.remaining
-    line = f"{clock.monotonic() + remaining:.3f}\n" if remaining else "lost\n"
-    with suppress(BlockingIOError, BrokenPipeError):  # the supervisor is paused, or has exited as wait() will show
-        os.write(pipe, line.encode())
+def _tell(wrapped: WrappedCommand, lease: Lease) -> None:
+    now = clock.monotonic()  # first, so that a pause of this process cannot extend the deadline
+    if remaining := lease.remaining:
+        wrapped.set_deadline(now + remaining)
+    else:
+        wrapped.terminate()

@@ -3,16 +3,16 @@
 Waits for the lock (first come, first served), runs the command while renewing the lock, and exits with the command's
 exit code. The lock can still be lost if there is no majority for most of --ttl. In that case the command receives
 SIGTERM and then SIGKILL before another process can acquire the lock, even if this process is stopped or killed. The
-fencing token is passed in RAFTLOG_FENCING_TOKEN. SIGTERM, SIGHUP and SIGINT are forwarded.
+fencing token is passed in RAFTLOG_FENCING_TOKEN. Signals are forwarded to the command; under systemd, set
+KillMode=mixed. With --once, the command is skipped if it has already succeeded with that key on any host.
 
-With --once, one of many containers runs a deployment step, while the others wait for it to finish and then skip
-the step:
+With this entry point, one of many containers applies new migrations, while the others wait for it:
 
-  manage.py raft lock deploy --once "$RELEASE" -- python manage.py migrate
+  python manage.py migrate --check || python manage.py raft lock deploy --ttl 3600 -- python manage.py migrate
 
-If the replicated alias is not `default`, give `migrate` its --database. If the lock tables are missing, they are
+If the replicated alias is not `default`, give each `migrate` its --database. If the lock tables are missing, they are
 created first (`migrate raftlog_locks`). Migrations delay renewals, so --ttl must be more than twice as long as the
-longest single migration.
+longest single migration. If the holder crashes, free the lock with `raft locks --release deploy`.
 
 examples:
   manage.py raft lock nightly --timeout 0 -- python manage.py report     skip the report if another host is running it
@@ -40,6 +40,7 @@ from django.db import Error as DatabaseError
 from raftlog.client.open_work import delay_shutdown
 from raftlog.conf import load_settings
 from raftlog.contrib import require_tables
+from raftlog.contrib.locks.wrapped import wrapping
 from raftlog.exceptions import LockNotAcquired, RaftlogError
 from raftlog.exceptions.commands import NotMigrated
 from raftlog.management.output import Output
@@ -72,7 +73,9 @@ def command_of(options: dict[str, Any]) -> list[str]:
 def run(options: dict[str, Any], output: Output) -> int:
     from raftlog.contrib.locks import api, commands
     from raftlog.contrib.locks.acquire import Wanted
+    from raftlog.contrib.locks.long_wait import report_long_wait
     from raftlog.contrib.locks.models import NAME_LENGTH, Done
+    from raftlog.contrib.locks.renew import renewer
     from raftlog.contrib.locks.run_command import NOT_HELD, Signals, Stopped, run_under
 
     def say(text: str) -> None:
@@ -86,10 +89,12 @@ def run(options: dict[str, Any], output: Output) -> int:
         wanted = Wanted(name, options["ttl"], options["timeout"])
     except ValueError as error:
         raise CommandError(str(error)) from error
-    prepare(say)
-    with Signals() as signals, ExitStack() as until_released:
+    with wrapping() as inherited, ExitStack() as until_released:
+        prepare(say)
+        signals = until_released.enter_context(Signals(inherited))
+        until_released.callback(renewer.queue_releases)
         try:
-            with signals.end_waiting():
+            with report_long_wait(name, say), signals.end_waiting():
                 lease = api.take(wanted)
         except LockNotAcquired as error:
             say(str(error))

@@ -6,7 +6,8 @@ until another Ctrl-C, and a leader transfers leadership. Run one node per host; 
 shell) send their writes through that node.
 
 With a program after `--`, one command runs a whole container. The program starts once the node is ready, and receives
-the signals. The node stops after the program has ended. If the node ends first, the program is terminated.
+the signals. The node stops after the program has ended. If the node ends first, the program is terminated. Only the
+program writes to standard output. Under systemd, set KillMode=mixed.
 
 With --temporary, the node joins the cluster of MEMBERS under a generated name, never votes, and leaves when it stops.
 Use this for task workers, jobs and autoscaled web servers. It needs no persistent storage, and requires SQLite.

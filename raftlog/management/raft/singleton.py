@@ -4,7 +4,7 @@ Start this on every host, under systemd, supervisor or in a container. One host 
 When the command exits, either a waiting host takes over or this one restarts the command. If the host dies, another
 starts the command within about --ttl seconds. A host that is cut off loses the lock: that host's command receives
 SIGTERM and then SIGKILL before another host can win, even if this process is stopped or killed. RAFTLOG_FENCING_TOKEN
-holds a token that increases with every run.
+holds a token that increases with every run. Signals are forwarded to the command; under systemd, set KillMode=mixed.
 
 For cron jobs, see `raft lock --once KEY`, which runs a command once per key.
 
@@ -25,6 +25,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from raftlog.client.open_work import delay_shutdown
 from raftlog.contrib import require_tables
+from raftlog.contrib.locks.wrapped import wrapping
 from raftlog.contrib.singleton import DEFAULT_NAME, DEFAULT_TTL, lock_name
 from raftlog.management.output import Output
 from raftlog.management.raft.lock import add_command, command_of
@@ -46,18 +47,19 @@ def add_arguments(parser: CommandParser) -> None:
 def run(options: dict[str, Any], output: Output) -> None:
     from raftlog.contrib.locks import api
     from raftlog.contrib.locks.acquire import Wanted
+    from raftlog.contrib.locks.renew import renewer
     from raftlog.contrib.locks.run_command import Signals, Stopped, run_under
 
     def say(text: str) -> None:
         output.note(f"raft singleton: {text}")
 
     name, command = options["name"], command_of(options)
-    require_tables("raftlog_locks")
     try:
         wanted = Wanted(lock_name(name), options["ttl"])
     except ValueError as error:
         raise CommandError(str(error)) from error
-    with Signals() as signals:
+    with wrapping() as inherited, Signals(inherited) as signals:
+        require_tables("raftlog_locks")
         try:
             while True:
                 with signals.end_waiting():
@@ -68,8 +70,8 @@ def run(options: dict[str, Any], output: Output) -> None:
                         code = run_under(lease, command, signals, say=say)
                     finally:
                         api.release(lease)
+                say(f"{command[0]} ended with {code}")
                 with signals.end_waiting():
-                    say(f"{command[0]} ended with {code}")
                     clock.sleep(PAUSE)
         except Stopped:
-            return
+            renewer.queue_releases()
