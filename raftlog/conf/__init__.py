@@ -153,6 +153,8 @@ class Settings:
     backup_storage: str = _option("")
     # Bearer token for reading the metrics from other hosts. If empty, only this host can read them.
     metrics_token: str = _option("", is_secret=True)
+    # HOST:PORT of this host's web server, without whose answer the readiness probe fails; "": none.
+    web_server: str = _option("")
     # Age of the latest backup at which a new one is taken; 0 disables scheduled backups.
     backup_interval: float = _option(0.0, 0, 366 * 86_400, "seconds")
     # How many backups are kept.

@@ -31,6 +31,7 @@ from raftlog.client.request_name import name_of
 from raftlog.client.retry import awrites_watched, writes_watched
 from raftlog.middleware.base import Middleware
 from raftlog.middleware.event_streams import end_when_drained
+from raftlog.operations.status.probe_paths import PING
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.middleware")
@@ -57,10 +58,13 @@ class ServiceUnavailableMiddleware(Middleware):
 
     When `DEBUG` is on, each response gets a `Server-Timing` header with the time that the request spent waiting.
 
-    The middleware also ends streams of server-sent events when `raft drain` has waited long enough for them.
+    The middleware also ends streams of server-sent events when `raft drain` has waited long enough for them, and
+    answers `/raft/ping`, with which the node checks `RAFTLOG["WEB_SERVER"]`.
     """
 
     def handle(self, request: HttpRequest) -> HttpResponse:
+        if request.path_info == PING:
+            return HttpResponse(status=204)
         with Effects(can_restart=False) as effects, writes_watched(effects), waits.timed() as seconds:
             request.raftlog_effects = effects  # type: ignore[attr-defined]
             try:
@@ -76,6 +80,8 @@ class ServiceUnavailableMiddleware(Middleware):
         return response
 
     async def ahandle(self, request: HttpRequest) -> HttpResponse:
+        if request.path_info == PING:
+            return HttpResponse(status=204)
         with Effects(can_restart=False) as effects, waits.timed() as seconds:
             request.raftlog_effects = effects  # type: ignore[attr-defined]
             async with awrites_watched(effects):

@@ -103,6 +103,13 @@ class ActivityMonitor(Component):
             self._processes = {program: each for program, each in self._processes.items() if each[0] > oldest}
             return [(each, causes) for _, activities, causes in self._processes.values() for each in activities]
 
+    def are_processes_waiting(self) -> bool:
+        """Whether a process on this host is in a slow wait for the cluster, or a long entry is being applied."""
+        state = self._service.state
+        with state.monitor:
+            is_delayed = state.apply_pace.is_delayed(clock.monotonic())
+        return is_delayed or any(each.event for each, _ in self._current())
+
     @request(REQUEST)
     def describe(self, arguments: dict[str, Any]) -> NodeActivity:
         activities, state, now = self._recent_waits(), self._service.state, _unix_time()

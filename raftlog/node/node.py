@@ -39,6 +39,7 @@ from raftlog.node.status import node_status
 from raftlog.node.temporary_membership import JoinRequests, TemporaryMembership
 from raftlog.node.upkeep import Upkeep
 from raftlog.node.validation import check_entry
+from raftlog.node.web_server import WebServerWatch
 from raftlog.node.worker.deaths import LeaderDeaths
 from raftlog.node.worker.dispatcher import CommandDispatcher
 from raftlog.node.worker.in_process import InProcessWorker
@@ -130,6 +131,7 @@ class Node:
         # All components that run threads or answer requests, in start order. Filled by start().
         self.components: list[Component] = []
         self.disk_space: DiskSpace | None = None  # one of them, if the node has a database
+        self.web_server: WebServerWatch | None = None  # one of them, if WEB_SERVER is set
         self.history = History(settings.node_id)
         self.refusals = Refusals()
         # When the certificates that `raft run` has loaded expire (raft/transport/certificates.py). Empty without TLS.
@@ -400,6 +402,9 @@ class Node:
     def _make_components(self, service: RaftServer, storage: Storage, machine: StateMachine) -> Iterator[Component]:
         settings, node_id = self.settings, self.settings.node_id
         yield AddressLookup(node_id, self.peer_addresses, self._peers.ask, service.died)
+        if settings.web_server:
+            self.web_server = WebServerWatch(settings, self.activity.are_processes_waiting, service.died)
+            yield self.web_server
         backups = None
         if settings.scrub_bytes_per_second:
             yield Scrubber(storage, node_id, settings.scrub_bytes_per_second, self._has_damage, service.died)

@@ -66,8 +66,10 @@ class NodeRequests:
         return msgspec.to_builtins(self.status())
 
     def not_ready_reasons(self) -> list[NotReadyReason]:
-        self._node.readiness.compare_disks()
-        return self._node.readiness.not_ready_reasons(self._node.status())
+        node = self._node
+        node.readiness.compare_disks()
+        reasons = node.readiness.not_ready_reasons(node.status())
+        return reasons + (node.web_server.not_ready_reasons() if node.web_server else [])
 
     @request("readiness")
     def _readiness(self, arguments: dict[str, Any]) -> list[str]:
