@@ -13,6 +13,7 @@ from raftlog.management.raft import deploy as subcommand
 from raftlog.operations.deploy import containers
 from raftlog.utils import program
 from tests.management.running import raft
+from tests.recipes import recipe
 
 
 @pytest.fixture
@@ -51,10 +52,11 @@ def refusal(deploy, tmp_path):
 
 def test_every_selector_finds_the_voters_and_their_addresses_are_those_of_the_members(deploy):
     files = deploy("--kubernetes", "--name=no", "--replicas=5", "--volume-size=1Ti")  # YAML's word for False
-    site, nodes, budget, voters = yaml.safe_load_all(files["no.yaml"])
+    site, nodes, budget, policy, voters = yaml.safe_load_all(files["no.yaml"])
     pod = voters["spec"]["template"]
     selectors = [site["spec"]["selector"], nodes["spec"]["selector"], budget["spec"]["selector"]["matchLabels"]]
     selectors += [each["labelSelector"]["matchLabels"] for each in pod["spec"]["topologySpreadConstraints"]]
+    selectors += [policy["spec"]["podSelector"]["matchLabels"]]
     for selector in selectors:
         assert {("app.kubernetes.io/name", "no")} <= selector.items() <= pod["metadata"]["labels"].items()
     assert (voters["spec"]["replicas"], voters["spec"]["serviceName"]) == (5, nodes["metadata"]["name"])
@@ -87,11 +89,32 @@ def test_secrets_are_only_in_a_private_file_which_leaves_out_this_machine(deploy
     assert (tmp_path / "deploy/shop.env").stat().st_mode & 0o077 == 0
 
 
-def test_a_default_that_is_not_replicated_is_migrated_on_every_host(deploy):
-    assert list(containers._migrate_commands("replicated", "--once 7")) == [
-        "python manage.py raft lock deploy -- python manage.py migrate --noinput",
-        "python manage.py raft lock deploy --once 7 -- python manage.py migrate --noinput --database=replicated",
-    ]
+def test_the_containers_migrate_as_the_guide_to_locks_does(deploy):
+    for alias, name in (("default", "deploy"), ("replicated", "deploy-both")):
+        commands = [each.replace("python ", "") for each in containers._migrate_commands(alias, 3600)]
+        assert commands == recipe("docs/howto/locks.md", name).replace("python ", "").splitlines()
+
+
+def test_the_options_and_the_proxys_header_reach_the_pods(deploy, settings):
+    settings.SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_SSL", "on")
+    files = deploy("--kubernetes", "--check-path=/up", "--memory-limit=3Gi", "--migration-ttl=90")
+    (container,) = list(yaml.safe_load_all(files["shop.yaml"]))[-1]["spec"]["template"]["spec"]["containers"]
+    headers = [{"name": "Host", "value": "shop.example"}, {"name": "X-Forwarded-Ssl", "value": "on"}]
+    assert container["startupProbe"]["httpGet"] == {"path": "/up", "port": "http", "httpHeaders": headers}
+    assert container["resources"]["limits"] == {"memory": "3Gi"}
+    assert "--ttl 90 " in container["args"][-1]
+    assert yaml.safe_load(files["shop-job.yaml"])["spec"]["activeDeadlineSeconds"] == 3600
+
+
+@pytest.mark.parametrize("target", ["--kubernetes", "--compose"])
+def test_a_database_that_each_host_would_have_for_itself_needs_an_option(deploy, refusal, monkeypatch, target):
+    options = {"ENGINE": "django.db.backends.sqlite3", "NAME": "/data/local.sqlite3"}
+    monkeypatch.setitem(connections.settings, "local", connections.configure_settings({"default": options})["default"])
+    try:
+        assert "DATABASES['local'] is a SQLite database that is not replicated" in refusal(target)
+        assert deploy(target, "--allow-local-databases")
+    finally:
+        del connections["local"]
 
 
 def test_the_image_runs_this_program_without_this_machines_paths(monkeypatch, tmp_path):
@@ -140,6 +163,8 @@ def test_options_that_would_not_work_are_refused(refusal):
         "--name=my_shop": "Use a DNS label",
         f"--name={'a' * 53}": "at most 52",
         "--user=0": "other than root",
+        "--memory-limit=511Mi": "at least 512Mi",
+        "--migration-ttl=0": "10 to 999999 seconds",
         "--replicas=2": "Use 3 to 9",
         "--certificate=shop.pem": "only for systemd and Compose, but these files are for Kubernetes",
     }
@@ -150,11 +175,14 @@ def test_options_that_would_not_work_are_refused(refusal):
 
 def test_the_web_pods_and_the_job_are_temporary_learners_and_only_the_web_pods_get_requests(deploy):
     files = deploy("--kubernetes")
-    site, nodes, budget, _ = (each["spec"] for each in yaml.safe_load_all(files["shop.yaml"]))
+    site, nodes, budget, policy, _ = (each["spec"] for each in yaml.safe_load_all(files["shop.yaml"]))
     for name, gets_requests in (("shop-web.yaml", True), ("shop-job.yaml", False)):
         pod = yaml.safe_load(files[name])["spec"]["template"]
         labels, (container,) = pod["metadata"]["labels"].items(), pod["spec"]["containers"]
         assert (site["selector"].items() <= labels) == gets_requests
+        (to_node,) = [rule for rule in policy["ingress"] if {"port": 8000} in rule["ports"]]
+        assert to_node["from"][0]["podSelector"]["matchLabels"].items() <= labels
+        assert any(each["name"] == "RAFTLOG_WEB_SERVER" for each in container["env"]) == gets_requests
         assert not nodes["selector"].items() <= labels
         assert not budget["selector"]["matchLabels"].items() <= labels
         assert container["command"] + container["args"][:3] == ["python", "manage.py", "raft", "run", "--temporary"]

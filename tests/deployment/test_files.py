@@ -89,8 +89,11 @@ def test_the_alerts_use_existing_metrics_and_fire_for_an_old_backup_and_a_lost_h
 
     values = {"has_leader": "1x200", "voters": "3x200", "voters_up": "3x100 2x100"}
     values["last_backup_timestamp_seconds"] = "3600x100 -200000x100"
+    for name in ("failed_scheduled_calls", "overdue_scheduled_calls", "call_queue_wait_seconds"):
+        values[name] = "0x100 3x100"
     fired = 'ALERTS{{alertname="{}",alertstate="firing",job="shop",severity="warning"}}'
-    cases = {"90m": [], "150m": [fired.format("RaftlogVoterDown"), fired.format("RaftlogBackupTooOld")]}
+    later = ("VoterDown", "BackupTooOld", "ScheduledCallsFailed", "ScheduledCallsOverdue", "LongCallQueue")
+    cases = {"90m": [], "150m": [fired.format(f"Raftlog{name}") for name in later]}
     test = {
         "input_series": [{"series": f'raftlog_{name}{{job="shop"}}', "values": each} for name, each in values.items()],
         "promql_expr_test": [

@@ -95,7 +95,7 @@ def cluster(request, tmp_path_factory):
         (made.project / "date").chmod(0o755)
         made.start()
         made.wait_for_leader(TIMEOUT)
-        assert run_on_all_hosts(made, f"RELEASE=1\n{recipe(LOCKS, 'deploy-both')}") == [0] * 3, logs(made)
+        assert run_on_all_hosts(made, recipe(LOCKS, "deploy-both")) == [0] * 3, logs(made)
         yield made
 
 

@@ -40,11 +40,13 @@ from raftlog.backends.postgresql.server_checks import configuration, connection_
 from raftlog.conf import Settings, load_settings, parse_address
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output
+from raftlog.middleware import ServiceUnavailableMiddleware
 from raftlog.operations.deploy import containers
 from raftlog.operations.deploy.containers import ContainerChoices
 from raftlog.operations.deploy.environment import service_environment
 from raftlog.operations.deploy.files import render_files
 from raftlog.operations.deploy.plan import HTTP_OFFSET, WEB_OFFSET, Choices, plan
+from raftlog.operations.status.probe_paths import PING
 from raftlog.operations.status.status import in_directory
 from raftlog.raft.log.access import own_as_directory
 from raftlog.uploads.media import is_configured as replicates_files
@@ -56,8 +58,8 @@ CONTAINER_WORKERS: Final = 4  # this machine's CPUs say nothing about a containe
 # The options that only some targets use.
 TARGETS_OF: Final = {
     **dict.fromkeys(("web_port", "max_body_size", "serve_media"), ("systemd",)),
-    **dict.fromkeys(("certificate", "domain", "check_path", "http_port"), ("systemd", "Compose")),
-    **dict.fromkeys(("image", "replicas", "volume_path"), ("Kubernetes", "Compose")),
+    **dict.fromkeys(("certificate", "http_port"), ("systemd", "Compose")),
+    **dict.fromkeys(("image", "replicas", "volume_path", "migration_ttl"), ("Kubernetes", "Compose")),
     "volume_size": ("Kubernetes",),
 }
 # Option -> the pattern of its values, and a description of them.
@@ -65,6 +67,7 @@ FORMATS: Final = {
     "name": (r"[A-Za-z0-9][\w-]*", "letters, digits, '-' and '_'"),
     "check_path": (r"/\S*", "a path that starts with a slash"),
     "max_body_size": (r"\d+[kKmMgG]?", "a size such as 500m or 2g"),
+    "memory_limit": (r"[1-9]\d*Gi|(51[2-9]|5[2-9]\d|[6-9]\d\d|[1-9]\d{3,})Mi", "a size such as 2Gi, of at least 512Mi"),
     "workers": (r"[1-9]\d*", "a number above 0"),
     "user": (r"[\w.@-]+", "the name of a user"),
 }
@@ -77,6 +80,7 @@ CONTAINER_FORMATS: Final = FORMATS | {
     "image": (r"\w[\w.:/@-]*", "a name such as registry.example/shop:1"),
     "replicas": (r"[3-9]", "3 to 9, because fewer voters lose their majority whenever one restarts"),
     "volume_path": (r"(?!/tmp/?$)(/\w[\w.-]*)+/?", "an absolute path such as /data, other than /tmp"),
+    "migration_ttl": (r"[1-9]\d{1,5}", "10 to 999999 seconds"),
     "volume_size": (r"[1-9]\d*[MGT]i?", "a size such as 10Gi"),
 }
 
@@ -94,8 +98,8 @@ def add_arguments(parser: CommandParser) -> None:
     add("--user", help="who runs the services (default: you or, for root, the owner of the current directory)")
     add("--env", action="append", default=[], metavar="NAME", help="an environment variable that the settings read")
     add("--certificate", metavar="FILE", help="the site's certificate and key on the balancer, to serve HTTPS")
-    add("--domain", help="the Host header of the balancer's check (default: the first of ALLOWED_HOSTS)")
-    add("--check-path", metavar="PATH", help="a cheap page for the balancer's check (default: /)")
+    add("--domain", help="the Host header of the site's check (default: the first of ALLOWED_HOSTS)")
+    add("--check-path", metavar="PATH", help="a cheap public page that shows whether a release works (default: /)")
     add("--workers", type=int, help=f"of gunicorn (default: twice the CPUs + 1; in containers, {CONTAINER_WORKERS})")
     add("--http-port", type=int, metavar="PORT", help=f"of nginx (default: the node's port + {HTTP_OFFSET})")
     add("--web-port", type=int, metavar="PORT", help=f"of gunicorn (default: the node's port + {WEB_OFFSET})")
@@ -105,6 +109,8 @@ def add_arguments(parser: CommandParser) -> None:
         action=argparse.BooleanOptionalAction,
         help="whether nginx serves MEDIA_ROOT to anyone (default: unless the project has a view for MEDIA_URL)",
     )
+    add("--memory-limit", metavar="SIZE", help="of each container (default: 2Gi), or of the node's unit")
+    add("--allow-local-databases", action="store_true", help="accept SQLite databases that are not replicated")
     add_noinput_argument(parser)
 
     group = parser.add_argument_group(
@@ -118,6 +124,9 @@ def add_arguments(parser: CommandParser) -> None:
     group.add_argument("--replicas", type=int, metavar="N", help="how many voters start the cluster (default: 3)")
     group.add_argument("--volume-path", metavar="PATH", help="where each container has its volume (default: /data)")
     group.add_argument("--volume-size", metavar="SIZE", help="of each volume on Kubernetes (default: 10Gi)")
+    group.add_argument(
+        "--migration-ttl", type=int, metavar="SECONDS", help="more than twice your longest migration (default: 3600)"
+    )
 
 
 def run(options: dict[str, Any], output: Output) -> None:
@@ -162,11 +171,11 @@ def _for_kubernetes(settings: Settings, options: dict[str, Any]) -> Deployment:
     return Deployment(
         containers.kubernetes_files(settings, choices, service_environment(options["env"])),
         {
-            "To start the site": commands,
+            "To start the site with an empty database": commands,
             "In your Ingress or Gateway": [f"route to port 80 of the Service {name}"],
             "For further web pods, which you can autoscale": [f"kubectl apply -f {directory}/{name}-web.yaml"],
         },
-        [*_notes(settings, choices), *_container_notes(settings)],
+        [*_notes(settings, choices), *_container_notes(settings, choices)],
     )
 
 
@@ -175,8 +184,8 @@ def _for_compose(settings: Settings, options: dict[str, Any]) -> Deployment:
     directory = shlex.quote(os.path.relpath(choices.output))
     return Deployment(
         containers.compose_files(settings, choices, service_environment(options["env"])),
-        {"To start the site": [f"docker compose -f {directory}/compose.yaml up --wait"]},
-        [*_notes(settings, choices), *_balancer_notes(choices), *_container_notes(settings)],
+        {"To start the site with an empty database": [f"docker compose -f {directory}/compose.yaml up --wait"]},
+        [*_notes(settings, choices), *_balancer_notes(choices), *_container_notes(settings, choices)],
     )
 
 
@@ -307,12 +316,22 @@ def _systemd_notes(planned: Mapping[str, Any]) -> Iterator[str]:
         )
 
 
-def _container_notes(settings: Settings) -> Iterator[str]:
+def _container_notes(settings: Settings, choices: Choices) -> Iterator[str]:
+    yield f"A container becomes ready only if {choices.check_path} has a status below 400. See --check-path."
+    if not _answers_pings():
+        yield f"Put raftlog's ServiceUnavailableMiddleware first in MIDDLEWARE, to answer {PING} without a query."
+    if django_settings.SECURE_SSL_REDIRECT and not django_settings.SECURE_PROXY_SSL_HEADER:
+        yield "Set SECURE_PROXY_SSL_HEADER. Otherwise the check only gets a redirect, and passes for a broken release."
     yield "The containers have no nginx, so the site must serve its static files, for example with WhiteNoise."
     if django_settings.MEDIA_ROOT and not replicates_files():
         yield "MEDIA_ROOT is not replicated. Keep uploads in raftlog.files.ReplicatedStorage or in an object store."
     if settings.backup_storage and _is_directory(settings.backup_storage):
         yield "BACKUP_STORAGE is a directory. Mount a shared volume there in every container, or use an object store."
+
+
+def _answers_pings() -> bool:
+    middleware = map(import_string, django_settings.MIDDLEWARE)
+    return any(isinstance(each, type) and issubclass(each, ServiceUnavailableMiddleware) for each in middleware)
 
 
 def _is_directory(alias: str) -> bool:

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Any, Final
@@ -21,7 +21,14 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from raftlog.conf import Settings
 from raftlog.operations.deploy.files import WRITTEN_BY, render_templates
-from raftlog.operations.deploy.plan import NODE_STOP_TIMEOUT, Choices, Host, common_plan, gunicorn_arguments
+from raftlog.operations.deploy.plan import (
+    NODE_STOP_TIMEOUT,
+    Choices,
+    Host,
+    common_plan,
+    gunicorn_arguments,
+    refuse_local_databases,
+)
 from raftlog.operations.status import probe_paths
 from raftlog.uploads import media
 from raftlog.utils import program
@@ -31,9 +38,17 @@ WEB_PORT: Final = 8080
 # A pod's label controller-revision-hash is the StatefulSet's name and 11 more characters, and can hold 63.
 MAX_NAME_LENGTH: Final = 52
 ROUTING_DELAY: Final = 5  # seconds for which a terminating pod may still get new requests
+SPACE_TO_START: Final = 1 << 20  # bytes, for the certificate and the files that a node creates when it starts
 LOCKS_APP: Final = "raftlog.contrib.locks"
 # These describe the machine on which `raft deploy` runs. The containers have their own.
-_LOCAL_VARIABLES: Final = ("PYTHONPATH", "RAFTLOG_NODE_ID", "RAFTLOG_ADDRESS", "RAFTLOG_BIND", "RAFTLOG_MEMBERS")
+_LOCAL_VARIABLES: Final = (
+    "PYTHONPATH",
+    "RAFTLOG_NODE_ID",
+    "RAFTLOG_ADDRESS",
+    "RAFTLOG_BIND",
+    "RAFTLOG_MEMBERS",
+    "RAFTLOG_WEB_SERVER",
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,15 +59,20 @@ class ContainerChoices(Choices):
     replicas: int = 3
     volume_path: str = "/data"
     volume_size: str = "10Gi"
+    memory_limit: str = "2Gi"
+    migration_ttl: int = 3600  # seconds
 
 
 def kubernetes_files(settings: Settings, choices: ContainerChoices, environment: Mapping[str, str]) -> dict[str, str]:
     """Return file name -> content. Raises ImproperlyConfigured."""
     name = choices.name
     # The addresses leave out the namespace, so the manifests work in any, and never reach the pods of another.
-    context = _plan(settings, choices, domain_suffix=f".{name}-nodes", lock_options='--once "$RELEASE"')
+    context = _plan(settings, choices, domain_suffix=f".{name}-nodes")
     _refuse_moving_tag(choices.image)
-    context |= {"manage_arguments": manage_command(), "learner_commands": _learner_commands(settings.database)}
+    context |= {
+        "manage_arguments": manage_command(),
+        "learner_commands": _learner_commands(settings.database, choices.migration_ttl),
+    }
     templates = {
         f"{name}.yaml": "kubernetes.yaml",
         f"{name}-web.yaml": "kubernetes-web.yaml",
@@ -64,10 +84,7 @@ def kubernetes_files(settings: Settings, choices: ContainerChoices, environment:
 
 
 def compose_files(settings: Settings, choices: ContainerChoices, environment: Mapping[str, str]) -> dict[str, str]:
-    """Return file name -> content. Raises ImproperlyConfigured.
-
-    Each start runs `migrate`, because a container cannot tell that its image was rebuilt under the same tag.
-    """
+    """Return file name -> content. Raises ImproperlyConfigured."""
     name = choices.name
     context = _plan(settings, choices) | {"in_compose": True, "public_port": choices.http_port or 80}
     if choices.certificate:
@@ -86,10 +103,9 @@ def manage_command() -> list[str]:
     return ["python", name]
 
 
-def _plan(
-    settings: Settings, choices: ContainerChoices, *, domain_suffix: str = "", lock_options: str = ""
-) -> dict[str, Any]:
+def _plan(settings: Settings, choices: ContainerChoices, *, domain_suffix: str = "") -> dict[str, Any]:
     _refuse_unsupported(settings)
+    refuse_local_databases(settings, choices)
     _refuse_data_outside_volume(settings, choices.volume_path)
     node_ids = [f"{choices.name}-{number}" for number in range(choices.replicas)]
     hosts = [Host(node_id, node_id + domain_suffix, NODE_PORT, WEB_PORT, WEB_PORT) for node_id in node_ids]
@@ -105,7 +121,8 @@ def _plan(
         "volume_size": choices.volume_size,
         "uses_tls": True,
         "manage": shlex.join(manage_command()),
-        "migrate_commands": list(_migrate_commands(settings.database, lock_options)),
+        "migrate_commands": _migrate_commands(settings.database, choices.migration_ttl),
+        "entry_commands": _entry_commands(choices.volume_path),
         # A worker touches a file to show that it is alive, which must not wait for a disk.
         "web_command": shlex.join(["python", *gunicorn, "--worker-tmp-dir=/dev/shm"]),
         "livez": probe_paths.LIVEZ,
@@ -114,20 +131,40 @@ def _plan(
     }
 
 
-def _migrate_commands(alias: str, lock_options: str) -> Iterator[str]:
-    manage = shlex.join(manage_command())
-    lock, migrate = f"{manage} raft lock deploy", f"{manage} migrate --noinput"
-    if alias != DEFAULT_DB_ALIAS:
-        yield f"{lock} -- {migrate}"  # on every host, because each may have a `default` of its own
-        migrate += f" --database={shlex.quote(alias)}"
-    yield " ".join(filter(None, [lock, lock_options, "--", migrate]))
+def _entry_commands(volume_path: str) -> list[str]:
+    """Return the lines that prepare a voter's volume. They wait for space, because nobody can enter a crashed pod."""
+    trial = PurePosixPath(volume_path, ".space")
+    return [
+        "trap 'exit 143' TERM",
+        f"until head -c {SPACE_TO_START} /dev/zero >{trial}; do",
+        f"  rm -f {trial}",
+        f"  echo 'Cannot write to {volume_path}. The node starts once you free space or enlarge the volume.' >&2",
+        "  sleep 5",
+        "done",
+        f"rm {trial}",
+        f"{shlex.join(manage_command())} raft certificates >/dev/null",
+    ]
 
 
-def _learner_commands(alias: str) -> list[str]:
+def _migrate_commands(replicated_alias: str, ttl: int) -> list[str]:
+    """The lock needs a long `ttl`, because a migration blocks its renewal. It is therefore taken only for real work."""
+    lock = f"{shlex.join(manage_command())} raft lock deploy --ttl {ttl}"
+    return [
+        f"{_migrate(alias, '--check')} || {lock} -- {_migrate(alias, '--noinput')}"
+        for alias in dict.fromkeys([DEFAULT_DB_ALIAS, replicated_alias])
+    ]
+
+
+def _migrate(alias: str, option: str) -> str:
+    database = [] if alias == DEFAULT_DB_ALIAS else [f"--database={alias}"]
+    return shlex.join([*manage_command(), "migrate", option, *database])
+
+
+def _learner_commands(alias: str, ttl: int) -> list[str]:
     """A web pod does not serve a release before the voters have migrated the replicated database for it."""
-    *unreplicated, _ = _migrate_commands(alias, "")
-    check = shlex.join([*manage_command(), "migrate", "--check", f"--database={alias}"])
-    return [*unreplicated, f"{check} || {{ echo 'Roll this release out to the voters first.' >&2; exit 1; }}"]
+    *unreplicated, _ = _migrate_commands(alias, ttl)
+    refusal = "{ echo 'Roll this release out to the voters first.' >&2; exit 1; }"
+    return [*unreplicated, f"{_migrate(alias, '--check')} || {refusal}"]
 
 
 def _refuse_unsupported(settings: Settings) -> None:

@@ -46,7 +46,7 @@ def render_templates(templates: Mapping[str, str], plan: Mapping[str, Any]) -> d
 
 
 @register.filter(name="json")
-def as_json(value: str | list[str]) -> str:
+def as_json(value: str | list[str] | dict[str, str]) -> str:
     """Quote a value for YAML, which would read a name such as `no` as a boolean."""
     return json.dumps(value, ensure_ascii=False)
 

@@ -18,6 +18,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.urls import is_valid_path
 
+from raftlog.apply.port import BackendPort
 from raftlog.conf import Settings, parse_address
 from raftlog.operations.deploy.sandbox import sandbox
 from raftlog.operations.status import probe_paths
@@ -60,6 +61,8 @@ class Choices:
     web_port: int | None = None
     max_body_size: str = "100m"
     serve_media: bool | None = None
+    memory_limit: str | None = None
+    allow_local_databases: bool = False
 
 
 class Host(NamedTuple):
@@ -85,6 +88,8 @@ def plan(settings: Settings, members: Mapping[str, str], choices: Choices) -> di
     hosts = [_host(node_id, address, choices) for node_id, address in sorted(addresses.items())]
     (here,) = [host for host in hosts if host.node_id == settings.node_id]
     _refuse_shared_ports(hosts, here)
+    if len(hosts) > 1:
+        refuse_local_databases(settings, choices)
     common = common_plan(settings, choices)
     gunicorn = gunicorn_arguments(f"127.0.0.1:{here.web_port}", choices.workers, common["request_timeout"])
     return common | {
@@ -116,13 +121,18 @@ def plan(settings: Settings, members: Mapping[str, str], choices: Choices) -> di
 def common_plan(settings: Settings, choices: Choices) -> dict[str, Any]:
     """Return the part of the context that containers need too. Raises ImproperlyConfigured."""
     _refuse_published_backups(settings)
+    if not (choices.domain or django_settings.ALLOWED_HOSTS or django_settings.DEBUG):
+        raise ImproperlyConfigured("ALLOWED_HOSTS is empty, so Django would refuse every request. Add the site's name.")
+    check_headers = probe_paths.site_headers(choices.domain)
     # A request may wait for the node twice: for its first read, and for its commit.
     request_timeout = max(REQUEST_TIMEOUT, round(3 * settings.proposal_timeout))
     return {
         "name": choices.name,
         "user": choices.user,
         "certificate": choices.certificate,
-        "domain": choices.domain or _allowed_host(),
+        "domain": check_headers["Host"],
+        "check_headers": check_headers,
+        "memory_limit": choices.memory_limit,
         "check_path": choices.check_path,
         "readyz": probe_paths.READYZ,
         "internal_paths": [PEER_PATH, CLIENT_PATH, probe_paths.DASHBOARD, *probe_paths.PATHS],
@@ -161,6 +171,18 @@ def _refuse_shared_ports(hosts: list[Host], here: Host) -> None:
             )
 
 
+def refuse_local_databases(settings: Settings, choices: Choices) -> None:
+    """Raise ImproperlyConfigured if each host would have its own rows in a SQLite database that is not replicated."""
+    for alias in connections:
+        is_stock = alias != settings.database and not isinstance(connections[alias], BackendPort)
+        if is_stock and connections[alias].vendor == "sqlite" and not choices.allow_local_databases:
+            raise ImproperlyConfigured(
+                f"DATABASES[{alias!r}] is a SQLite database that is not replicated, so a row that one host saves, such "
+                "as a user or a Django session, would be missing on the others. Replicate its models, or use a server "
+                "that all hosts share. If each host is meant to have its own rows, pass --allow-local-databases."
+            )
+
+
 def _refuse_published_backups(settings: Settings) -> None:
     if reason := why_storage_is_published(settings.backup_storage, settings.cluster):
         raise ImproperlyConfigured(f"The site could publish the backups, because {reason}. {HOW_TO_KEEP_PRIVATE}.")
@@ -180,14 +202,6 @@ def gunicorn_arguments(bind: str, workers: int, request_timeout: int) -> list[st
         *(f"--bind={bind}", f"--workers={workers}", "--preload", "--no-control-socket"),
         *(f"--timeout={request_timeout}", f"--graceful-timeout={ASGI_STOP_TIMEOUT if is_asgi else request_timeout}"),
     ]
-
-
-def _allowed_host() -> str:
-    """Return a Host header that Django accepts."""
-    names = [name.removeprefix(".") for name in django_settings.ALLOWED_HOSTS if name != "*"]
-    if not names and not django_settings.DEBUG and "*" not in django_settings.ALLOWED_HOSTS:
-        raise ImproperlyConfigured("ALLOWED_HOSTS is empty, so Django would refuse every request. Add the site's name.")
-    return str(next(iter(names), "localhost"))
 
 
 def _served(kind: str, settings: Settings, *, is_wanted: bool | None) -> Served | None:

@@ -48,6 +48,21 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations: {summary: "A background job on {{ $labels.instance }}, such as archiving, is stuck. Run `raft status`."}
+      - alert: RaftlogScheduledCallsFailed
+        expr: max by (job) (raftlog_failed_scheduled_calls) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} scheduled calls have failed, and will not be retried. Run `raft scheduled`."}
+      - alert: RaftlogScheduledCallsOverdue
+        expr: max by (job) (raftlog_overdue_scheduled_calls) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "{{ $value }} scheduled calls are late. Run `raft scheduled` and `raft activity`."}
+      - alert: RaftlogLongCallQueue
+        expr: max by (job) (avg_over_time(raftlog_call_queue_wait_seconds[5m])) > 1
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "Calls of commands wait {{ $value | humanizeDuration }} for the worker. Run `raft activity`."}
       - alert: RaftlogFrequentElections
         expr: max by (job) (increase(raftlog_leader_changes_total[15m])) > 6
         labels: {severity: warning}

@@ -11,6 +11,7 @@ x-restricted: &restricted
 x-environment: &environment
   PYTHONUNBUFFERED: "1"
   RAFTLOG_BIND: ":{{ node_port }}"
+  RAFTLOG_WEB_SERVER: "127.0.0.1:{{ web_port }}"
   RAFTLOG_MEMBERS: {{ members|json }}
 
 x-host: &host
@@ -18,6 +19,7 @@ x-host: &host
   image: *image
   user: "{{ user }}:{{ user }}"
   init: true
+  mem_limit: {{ memory_limit|cut:"i" }}
   tmpfs: ["/tmp:mode=1777"]
   env_file: [{path: {{ name }}.env, format: raw}]
   # Makes the node's certificate, and runs the management command in `command`.
@@ -25,7 +27,9 @@ x-host: &host
     - sh
     - -ec
     - |
-      {{ manage }} raft certificates >/dev/null
+{% for command in entry_commands %}
+      {{ command }}
+{% endfor %}
       exec {{ manage }} "$$@"
     - sh
   command:
@@ -45,11 +49,12 @@ x-host: &host
       - python
       - -c
       - |
-        import http.client, socket, ssl
-        socket.create_connection(("127.0.0.1", {{ web_port }})).close()
+        import http.client, ssl
+        site = http.client.HTTPConnection("127.0.0.1", {{ web_port }})
+        site.request("GET", {{ check_path|compose_string }}, headers={{ check_headers|json }})
         node = http.client.HTTPSConnection("127.0.0.1", {{ node_port }}, context=ssl._create_unverified_context())
         node.request("GET", "{{ readyz }}")
-        raise SystemExit(node.getresponse().status != 200)
+        raise SystemExit(site.getresponse().status >= 400 or node.getresponse().status != 200)
     interval: 5s
     start_period: 10m
   restart: unless-stopped

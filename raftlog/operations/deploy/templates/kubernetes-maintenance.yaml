@@ -1,7 +1,9 @@
 # {{ written_by }} With this patch, the pods have their volumes but run no node, as `raft restore` requires.
-# Scale the StatefulSet to 0 before you patch it, and again before you undo the patch by applying {{ name }}.yaml.
+# Patch only a local copy, as the guide does. A running StatefulSet would keep it as a revision for `rollout undo`.
 spec:
   template:
+    metadata:
+      labels: {serves-site: null}
     spec:
       terminationGracePeriodSeconds: 1
       containers:

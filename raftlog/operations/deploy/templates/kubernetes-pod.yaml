@@ -22,8 +22,9 @@
             - sh
             - -ec
             - |
-              trap 'exit 143' TERM
-              {{ manage }} raft certificates >/dev/null
+{% for command in entry_commands %}
+              {{ command }}
+{% endfor %}
               exec {{ manage }} "$@"
             - sh
 {% endif %}
@@ -34,6 +35,7 @@
           # Adjust these to your site. A CPU limit would pause the node's heartbeats whenever the site is busy.
           resources:
             requests: {cpu: 250m, memory: 512Mi}
+            limits: {memory: {{ memory_limit }}}
           volumeMounts:
             - {name: data, mountPath: {{ volume_path }}}
             - {name: tmp, mountPath: /tmp}
@@ -42,5 +44,8 @@
           env:
             - {name: PYTHONUNBUFFERED, value: "1"}
             - {name: RAFTLOG_BIND, value: ":{{ node_port }}"}
+{% if not is_job %}
+            - {name: RAFTLOG_WEB_SERVER, value: "127.0.0.1:{{ web_port }}"}
+{% endif %}
             # The initial members. Leave them as they are when you add voters.
             - {name: RAFTLOG_MEMBERS, value: {{ members|json }}}

@@ -35,17 +35,41 @@ spec:
   selector:
     matchLabels: {app.kubernetes.io/name: {{ name|json }}, app.kubernetes.io/component: voter}
 ---
+# A node's port serves the whole site too, without your Ingress. Only nodes and Prometheus may connect to it.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ name|json }}
+  labels: {app.kubernetes.io/name: {{ name|json }}}
+spec:
+  podSelector:
+    matchLabels: {app.kubernetes.io/name: {{ name|json }}}
+  policyTypes: [Ingress]
+  ingress:
+    # Add a `from` to admit only your Ingress controller.
+    - ports: [{port: {{ web_port }}}]
+    - ports: [{port: {{ node_port }}}]
+      from:
+        - podSelector:
+            matchLabels: {app.kubernetes.io/name: {{ name|json }}}
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: monitoring}
+          podSelector:
+            matchLabels: {app.kubernetes.io/name: prometheus}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ name|json }}
-  labels: {app.kubernetes.io/name: {{ name|json }}}
+  labels: {app.kubernetes.io/name: {{ name|json }}, app.kubernetes.io/component: voter}
 spec:
   # Run `raft add` after you raise this number, and `raft remove` before you lower it. Never autoscale voters.
   replicas: {{ hosts|length }}
   serviceName: {{ name }}-nodes
   # By default, the second pod would wait until the first is ready, which needs the second.
   podManagementPolicy: Parallel
+  # A restore deletes this StatefulSet, and needs its volumes to stay.
+  persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
     matchLabels: {app.kubernetes.io/name: {{ name|json }}, app.kubernetes.io/component: voter}
   template:
@@ -70,9 +94,6 @@ spec:
             - name: RAFTLOG_NODE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - {name: RAFTLOG_ADDRESS, value: "wss://$(RAFTLOG_NODE_ID).{{ name }}-nodes:{{ node_port }}"}
-            # Changes with the image, and with anything else in this template.
-            - name: RELEASE
-              valueFrom: {fieldRef: {fieldPath: "metadata.labels['controller-revision-hash']"}}
           args:
             - raft
             - run
