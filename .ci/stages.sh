@@ -4,7 +4,6 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 export CI=true                 # a test that lacks a server or a program fails instead of being skipped, and so does any warning
 unset PYTHONDONTWRITEBYTECODE  # or each of hundreds of processes would compile all modules again
 venv=.ci/.venv                 # the stages' environment, on the oldest Python. README's command makes its own
-SKIPPED=177                    # the exit code of skip_stage
 records=""                     # the directory in which a stage that has passed leaves a file, if any
 is_resuming=false              # whether to skip the stages that have such a file
 
@@ -22,7 +21,6 @@ run_stages() {
         code=$?
         case $code in
             0) result=passed ;;
-            "$SKIPPED") result=skipped ;;
             *) result=FAILED failed=1 ;;
         esac
         record_result "$name" "$result"
@@ -43,12 +41,6 @@ record_result() {  # stage, result
     if [ "$2" = passed ] && [ "$(clean_commit)" = "$(basename "$records")" ]; then
         mkdir -p "$records" && touch "$records/$1"
     fi
-}
-
-# End a stage that this machine cannot run. The argument is the reason.
-skip_stage() {
-    echo "Skipped: $1"
-    exit $SKIPPED
 }
 
 clean_up() {

@@ -34,11 +34,14 @@ jobs:
           commands=(.ci/run)
           if [[ $GITHUB_EVENT_NAME == schedule || $GITHUB_EVENT_NAME == workflow_dispatch ]]; then
             source .ci/long
-            commands+=("${LONG_STAGES[@]/#/.ci/long }")
+            stages=${LONG_STAGES[*]}
           else
-            guards=$(.ci/run --guards)
-            for stage in $guards; do commands+=(".ci/long $stage"); done
+            stages=$(.ci/run --guards)
           fi
+          for stage in $stages; do
+            # That stage needs cgroup v1, which these runners lack.
+            [[ $stage == containers ]] || commands+=(".ci/long $stage")
+          done
           echo "commands=$(jq --null-input --compact-output '$ARGS.positional' --args "${commands[@]}")" >>"$GITHUB_OUTPUT"
 
   test:

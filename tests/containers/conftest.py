@@ -16,8 +16,8 @@ from tests.recipes import ROOT
 def sandbox(tmp_path_factory):
     """A sandbox with Docker and the images."""
     if reason := why_unsupported():
-        pytest.skip(reason)
-    for name in ("ip", "iptables", "dnsmasq"):
+        services.missing(reason)
+    for name in ("ip", "iptables", "dnsmasq", "promtool"):
         services.program(name)
     directory = tmp_path_factory.mktemp("sandbox")
     docker, conda = downloads.docker(), downloads.kubernetes_and_compose()
@@ -27,6 +27,7 @@ def sandbox(tmp_path_factory):
         "PYTHONPATH": str(ROOT),
         "COMPOSE_FILE": Compose.manifest,
         "SECRET_KEY": SECRET_KEY,
+        "RAFTLOG_METRICS_TOKEN": "a-token-for-prometheus-alone",
         "RAFTLOG_ELECTION_TIMEOUT": "1.5",  # all hosts and the control plane share this machine's cores
     }
     with open_sandbox(directory, environment) as sandbox:

@@ -27,7 +27,7 @@ rm *.deb
 """
 KUBERNETES = """
 micromamba create --yes --quiet --prefix "$PWD/conda" --override-channels --channel conda-forge \
-    kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd docker-compose
+    kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd docker-compose rclone=1.73
 """
 # The packages are not configured, which is what makes debootstrap slow. Arguments: the Python requirements.
 BASE_IMAGE = """
@@ -60,7 +60,7 @@ def kubernetes_and_compose() -> Path:
 def base_image() -> Path:
     """Return an archive of a root directory with HAProxy, Python and raftlog's dependencies, but without raftlog."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-    requirements = [*project["dependencies"], *project["optional-dependencies"]["deploy"]]
+    requirements = [*project["dependencies"], *project["optional-dependencies"]["deploy"], "django-storages[s3]"]
     return _cached("image", BASE_IMAGE, *requirements) / "base.tar"
 
 

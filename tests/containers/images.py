@@ -10,10 +10,19 @@ from tests.containers.sandbox import Sandbox
 from tests.recipes import ROOT, recipe
 
 GUIDE = "docs/howto/containers.md"
-FIRST, NEXT, BROKEN = (f"registry.example/shop:{tag}" for tag in (1, 2, 3))
+FIRST, NEXT, BROKEN, FAILING = (f"registry.example/shop:{tag}" for tag in (1, 2, 3, 4))
+S3_ADDRESS = "10.77.0.1:9000"  # on the bridge of the pods
 PAUSE = "registry.example/pause:1"
-TEST_SETTINGS = """
+TEST_SETTINGS = f"""
 SECURE_SSL_REDIRECT = False
+if "STOCK" in os.environ:  # the site before it used raftlog
+    DATABASES["default"]["ENGINE"] = "django.db.backends.sqlite3"
+    INSTALLED_APPS, MIDDLEWARE = ["django.contrib.sessions", "shop"], []
+    STORAGES["default"]["BACKEND"] = "django.core.files.storage.FileSystemStorage"
+if "KUBERNETES_SERVICE_HOST" in os.environ:
+    options = dict(endpoint_url="http://{S3_ADDRESS}", bucket_name="backups", access_key="shop", secret_key="unused")
+    STORAGES["backups"] = dict(BACKEND="storages.backends.s3.S3Storage", OPTIONS=options)
+    RAFTLOG = dict(BACKUP_STORAGE="backups", ARCHIVE_INTERVAL=5)
 """
 DOCKERFILES = {
     FIRST: """
@@ -30,6 +39,10 @@ DOCKERFILES = {
     BROKEN: f"""
         FROM {NEXT}
         RUN echo 'raise RuntimeError("a broken migration")' >shop/migrations/0003_broken.py
+    """,
+    FAILING: f"""
+        FROM {NEXT}
+        RUN echo 'urlpatterns.insert(0, path("", lambda request: os.environ["SHOP_REGION"]))' >>shop/views.py
     """,
     # These two replace public images.
     PAUSE: """

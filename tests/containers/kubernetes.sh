@@ -75,7 +75,7 @@ kubectl create namespace production
 kubectl label namespace production pod-security.kubernetes.io/enforce=restricted
 
 # Each volume is used once. Like a new disk, it belongs to root and is not quite empty.
-for number in $(seq 12); do
+for number in $(seq 20); do
     mkdir -p "/var/lib/volumes/$number/lost+found"
     cat <<END
 ---

@@ -26,6 +26,15 @@ for order in Order.objects.order_by("pk"):
         assert picture.read() == order.customer
     print(order.customer)
 """
+ADD_FIRST_CUSTOMER = """
+from django.core.files.base import ContentFile
+from shop.models import Order
+Order.objects.create(customer="first", picture=ContentFile(b"first", "first.png"))
+"""
+
+
+def _commands(name: str) -> str:
+    return "\n".join(line.removeprefix("$ ") for line in recipe(images.GUIDE, name).splitlines())
 
 
 class Site(ABC):
@@ -55,14 +64,22 @@ class Site(ABC):
         """Bring all hosts to the image that the manifest names."""
 
     def start(self) -> None:
+        self.follow("prepare")
         self.follow("start")
+
+    def restore(self) -> None:
+        self.follow("restore")
+        self.add_voters()
+
+    def add_voters(self) -> None:
+        self.wait_until_listening(*VOTERS)
+        self.follow("add")
 
     def run(self, script: str) -> str:
         return self.sandbox.run(script, cwd=self.project)
 
     def commands_of(self, name: str) -> str:
-        lines = recipe(images.GUIDE, f"{self.platform}-{name}").splitlines()
-        return "\n".join(line.removeprefix("$ ") for line in lines)
+        return _commands(f"{self.platform}-{name}")
 
     def follow(self, name: str) -> None:
         print(self.run(self.commands_of(name)))
@@ -159,9 +176,38 @@ class Kubernetes(Site):
     describe_command = "kubectl get pods,pvc -o wide; kubectl events | tail -n 40"
 
     def start(self) -> None:
+        """Start from the database of a site that has not used raftlog."""
         script, plugins = Path(__file__).with_name("kubernetes.sh"), downloads.docker() / "lib/cni"
-        self.sandbox.run(f"bash {script} {plugins} {images.PAUSE} {images.FIRST} {images.NEXT} {images.BROKEN}")
-        super().start()
+        releases = f"{images.FIRST} {images.NEXT} {images.BROKEN} {images.FAILING}"
+        self.sandbox.run(f"bash {script} {plugins} {images.PAUSE} {releases}; mkdir -p s3/backups")
+        self.sandbox.start("s3", f"rclone serve s3 s3 --addr={images.S3_ADDRESS} --auth-key=shop,unused")
+
+        stock = "STOCK=1 VOLUME=$PWD/old python manage.py"
+        self.run(f"mkdir old; {stock} migrate; {stock} shell --command {shlex.quote(ADD_FIRST_CUSTOMER)}")
+        self.acknowledged.add("first")
+        self.run(_commands("existing-database"))
+        self.follow("prepare")
+        self.restore()
+
+    def restore(self, source: str = "file") -> None:
+        for step in ("sleep", f"from-{source}", "wake"):
+            assert step == "sleep" or self.get("pods -l serves-site")["items"] == []
+            self.follow(step)
+        self.add_voters()
+        assert len(self.get("controllerrevisions")["items"]) == 1  # `kubectl rollout undo` finds no sleeping pods
+
+    def wait_until_archived(self) -> None:
+        def is_archived() -> bool:
+            members = json.loads(self.manage("shop-0", "raft", "status", "--json"))["members"]
+            return any(each["backup"]["archived_index"] >= each["commit_index"] for each in members)
+
+        wait_until(is_archived, "the archive has every entry")
+
+    def lose_all_volumes(self) -> None:
+        self.run("kubectl delete statefulset/shop --cascade=foreground; kubectl delete pvc --all")
+
+    def is_ready(self, pod: str) -> bool:
+        return self.get(f"pod/{pod}")["status"]["containerStatuses"][0]["ready"]
 
     def get(self, resource: str) -> dict:
         return json.loads(self.run(f"kubectl get {resource} --output json"))

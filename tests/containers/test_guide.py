@@ -5,9 +5,11 @@ import re
 import textwrap
 
 import pytest
+import yaml
 
 from tests.containers import images
 from tests.containers.sites import SECRET_KEY, VOTERS, Compose, Kubernetes
+from tests.recipes import recipe
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.long("containers"), pytest.mark.timeout(1200)]
@@ -18,6 +20,12 @@ from shop.commands import open_session
 from shop.models import Order
 with raftlog.lock("job"):
     print("session", open_session.propose(Order.objects.count()))
+"""
+SIGNAL_WEB_SERVER = """
+import os, pathlib, signal, sys
+for process in pathlib.Path("/proc").glob("[0-9]*"):
+    if (process / "cmdline").read_text().split(chr(0))[1:3] == ["-m", "gunicorn"]:
+        os.kill(int(process.name), signal.Signals[sys.argv[1]])
 """
 
 
@@ -61,9 +69,7 @@ class OnEachPlatform:
         assert load.failures == []
         assert site.acknowledged - after_backup
 
-        site.follow("restore")
-        site.wait_until_listening(*VOTERS)
-        site.follow("add")
+        site.restore()
         site.acknowledged = set(site.customers("shop-2"))
         assert before_backup <= site.acknowledged <= after_backup
         with site.under_load():
@@ -72,6 +78,14 @@ class OnEachPlatform:
 
 class TestCompose(OnEachPlatform):
     site_class = Compose
+
+    def test_the_site_starts_from_a_backup_with_new_volumes(self, site):
+        with site.under_load():
+            pass
+        site.follow("backup")
+        site.run("docker compose down --volumes")
+        site.restore()
+        site.check_data()
 
 
 class TestKubernetes(OnEachPlatform):
@@ -86,7 +100,7 @@ class TestKubernetes(OnEachPlatform):
             site.follow("grow")
             load.wait_for_pages_from(added)
             assert site.voters() == VOTERS + added
-            assert "is already done" in site.logs("shop-3")  # this release has been migrated
+            assert "Running migrations" not in site.logs("shop-3")  # this release has been migrated
             site.edit("replicas: 5", "replicas: 3")
             site.follow("shrink")
         assert (load.failures, site.voters()) == ([], VOTERS)
@@ -137,3 +151,65 @@ class TestKubernetes(OnEachPlatform):
         code = f"from shop.commands import SessionStore; print(SessionStore({key!r})['orders'])"
         assert int(site.manage("shop-1", "shell", "--verbosity=0", "--command", code)) == len(site.customers("shop-1"))
         assert site.learners() == []
+
+    def test_a_release_that_answers_500_stops_at_one_pod_and_is_rolled_back(self, site):
+        working = site.image
+        with site.under_load() as load:
+            site.set_image(images.FAILING)
+            site.apply()
+            site.sandbox.wait_for("(( $(kubectl logs shop-2 | grep -c 'KeyError.*SHOP_REGION') > 4 ))")
+            assert [site.is_ready(pod) for pod in VOTERS] == [True, True, False]
+            site.run("kubectl rollout undo statefulset/shop; kubectl rollout status statefulset/shop")
+            site.set_image(working)
+        assert load.failures == []
+
+    def test_a_pod_whose_web_server_hangs_is_not_ready(self, site):
+        site.execute("shop-1", "python", "-c", SIGNAL_WEB_SERVER, "SIGSTOP")
+        site.run("kubectl wait pod/shop-1 --for=condition=Ready=false --timeout=1m")
+        site.execute("shop-1", "python", "-c", SIGNAL_WEB_SERVER, "SIGCONT")
+        site.run("kubectl wait pod/shop-1 --for=condition=Ready --timeout=1m")
+
+    def test_the_lock_of_a_crashed_migration_can_be_released(self, site):
+        crash = "import os, raftlog; raftlog.lock('deploy', ttl=3600).__enter__(); os._exit(0)"
+        site.manage("shop-2", "shell", "--command", crash)
+        site.follow("unlock")
+        site.manage("shop-1", "raft", "lock", "deploy", "--timeout=0", "--", "true")
+
+    def test_a_pod_that_starts_on_a_full_volume_can_be_entered(self, site):
+        volume = site.get(f"pv/{site.get('pvc/data-shop-2')['spec']['volumeName']}")["spec"]["local"]["path"]
+        site.run("kubectl scale statefulset/shop --replicas=2; kubectl wait --for=delete pod/shop-2 --timeout=3m")
+        site.run(f"cp -a {volume} copy; mount -t tmpfs -o size=800m tmpfs {volume}; cp -aT copy {volume}; rm -r copy")
+        site.run(f"cat /dev/zero >{volume}/filler || kubectl scale statefulset/shop --replicas=3")
+        site.wait_for_log("shop-2", "free space or enlarge the volume")
+        site.execute("shop-2", "rm", "/data/filler")
+        site.run("kubectl rollout status statefulset/shop")
+        assert site.get("pod/shop-2")["status"]["containerStatuses"][0]["restartCount"] == 0
+
+    def test_prometheus_scrapes_every_voter(self, site):
+        site.follow("authority")
+        site.run("printenv RAFTLOG_METRICS_TOKEN >shop-token; cp deploy/shop-alerts.yml .")
+        configuration = yaml.safe_load(recipe(images.GUIDE, "prometheus")) | {"global": {"scrape_interval": "5s"}}
+        # This Prometheus runs outside a pod, and so finds the API through `kubectl proxy`.
+        configuration["scrape_configs"][0]["kubernetes_sd_configs"][0]["api_server"] = "http://127.0.0.1:8001"
+        (site.project / "prometheus.yml").write_text(yaml.safe_dump(configuration))
+        pid = site.sandbox.start("prometheus", "prometheus --config.file=shop/prometheus.yml --storage.tsdb.path=tsdb")
+        query = "promtool query instant http://127.0.0.1:9090 'raftlog_has_leader == 1'"
+        site.sandbox.wait_for(f"(( $({query} | grep -c instance) >= 3 ))")
+        assert sorted(re.findall(r'instance="(.*?)"', site.run(f"{query}; kill {pid}"))) == VOTERS
+
+    def test_the_site_returns_from_s3_after_all_volumes_are_deleted(self, site):
+        site.manage("shop-0", "raft", "backup", "--storage=backups")
+        with site.under_load():  # only the archive gets these orders
+            pass
+        site.wait_until_archived()
+        site.lose_all_volumes()
+        site.restore("storage")
+        with site.under_load():
+            assert site.voters() == VOTERS
+
+    def test_the_site_starts_without_data(self, site):
+        site.lose_all_volumes()
+        site.acknowledged.clear()
+        site.follow("start")
+        with site.under_load():
+            assert "first" not in site.customers("shop-0")
