@@ -324,6 +324,7 @@ class _Reader:
         members = self._members()
         address = self._address(node_id, members)
         bind = self._bind(address)
+        self._check_web_server(str(values["web_server"]))
         retired = self._encoded("RETIRED_SECRET_KEYS", self._typed("RETIRED_SECRET_KEYS", (list, tuple), (), "a list"))
         values |= {
             "node_id": node_id,
@@ -470,6 +471,13 @@ class _Reader:
             if value is not None:  # the address has been reported already
                 self.problem("E006", "BIND", f"RAFTLOG['BIND'] is {value!r}: {error}.", "Use 'host:port'.")
             return ("127.0.0.1", 8000)
+
+    def _check_web_server(self, value: str) -> None:
+        try:
+            if value:
+                parse_bind(value)
+        except ValueError as error:
+            self.problem("E006", "WEB_SERVER", f"RAFTLOG['WEB_SERVER'] is {value!r}: {error}.", "Use 'host:port'.")
 
     def _data_dir(self, alias: str) -> Path:
         if (given := self._typed("DATA_DIR", _PATH, None, "a path")) is not None:
