@@ -17,7 +17,7 @@ def sandbox(tmp_path_factory):
     """A sandbox with Docker and the images."""
     if reason := why_unsupported():
         services.missing(reason)
-    for name in ("ip", "iptables", "dnsmasq", "promtool"):
+    for name in ("ip", "iptables", "dnsmasq"):
         services.program(name)
     directory = tmp_path_factory.mktemp("sandbox")
     docker, conda = downloads.docker(), downloads.kubernetes_and_compose()

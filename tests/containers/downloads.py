@@ -25,9 +25,10 @@ apt-get -qq download docker.io containerd runc containernetworking-plugins tini
 for package in *.deb; do dpkg --extract "$package" .; done
 rm *.deb
 """
+# Debian builds Prometheus without the discovery of pods.
 KUBERNETES = """
 micromamba create --yes --quiet --prefix "$PWD/conda" --override-channels --channel conda-forge \
-    kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd docker-compose rclone=1.73
+    kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd docker-compose rclone=1.73 prometheus
 """
 # The packages are not configured, which is what makes debootstrap slow. Arguments: the Python requirements.
 BASE_IMAGE = """

@@ -192,6 +192,7 @@ class TestKubernetes(OnEachPlatform):
         # This Prometheus runs outside a pod, and so finds the API through `kubectl proxy`.
         configuration["scrape_configs"][0]["kubernetes_sd_configs"][0]["api_server"] = "http://127.0.0.1:8001"
         (site.project / "prometheus.yml").write_text(yaml.safe_dump(configuration))
+        site.run("promtool check config prometheus.yml")
         pid = site.sandbox.start("prometheus", "prometheus --config.file=shop/prometheus.yml --storage.tsdb.path=tsdb")
         query = "promtool query instant http://127.0.0.1:9090 'raftlog_has_leader == 1'"
         site.sandbox.wait_for(f"(( $({query} | grep -c instance) >= 3 ))")
