@@ -3,17 +3,20 @@
 import json
 import re
 import textwrap
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import yaml
 
 from tests.containers import images
 from tests.containers.sites import SECRET_KEY, VOTERS, Compose, Kubernetes
+from tests.deployment.customers import enter_namespace, fetch
 from tests.recipes import recipe
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.long("containers"), pytest.mark.timeout(1200)]
 
+HAS_LEADER = "/api/v1/query?query=raftlog_has_leader==1"
 JOB = """
 import raftlog
 from shop.commands import open_session
@@ -192,11 +195,20 @@ class TestKubernetes(OnEachPlatform):
         # This Prometheus runs outside a pod, and so finds the API through `kubectl proxy`.
         configuration["scrape_configs"][0]["kubernetes_sd_configs"][0]["api_server"] = "http://127.0.0.1:8001"
         (site.project / "prometheus.yml").write_text(yaml.safe_dump(configuration))
-        site.run("promtool check config prometheus.yml")
         pid = site.sandbox.start("prometheus", "prometheus --config.file=shop/prometheus.yml --storage.tsdb.path=tsdb")
-        query = "promtool query instant http://127.0.0.1:9090 'raftlog_has_leader == 1'"
-        site.sandbox.wait_for(f"(( $({query} | grep -c instance) >= 3 ))")
-        assert sorted(re.findall(r'instance="(.*?)"', site.run(f"{query}; kill {pid}"))) == VOTERS
+
+        def scraped():
+            site.run(f"kill -0 {pid} || {{ cat ../prometheus.log; false; }}")
+            try:
+                response, body = inside.submit(fetch, "127.0.0.1", 9090, "GET", HAS_LEADER).result()
+            except ConnectionError:
+                return []
+            results = json.loads(body)["data"]["result"] if response.status == 200 else []
+            return sorted(each["metric"]["instance"] for each in results)
+
+        with ThreadPoolExecutor(1, initializer=enter_namespace, initargs=[site.sandbox.network_namespace]) as inside:
+            wait_until(lambda: scraped() == VOTERS, "the metrics of every voter")
+        site.run(f"kill {pid}")
 
     def test_the_site_returns_from_s3_after_all_volumes_are_deleted(self, site):
         site.manage("shop-0", "raft", "backup", "--storage=backups")

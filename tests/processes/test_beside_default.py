@@ -100,7 +100,7 @@ def cluster(request, tmp_path_factory):
 
 
 def test_each_host_migrates_its_default_and_one_host_the_replicated_database(cluster):
-    assert logs(cluster).count("'1' is already done") == 2
+    assert logs(cluster).count("Applying shop.0001_initial") == 3 + 1
     for host in cluster:
         assert host.query("SELECT count(*) FROM shop_item")
         tables = {name for (name,) in query_default(host, "SELECT name FROM sqlite_master WHERE type = 'table'")}
