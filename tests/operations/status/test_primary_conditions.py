@@ -55,7 +55,11 @@ def test_a_host_that_has_handed_over_says_why():
 
 
 def test_the_cluster_page_names_the_primary_and_its_trouble():
-    libraries = {"i18n": "django.templatetags.i18n", "raftlog_cluster": "raftlog.templatetags.raftlog_cluster"}
+    libraries = {
+        "i18n": "django.templatetags.i18n",
+        "l10n": "django.templatetags.l10n",
+        "raftlog_cluster": "raftlog.templatetags.raftlog_cluster",
+    }
     template = Engine(app_dirs=True, libraries=libraries).get_template("admin/raftlog/cluster/_cluster.html")
     page = template.render(Context(fragment_context(report_with("ac"))))
     assert "b is the primary since entry 7" in page
