@@ -92,6 +92,14 @@ def kill(pid: int, number: int) -> bool:
     return True
 
 
+def is_daemon(pid: int) -> bool:
+    """Return whether a process has left our session. `timeout` and a shell's jobs only leave the process group."""
+    try:
+        return os.getsid(pid) != os.getsid(0)
+    except (ProcessLookupError, PermissionError):
+        return True
+
+
 class Wrapper:
     """Reads the wrapper's messages. The lock is guaranteed until `until`, unless `is_lost` is true."""
 
@@ -190,8 +198,8 @@ class Processes:
         if self.exit_code is None:
             kill(self._child.pid, number)
 
-    def signal_all(self, number: int, *, other_groups: bool) -> bool:
-        """Signal each process once, and return whether there is any. A daemon, for example, is in another group."""
+    def signal_all(self, number: int, *, with_daemons: bool) -> bool:
+        """Signal each process once, and return whether there is any."""
         groups = descendants()
         if self.exit_code is None:
             groups.setdefault(self._child.pid, self._group)
@@ -200,8 +208,11 @@ class Processes:
         else:
             # Children go first, so that a nested supervisor knows of the signal before its wrapper forwards it.
             targets = [pid for pid in reversed(groups) if groups[pid] == self._group]
-        if other_groups:
-            targets += [pid for pid in groups if groups[pid] != self._group]
+        others = [pid for pid in groups if groups[pid] != self._group]
+        if with_daemons:
+            targets += others
+        elif number != signal.SIGTERM:  # a nested wrapper forwards that itself, and its command would get it twice
+            targets += [pid for pid in others if not is_daemon(pid)]
         reached = [pid for pid in targets if kill(pid, number)]
         return bool(reached)
 
@@ -261,7 +272,7 @@ class Supervisor:
             self._signal_all(signal.SIGTERM)
 
     def _signal_all(self, number: int) -> bool:
-        return self._processes.signal_all(number, other_groups=self._is_lost)
+        return self._processes.signal_all(number, with_daemons=self._is_lost)
 
     def _wait(self, timeout: float) -> None:
         wrapper = self._wrapper
