@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import http.client
+import os
 from collections.abc import Callable
 from contextlib import closing
 from typing import Final
@@ -51,11 +52,12 @@ class WebServerWatch(Component):
                 continue
             if (error := request.exception()) is None:
                 self._failure, self._silent_since = "", clock.monotonic()
-            elif not isinstance(error, TimeoutError):
+            elif not isinstance(error, (TimeoutError, ConnectionResetError)):  # one killed worker resets a request
                 self._failure = f"cannot be reached: {error}"
             request = in_background("asks-web-server", self._request)
 
     def _request(self) -> None:
         with closing(http.client.HTTPConnection(*parse_bind(self._address), timeout=REQUEST_TIMEOUT)) as connection:
-            connection.request("GET", PING, headers=site_headers())
+            prefix = os.environ.get("SCRIPT_NAME", "").rstrip("/")  # gunicorn logs an error for any other path
+            connection.request("GET", prefix + PING, headers=site_headers())
             connection.getresponse().read()

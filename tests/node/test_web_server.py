@@ -59,3 +59,29 @@ def test_the_request_reaches_nothing_that_could_make_a_query(rf):
 def test_an_address_without_a_port_is_refused():
     with pytest.raises(conf.SettingsError, match="WEB_SERVER"):
         conf.load_settings({"WEB_SERVER": "localhost"})
+
+
+@pytest.mark.slow
+def test_a_reset_request_counts_as_silence_and_requests_have_the_script_name(monkeypatch):
+    monkeypatch.setattr(web_server, "INTERVAL", 0.01)
+    monkeypatch.setenv("SCRIPT_NAME", "/shop")
+    paths = []
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_GET(self):
+            if not paths:
+                self.send_error(404)
+            paths.append(self.path)
+
+    with HTTPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=[0.01]).start()
+        settings = conf.load_settings({"WEB_SERVER": f"127.0.0.1:{server.server_port}"})
+        watch = web_server.WebServerWatch(settings, lambda: True, print)
+        watch.start()
+        try:
+            wait_until(lambda: len(paths) > 3)
+            assert (watch.not_ready_reasons(), paths[0]) == ([], f"/shop{PING}")
+        finally:
+            watch.ask_to_stop()
+            assert watch.join(30) == []
+            server.shutdown()
