@@ -20,6 +20,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.exceptions.storage import StorageError
 from raftlog.raft.log import open_for_reading
+from raftlog.snapshots.file import Progress, ignore_progress
 
 _POSITION: Final = "SELECT cluster_id, applied_index, applied_term FROM {}.raftlog_appliedindex"
 
@@ -46,10 +47,14 @@ def inspect_database(alias: str) -> Found:
     return Found(tables, *(applied[0] if applied else ()))
 
 
-def count_rows(alias: str, tables: list[tuple[str, str]]) -> int:
-    """Return the total number of rows in these tables. Raises Django's database errors."""
+def count_rows(alias: str, tables: list[tuple[str, str]], on_progress: Progress = ignore_progress) -> int:
+    """Return the total number of rows in these tables. The progress counts tables. Raises Django's database errors."""
+    total = 0
     with administration_of(connections[alias]).querying() as query:
-        return sum(query(f"SELECT count(*) FROM {quoted(schema)}.{quoted(name)}")[0][0] for schema, name in tables)
+        for done, (schema, name) in enumerate(tables):
+            on_progress(done, len(tables))
+            total += query(f"SELECT count(*) FROM {quoted(schema)}.{quoted(name)}")[0][0]
+    return total
 
 
 def describe_rows(tables: int, rows: int) -> str:

@@ -261,10 +261,11 @@ def existing_files(media: Media) -> Iterator[tuple[bytes, os.stat_result]]:
         yield name, found
 
 
-def adopt_files(media: Media, index: int) -> None:
+def adopt_files(media: Media, index: int, on_file: Callable[[int], object] = lambda count: None) -> None:
     """Make what is in MEDIA_ROOT the cluster's files at `index`. Raises SnapshotError, OSError."""
     with _catalog_of(media) as catalog:
         _start_over(catalog, index)
         for number, (name, found) in enumerate(existing_files(media), 1):
             content, size = (None, 0) if stat.S_ISDIR(found.st_mode) else (-number, found.st_size)
             catalog.execute("INSERT INTO files VALUES (?, ?, ?, 0, ?, NULL)", (content, name, size, index))
+            on_file(number)

@@ -125,7 +125,7 @@ class Database:
 
     def assert_fingerprints(self, versions) -> None:
         from raftlog.apply.transactions.fingerprint import EMPTY
-        from raftlog.backends.sqlite3.apply.applier import scan
+        from tests.backends.sqlite3.fingerprints import scan
 
         schema = self.replica.applier.schema
         schema.refresh()

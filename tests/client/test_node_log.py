@@ -11,7 +11,6 @@ import pytest
 from django.db import IntegrityError, connections, models, transaction
 
 from raftlog import retry_on_conflict
-from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.client.effects import Effects
@@ -26,6 +25,7 @@ from raftlog.exceptions.database import (
     TransactionOutcomeUnknown,
 )
 from tests.backends.conftest import SCHEMA
+from tests.backends.sqlite3.fingerprints import scan
 from tests.client.one_node import one_node, sqlite_settings
 
 

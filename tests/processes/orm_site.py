@@ -5,8 +5,8 @@ import sqlite3
 import subprocess
 import sys
 
-from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.backends.sqlite3.schema.table_schema import Schema
+from tests.backends.sqlite3.fingerprints import scan
 
 WRITES = """
 from django.contrib.auth.models import Group, User

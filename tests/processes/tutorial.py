@@ -18,11 +18,11 @@ import sys
 from contextlib import closing
 from pathlib import Path
 
-from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.backends.sqlite3.inspection.virtual_contents import read_virtual_table
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.testing.processes import ending_with_caller, free_ports
 from tests import services
+from tests.backends.sqlite3.fingerprints import scan
 from tests.startup import STARTUP
 from tests.waiting import wait_until
 

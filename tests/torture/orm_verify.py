@@ -10,9 +10,9 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.backends.sqlite3.schema.table_schema import Schema
+from tests.backends.sqlite3.fingerprints import scan
 from tests.checkers import serializability
 from tests.checkers.serializability import Read, Status, Step, Transaction, Write
 from tests.torture import orm_promises, records

@@ -9,7 +9,7 @@ An applier has no lock, and is used only by the connection's thread.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol
 
@@ -18,11 +18,12 @@ from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.transactions.altered import Rows
 from raftlog.apply.transactions.column_names import COLUMN_NAMES_TABLE, ColumnNameStore, column_names_of
 from raftlog.apply.transactions.entry import BaseEntry
+from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.apply.transactions.fragments import FRAGMENT_TABLE, FragmentStore
 from raftlog.apply.transactions.report import ApplyReport
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.apply.transactions.table_schema import TableSchema, UnsupportedTable
-from raftlog.apply.transactions.versions import BaseVersions, Recent
+from raftlog.apply.transactions.versions import NO_VERSIONS, BaseVersions, Recent, TableVersions
 from raftlog.apply.transactions.well_formed import check_values, check_write_set
 from raftlog.apply.transactions.write_set import (
     FAST_PATH,
@@ -74,17 +75,23 @@ class BaseApplier(ABC):
     def applied_index(self) -> int:
         return self.versions.positions().applied
 
-    def create_tables(self, fingerprints: Callable[[], Mapping[str, bytes]]) -> None:
+    def create_tables(self, existing_tables: Callable[[], Sequence[TableSchema]]) -> None:
         """Create the tables that an applier needs, in the caller's transaction. See BaseVersions.make_tables()."""
 
-        def adopt_existing_tables() -> Mapping[str, bytes]:
-            found = fingerprints()
-            self.column_names.add(column_names_of(map(self.schema.find, found)))
-            return found
+        def adopt_existing_tables() -> Mapping[str, TableVersions]:
+            tables = existing_tables()
+            self.column_names.add(column_names_of(tables))
+            return {table.name: self._first_versions(table) for table in tables}
 
         for statement in (FRAGMENT_TABLE, COLUMN_NAMES_TABLE):
             self.cursor.execute(statement.format(**dialect_of(self.versions.vendor)))
         self.versions.make_tables(adopt_existing_tables)
+
+    def _first_versions(self, table: TableSchema) -> TableVersions:
+        """A large table is unhashed as of the first entry, so that the site need not wait until it has been read."""
+        if self.rows.is_small(table):
+            return NO_VERSIONS._replace(fingerprint=sum_of(self.rows.images(table)))
+        return NO_VERSIONS._replace(unhashed=1)
 
     def apply(
         self, index: int, write_set: WriteSet, mode: Mode = Mode.SINGLE, admit_group: AdmitGroup | None = None

@@ -106,15 +106,15 @@ class BaseVersions(ABC):
         # recent ones.
         self._due = Recent()
 
-    def make_tables(self, fingerprints: Callable[[], Mapping[str, bytes]]) -> None:
-        """Create any missing tables. If they are new, `fingerprints` is called for the rows that already exist."""
+    def make_tables(self, existing: Callable[[], Mapping[str, TableVersions]]) -> None:
+        """Create any missing tables. If they are new, `existing` is called for the project's tables."""
         for statement in (*ROW, *self.checkpoint_tables):
             self._cursor.execute(statement.format(**dialect_of(self.vendor)))
         sql = (
             f"UPDATE {self.schema_prefix}raftlog_appliedindex SET versions = {self.placeholder} WHERE versions IS NULL"
         )
         if self._cursor.execute(sql, [_encode(Recent())]).rowcount:
-            self._store_tables({name: TableVersions(0, 0, of) for name, of in fingerprints().items() if of != EMPTY})
+            self._store_tables({name: versions for name, versions in existing().items() if versions != NO_VERSIONS})
 
     # Queries
 

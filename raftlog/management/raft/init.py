@@ -6,6 +6,8 @@ the database's host. Your rows stay where they are, and raftlog's own tables are
 ReplicatedStorage, the files in MEDIA_ROOT are adopted too. Before asking for confirmation, the command lists what will
 not be replicated, such as files beside the database and local caches.
 
+The command does not read the rows of large tables. The node computes their checksums in the background.
+
 MEMBERS lists all hosts and is the same on each of them. The other hosts start with empty data directories and
 databases, and wait until `raft add` adds them. They then receive a snapshot of the database.
 
@@ -76,8 +78,8 @@ def run(options: dict[str, Any], output: Output) -> None:
     refuse_running_node(settings)
     BaseCommand().check(databases=[])  # the same checks as `raft run`
     tables = prepare(settings, options, output)
-    with output.progress("computing the tables' checksums", counts=PERCENT):
-        configuration = adopt(settings)
+    with output.progress("adopt", counts=PERCENT) as on_progress:
+        configuration = adopt(settings, lambda count: on_progress(count, None, "adopt the files"))
     output.line(f"Created cluster {configuration.cluster_id} on {settings.node_id} with {len(tables)} tables.", "green")
     steps = next_steps(settings)
     output.line("Then:")
@@ -110,7 +112,8 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
             f"with `manage.py raft run`, then run `{migrate_command(alias)}`."
         )
     name = connections[alias].settings_dict["NAME"]
-    rows = describe_rows(len(found.tables), count_rows(alias, found.tables))
+    with output.progress("count the rows", counts=PERCENT) as on_progress:
+        rows = describe_rows(len(found.tables), count_rows(alias, found.tables, on_progress))
     if files := count_files(settings):
         rows += f", and {files:,} file{'s' * (files > 1)} in MEDIA_ROOT"
     earlier = earlier_log(settings, found.applied_index)

@@ -4,6 +4,8 @@ To adopt a database, entry 1 of the log creates a single-node cluster and is app
 tables are created next to the project's, whose existing rows become the state at entry 1. The log begins after that
 entry, as if the entry had been compacted, so a joining node receives a snapshot that includes those rows.
 
+Large tables get their checksums from the node's first scan (rule: fingerprints).
+
 Nothing is proposed during an adoption. An interrupted adoption starts over with the same cluster ID.
 
 Leaving drops raftlog's own tables and, on PostgreSQL, its functions and triggers.
@@ -16,7 +18,7 @@ from __future__ import annotations
 import contextlib
 import stat
 import uuid
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 
 from django.apps import AppConfig, apps
@@ -91,11 +93,11 @@ def refuse_unreplicable(alias: str) -> None:
         raise BackupError(f"{problem} Nothing was changed.")
 
 
-def adopt(settings: Settings) -> Configuration:
+def adopt(settings: Settings, on_file: Callable[[int], object] = lambda count: None) -> Configuration:
     """Turn this host, which has a database but no log, into a single-node cluster. Return its configuration.
 
-    Safe to call again after an interruption. Raises BackupError, DirectoryInUse, StorageError, ApplyStopped, and
-    database errors.
+    `on_file` is called with the number of uploaded files and directories so far. Safe to call again after an
+    interruption. Raises BackupError, DirectoryInUse, StorageError, ApplyStopped, and database errors.
     """
     with open_directory(settings, new_incarnation=uuid.uuid4().hex) as storage:
         if storage.log.last_index > 1 or (storage.log.last_index == 1 and storage.log.base.index == 0):
@@ -112,7 +114,7 @@ def adopt(settings: Settings) -> Configuration:
         log_time = storage.log.base.log_time or clock.wall_microseconds()
         administration_of(connections[settings.database]).prepare_adoption()
         if is_configured():
-            adopt_files(Media(settings.data_dir, django_settings.MEDIA_ROOT), 1)
+            adopt_files(Media(settings.data_dir, django_settings.MEDIA_ROOT), 1, on_file)
         _apply_first_entry(settings.database, configuration, log_time)
         _begin_log(storage, LogBase(1, 1, log_time, 1, configuration, 1))
         return configuration
@@ -150,6 +152,8 @@ def _migrate_own_apps(alias: str) -> None:
     factories = {key: value for key, value in plain.get_connection_params().items() if key == "cursor_factory"}
     parameters = {key: value for key, value in ours.get_connection_params().items() if key != "factory"} | factories
     plain.get_connection_params = parameters.copy
+    # After each migration, SQLite's backend would check the foreign keys of all tables. These only add empty tables.
+    plain.check_constraints = lambda table_names=None: None
     try:
         administration_of(plain).allow_writes()
         # Django may commit a migration and its record separately. fake_initial covers a kill between the two.

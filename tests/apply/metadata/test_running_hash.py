@@ -18,13 +18,13 @@ from raftlog.apply.transactions.write_set import (
     Updates,
     row_hash,
 )
-from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 from tests.apply.log import apply_all, opened
 from tests.apply.machines import new_machine
 from tests.apply.metadata.item_log import ITEM, OLD, Log, raw
 from tests.apply.warehouse.models import Item
+from tests.backends.sqlite3.fingerprints import scan
 
 
 def kept_and_scanned():

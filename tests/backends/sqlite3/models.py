@@ -3,7 +3,7 @@
 from django.db import models
 
 from raftlog.apply.transactions.fingerprint import EMPTY
-from raftlog.backends.sqlite3.apply.applier import scan
+from tests.backends.sqlite3.fingerprints import scan
 
 
 class Sort(models.Model):

@@ -25,7 +25,7 @@ from raftlog.apply.metadata.running_hash import encode_differences
 from raftlog.apply.transactions.altered import adopt
 from raftlog.apply.transactions.applier import BaseApplier
 from raftlog.apply.transactions.entry import BaseEntry
-from raftlog.apply.transactions.fingerprint import EMPTY, Remainder, sum_of
+from raftlog.apply.transactions.fingerprint import EMPTY, Remainder
 from raftlog.apply.transactions.results import APPLIED, ApplyResult, ApplyStatus, Refused, Unexplained
 from raftlog.apply.transactions.versions import TableVersions
 from raftlog.apply.transactions.write_set import (
@@ -108,15 +108,14 @@ class TransactionApplier(BaseApplier):
         return TransactionEntry(self, index, write_set)
 
     def make_tables(self) -> None:
-        """Create raftlog's own tables, with fingerprints of any existing rows. Call this outside a transaction."""
-        make_tables(self.cursor, lambda: self.create_tables(self._scan_fingerprints))
+        """Create raftlog's own tables, with versions of any existing ones. Call this outside a transaction."""
+        make_tables(self.cursor, lambda: self.create_tables(self._existing_tables))
         self.schema.forget()
 
-    def _scan_fingerprints(self) -> dict[str, bytes]:
-        """Return the fingerprint of each table's present rows."""
+    def _existing_tables(self) -> list[PostgreSQLTable]:
         self.on_begin()
         self.settings.set_for_transaction()
-        return {name: sum_of(self.rows.images(self.schema.table(name))) for name in self.schema.table_names()}
+        return [self.schema.table(name) for name in self.schema.table_names()]
 
     # On the primary
 

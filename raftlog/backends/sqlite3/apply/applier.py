@@ -13,7 +13,6 @@ from typing import Final, NamedTuple
 
 from raftlog.apply.failures import describe_refusal, is_refusal
 from raftlog.apply.transactions.applier import BaseApplier
-from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.backends.sqlite3.apply.entry import TransactionEntry
@@ -58,7 +57,7 @@ class TransactionApplier(BaseApplier):
         They are created in one transaction, because DatabaseState.tables_exist() checks for only one of them.
         """
         with self.transaction():
-            self.create_tables(lambda: scan(self.connection, self.schema))
+            self.create_tables(self.schema.supported_tables)
 
     def new_entry(self, index: int, write_set: WriteSet) -> TransactionEntry:
         return TransactionEntry(self, index, write_set)
@@ -122,9 +121,3 @@ class TransactionApplier(BaseApplier):
         self.schema.refresh()
         is_plain = all(map(self.schema.has_plain_references, dict(write_set.tables)))
         return _ON if is_plain else _OFF_IN_OWN_TRANSACTION
-
-
-def scan(connection: sqlite3.Connection, schema: Schema) -> dict[str, bytes]:
-    """Compute the fingerprint of every replicable table from its rows."""
-    rows = TableRows(connection, schema)
-    return {table_schema.name: sum_of(rows.images(table_schema)) for table_schema in schema.supported_tables()}

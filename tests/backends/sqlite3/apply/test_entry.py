@@ -6,9 +6,9 @@ import pytest
 from django.db import IntegrityError, transaction
 
 from raftlog.apply.transactions.results import ApplyStatus
-from raftlog.backends.sqlite3.apply.applier import scan
 from raftlog.backends.sqlite3.apply.entry import KEYS_PER_QUERY
 from tests.backends.cluster import SQLiteBackendCluster
+from tests.backends.sqlite3.fingerprints import scan
 
 ROWS = 3 * KEYS_PER_QUERY + 1
 KEYS = {
