@@ -10,6 +10,8 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 import psycopg
+from psycopg.adapt import Transformer
+from psycopg.pq import Format
 from psycopg.rows import tuple_row
 
 from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
@@ -23,11 +25,12 @@ from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable, Sc
 from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.gate.gate import begin_consistent, has_interrupted_commit
 from raftlog.backends.postgresql.own_objects.setup import own_schema
-from raftlog.backends.postgresql.sql.row_text import CANONICAL, Image, fields, record
+from raftlog.backends.postgresql.sql.row_text import CANONICAL, SEPARATOR, Image, parse_records, record
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.operations.divergence.definitions import Definitions
 from raftlog.operations.divergence.table_reader import TableRewritten
 
+_TEXT_OID: Final = psycopg.postgres.types["text"].oid
 _FILLED_VIEWS: Final = (
     "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
     "WHERE c.relkind = 'm' AND c.relispopulated"
@@ -148,7 +151,7 @@ class Snapshot(BaseSnapshot):
 
     def _images(
         self, table_schema: PostgreSQLTable, bounds: Sequence[tuple[str, list[Any]]], limit: int, computed: list[str]
-    ) -> Iterator[Image]:
+    ) -> list[Image]:
         """`limit` does not apply to a table without a key, because its identical rows cannot be told apart."""
         if table_schema.hidden_key:
             key = table_schema.image_text
@@ -162,13 +165,28 @@ class Snapshot(BaseSnapshot):
             parameters = [value for _, values in bounds for value in values]
         where = " AND ".join(f"({key}) {operator} ({placeholders})" for operator, _ in bounds) or "true"
         clauses = f"FROM {table_schema.rows} WHERE {where} ORDER BY {key} {limit_clause}"
-        if not computed:
-            found = self._cursor.execute(f"SELECT {table_schema.image_text} {clauses}".encode(), parameters)
-            return (table_schema.parse_image(text) for (text,) in found)
+        # A value is sent as the same text that it has in a record. Only those that need a function come as records.
+        selected = table_schema.names(range(len(table_schema.columns)), "raftlog_row.")
+        records = list(table_schema.naming_objects)
+        for position in records:
+            selected[position] = f"raftlog.row_text(ROW({selected[position]}))"
+        if computed:
+            records.append(len(selected))
+            selected.append(f"({self._select_computed(table_schema, computed)})")
+        images = self._fetch_texts(f"SELECT {', '.join(selected)} {clauses}", parameters)
+        for position in records if images else ():
+            images = _expand_records(images, position)
+        return images
 
-        subquery = self._select_computed(table_schema, computed)
-        found = self._cursor.execute(f"SELECT {table_schema.image_text}, ({subquery}) {clauses}".encode(), parameters)
-        return (table_schema.parse_image(text) + fields(computed_text) for text, computed_text in found.fetchall())
+    def _fetch_texts(self, sql: str, parameters: list[Any]) -> list[Image]:
+        """Return each value as the server has sent it. A cast to text differs from that, for example for booleans."""
+        # A prepared statement would fail once the type of a column has changed.
+        result = self._cursor.execute(sql.encode(), parameters, prepare=False).pgresult
+        assert result is not None
+        transformer = Transformer(self._cursor)
+        transformer.set_pgresult(result, set_loaders=False)
+        transformer.set_loader_types([_TEXT_OID] * result.nfields, Format.TEXT)
+        return transformer.load_rows(0, result.ntuples, tuple)
 
     def _select_computed(self, table_schema: PostgreSQLTable, computed: list[str]) -> str:
         """Return a subquery that evaluates these expressions for the current row, as the text of one record."""
@@ -180,3 +198,9 @@ class Snapshot(BaseSnapshot):
     def _image(self, table_schema: PostgreSQLTable, key: list[Any]) -> list[Any] | None:
         found = TableRows(self._cursor, self._schema).find(table_schema, [key])
         return list(found[0].image) if found else None
+
+
+def _expand_records(rows: list[Any], position: int) -> list[Image]:
+    """Replace the record at this position of each row with its fields."""
+    parsed = parse_records(SEPARATOR.join(row[position] for row in rows))
+    return [row[:position] + values + row[position + 1 :] for row, values in zip(rows, parsed, strict=True)]

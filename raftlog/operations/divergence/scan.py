@@ -37,7 +37,7 @@ logger = logging.getLogger("raftlog.divergence")
 
 INTERVAL: Final = 1.0  # seconds between checks for work
 SCRUB_INTERVAL: Final = 3600.0  # seconds between routine scans
-FIRST_SCAN_DELAY: Final = 60.0  # seconds until the first scan on a node that has no peers
+FIRST_SCAN_DELAY: Final = 60.0  # seconds until the first routine scan on a node that has no peers
 # Seconds until an unhashed table is read, because the next migration may change the table again.
 UNHASHED_DELAY: Final = 5.0
 PROPOSAL_TIMEOUT: Final = 1.0  # seconds; short, so that the node can stop
@@ -98,23 +98,27 @@ class Scanner(Component):
 
     def _main(self, set_status: Callable[[str], None]) -> None:
         """Run the thread's main loop."""
-        # `migrate` and `shell` briefly act as the node of a single-node cluster, and should not scan every row.
+        # `migrate` and `shell` briefly act as the node of a single-node cluster, and should not check every index.
         next_scrub = clock.monotonic() + (FIRST_SCAN_DELAY if self._comparison.is_alone() else 0.0)
         while not self.stopping.is_set():
             if self._history is not self._watch.history:  # a snapshot may have brought unhashed tables
                 self._history, self._found, next_scrub = self._watch.history, {}, 0.0
             changes, seen = self._watch.changes, self._changes_seen
-            if not self._watch.diverged and self._watch.history.last_index:
+            # Apply's first check always reports a change. A scan that began before that check would be repeated.
+            if changes and not self._watch.diverged and self._watch.history.last_index:
                 set_status("comparing tables with their sums")
-                is_due = changes != seen or clock.monotonic() >= next_scrub
-                if is_due and self.scan(REST_AFTER_CHANGE if changes != seen else REST_ROUTINE):
+                is_routine = clock.monotonic() >= next_scrub
+                rest = REST_AFTER_CHANGE if changes != seen else REST_ROUTINE
+                if (is_routine or changes != seen) and self.scan(rest, with_indexes=is_routine):
                     self._changes_seen, next_scrub = changes, clock.monotonic() + SCRUB_INTERVAL
                 self.scan_unhashed()
                 self.propose_remainders()
             set_status("waiting for a reason to compare tables")
             self._watch.wait(INTERVAL)
 
-    def scan(self, rest: float, tables: Collection[str] = (), *, before_snapshot: bool = False) -> bool:
+    def scan(
+        self, rest: float, tables: Collection[str] = (), *, before_snapshot: bool = False, with_indexes: bool = False
+    ) -> bool:
         """Read `tables`, or all of them, idling `rest` times as long as it works. Return True if completed."""
         changed_at = 0 if tables else self._watch.take_changed_at()
         pause, history = pausing(self.stopping, rest, MAX_REST), self._watch.history
@@ -131,7 +135,7 @@ class Scanner(Component):
                     if history is not self._watch.history and not before_snapshot:
                         return False  # the database was replaced
                     self._judge(table, changed_at or index, found)
-                if rest == REST_ROUTINE and not tables:
+                if with_indexes:
                     with reader.snapshot() as snapshot:
                         self._stale = snapshot.stale_indexes(pause)
         except ScanEnded:

@@ -1,5 +1,7 @@
 """Scans and comparison of PostgreSQL databases, row by row."""
 
+from contextlib import closing
+
 import pytest
 
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
@@ -23,10 +25,10 @@ INSERT INTO plain SELECT 'a' || n % 3, '{"n": 1}' FROM generate_series(1, 30) AS
 class Database:
     """A database whose rows are older than raftlog's tables."""
 
-    def __init__(self, number: int) -> None:
+    def __init__(self, number: int, sql: str = SCHEMA + ROWS) -> None:
         made = settings(number)
         self.raw = connect(made)
-        self.raw.execute(SCHEMA + ROWS)
+        self.raw.execute(sql)
         TransactionApplier(self.raw.cursor(), "public").make_tables()
         self.raw.execute("UPDATE raftlog_appliedindex SET applied_index = 9")
         self.raw.execute("SET raftlog.capture = off")  # on purpose, by hand
@@ -108,3 +110,22 @@ def test_a_truncate_after_the_snapshot_restarts_the_scan_instead_of_passing_for_
     assert pending == []
     here.raw.execute("TRUNCATE plain")
     assert here.tables_at_fault() == ["plain"]
+
+
+VALUES = r"""
+CREATE TYPE mood AS ENUM ('so, so');
+CREATE DOMAIN flag AS bool;
+CREATE TABLE no_columns ();
+INSERT INTO no_columns DEFAULT VALUES;
+CREATE TABLE kinds AS SELECT
+    true AS a, 'x'::char(3) AS b, '10.0.0.1'::inet AS c, 'so, so'::mood AS d, '' AS e, 'a"\,)' AS "100%",
+    '\x00'::bytea AS g, 'no_columns'::regclass AS h, true::flag AS i, '{"a": [1]}'::jsonb AS j, now() AS k,
+    ARRAY['a b', NULL] AS l, 0.1::float8 AS m, '<a/>'::xml AS n, ROW()::no_columns AS o;
+INSERT INTO kinds DEFAULT VALUES;
+"""
+
+
+def test_a_scan_reads_each_value_as_apply_does():
+    with closing(Database(0, VALUES)) as database:
+        found = {name: remainder for name, _, remainder in remainders(database.reader, lambda: None)}
+    assert found == dict.fromkeys(["kinds", "no_columns"], (0, bytes(16)))

@@ -160,3 +160,12 @@ def test_the_work_of_a_scan_is_linear_in_the_number_of_tables(hosts):
 
     a.raw.execute("PRAGMA synchronous = OFF")
     assert 5 * steps(0, 40) > steps(40, 160)
+
+
+def test_a_restart_scans_once_although_apply_is_slow_to_make_its_first_check(hosts):
+    scanner, watch = hosts[0].scanner, hosts[0].watch
+    scanner._comparison.is_alone = lambda: False
+    events = [lambda: watch.changed_elsewhere(1, is_certain=False), lambda: None, scanner.stopping.set]
+    watch.wait = lambda timeout: events.pop(0)()
+    scanner._main(lambda status: None)
+    assert hosts[0].open_reader.call_count == 1

@@ -91,8 +91,8 @@ class PostgreSQLTable(TableSchema):
     is_opaque: bool
     # A materialized view: its rows come from a query.
     is_view: bool
-    # A column may hold names of database objects (regclass, regconfig), whose text depends on the search_path.
-    may_name_objects: bool
+    # The columns that may hold names of database objects (regclass, regconfig), whose text depends on the search_path.
+    naming_objects: tuple[int, ...]
 
     def captured_images(self, records: str) -> list[Image]:
         """Convert the text of whole rows, as capture reports them, to their images."""
@@ -105,7 +105,7 @@ class PostgreSQLTable(TableSchema):
     def image_text(self) -> str:
         """SQL for the text of a row's image, with the same values as capture gives them."""
         row = f"ROW({', '.join(self.names(range(len(self.columns)), 'raftlog_row.'))})"
-        return f"raftlog.row_text({row})" if self.may_name_objects else f"{row}::text"
+        return f"raftlog.row_text({row})" if self.naming_objects else f"{row}::text"
 
     def parse_image(self, text: str) -> Image:
         """Convert a value of image_text."""
@@ -332,7 +332,7 @@ class Schema:
             is_stored=tuple(not column.is_generated for column in columns),
             is_opaque=is_opaque,
             is_view=is_view,
-            may_name_objects=not all(_BUILT_IN_VALUE.match(column.type.name) for column in stored),
+            naming_objects=tuple(at for at, each in enumerate(stored) if not _BUILT_IN_VALUE.match(each.type.name)),
         )
         table_schema = self._catalog.by_oid.setdefault(oid, table_schema)
         self._catalog.by_name[name] = table_schema
