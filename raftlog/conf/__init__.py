@@ -162,7 +162,7 @@ class Settings:
     # How often committed entries are archived; 0: never.
     archive_interval: float = _option(0.0, 0, 86_400, "seconds")
     # Maximum rate at which this node fetches a snapshot from a peer.
-    snapshot_bytes_per_second: int = _option(32 * MIB, 64 * KIB, 16_384 * MIB, "bytes")
+    snapshot_bytes_per_second: int = _option(256 * MIB, 64 * KIB, 16_384 * MIB, "bytes")
     # The log is compacted if its files, its entries or the age of its oldest entry exceed one of these.
     compact_log_bytes: int = _option(512 * MIB, 64 * KIB, 1 << 50, "bytes")
     compact_log_entries: int = _option(5_000_000, 1, 1 << 50, "entries")

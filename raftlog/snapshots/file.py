@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
 
 import msgspec
+from blake3 import blake3
 
 from raftlog.apply.dispatch import REBUILD_ADVICE
 from raftlog.apply.features import FIRST
@@ -31,7 +32,7 @@ from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature
 from raftlog.uploads.snapshot import FilesSection
 
 BLOCK_BYTES: Final = 256 << 10  # read at once
-MAGIC: Final = b"raftlogL"
+MAGIC: Final = b"raftlogM"
 TAIL: Final = struct.Struct(f">8sI{SIGNATURE_BYTES}s16s")
 AGE_HEADER: Final = b"age-encryption.org/v1\n"  # the beginning of a file that was encrypted for a storage
 MAX_HEADER_BYTES: Final = 16 << 20
@@ -52,7 +53,7 @@ class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):
     rows: dict[str, int]  # row count of each table, including raftlog's own
     database_bytes: int  # from the beginning of the file
     content_bytes: int  # the database and the uploaded files
-    digest: bytes  # BLAKE2b, 32 bytes, of the content
+    digest: bytes  # BLAKE3, 32 bytes, of the content
     feature_version: int = FIRST  # of the cluster, as of `base`
 
     @property
@@ -114,7 +115,7 @@ def ignore_progress(done: int, total: int) -> None:
 
 def digest_content(file: IO[bytes], content_bytes: int, on_progress: Progress) -> bytes:
     """Compute SnapshotHeader.digest from the first `content_bytes` of `file`."""
-    digest, done = blake2b(digest_size=32), 0
+    digest, done = blake3(), 0
     file.seek(0)
     while block := file.read(min(BLOCK_BYTES, content_bytes - done)):
         digest.update(block)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import ftplib
-import hashlib
 import io
 import os
 import posixpath
@@ -18,6 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final, TypeVar, cast
 
+from blake3 import blake3
 from django.conf import settings as django_settings
 from django.core.files import File
 from django.core.files.storage import FileSystemStorage, InMemoryStorage, InvalidStorageError, Storage, storages
@@ -325,7 +325,7 @@ def _may_be_existing_directory(error: Exception) -> bool:
 
 def _size_and_digest(file: BinaryIO | File[bytes]) -> tuple[int, bytes]:
     size = 0
-    digest = hashlib.blake2b()
+    digest = blake3()
     while block := file.read(COPY_BYTES):
         size += len(block)
         digest.update(block)

@@ -4,7 +4,7 @@ A frame is one binary WebSocket message, or one length-prefixed record on a Unix
 
     sequence (8 bytes, big-endian) | tag (16 bytes) | kind (1 byte) | body
 
-Each direction numbers its frames from 0. The tag is a BLAKE2b MAC of the sequence, kind and body, under the session key
+Each direction numbers its frames from 0. The tag is a BLAKE3 MAC of the sequence, kind and body, under the session key
 for that direction. The receiver therefore detects any injected, modified, replayed, dropped or reordered frame.
 
 There are two kinds:
@@ -22,10 +22,10 @@ from __future__ import annotations
 import hmac
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from hashlib import blake2b
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
+from blake3 import blake3
 
 from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.exceptions.transport import FrameRefused
@@ -99,7 +99,7 @@ class FrameWriter(Generic[T]):
     """The sending half of a session. Not thread-safe; frames must be sent in the order they were produced."""
 
     def __init__(self, key: bytes, codec: Codec[T]) -> None:
-        self._tag = blake2b(key=key, digest_size=TAG_BYTES)
+        self._tag = blake3(key=key)
         self._codec = codec
         self.sequence = 0  # of the next frame
 
@@ -137,14 +137,14 @@ class FrameWriter(Generic[T]):
         tag = self._tag.copy()
         tag.update(head)
         tag.update(body)
-        return head[:TAG_AT] + tag.digest() + head[TAG_AT:] + body
+        return head[:TAG_AT] + tag.digest(TAG_BYTES) + head[TAG_AT:] + body
 
 
 class FrameReader(Generic[T]):
     """The receiving half of a session. Not thread-safe. After FrameRefused, the connection must be closed."""
 
     def __init__(self, key: bytes, codec: Codec[T], max_message_bytes: int = MAX_MESSAGE_BYTES) -> None:
-        self._tag = blake2b(key=key, digest_size=TAG_BYTES)
+        self._tag = blake3(key=key)
         self._codec = codec
         self._max_message_bytes = max_message_bytes
         self.sequence = 0  # expected of the next frame
@@ -174,7 +174,7 @@ class FrameReader(Generic[T]):
         tag = self._tag.copy()
         tag.update(view[:TAG_AT])
         tag.update(view[KIND_AT:])
-        if not hmac.compare_digest(tag.digest(), view[TAG_AT:KIND_AT]):
+        if not hmac.compare_digest(tag.digest(TAG_BYTES), view[TAG_AT:KIND_AT]):
             raise FrameRefused(f"tag of a frame of {len(frame)} bytes is wrong", BAD_TAG)
         sequence = int.from_bytes(view[:TAG_AT], "big")
         if sequence != self.sequence:
