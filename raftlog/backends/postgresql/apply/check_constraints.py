@@ -107,16 +107,32 @@ def _run_without_validation(cursor: psycopg.Cursor[Any], sql: str, execute: Call
         named = ConstraintName(kind=keywords[1], owner=owner, name=name)
         found = cursor.execute(_SQL["constraints_to_validate"], named._asdict()).fetchall()
     elif "CHECK" in keywords and words.has(("ADD",), ("CHECK", "CONSTRAINT")):
-        # The constraint may have no name, and so is found by comparing the catalog before and after.
-        before = set(cursor.execute(_SQL["not_valid_constraints"]).fetchall())
-        last = max(position for position in range(len(words)) if words[position] != ";")
-        execute(f"{sql[: words.tokens[last].stop]} NOT VALID")
-        found = [row for row in cursor.execute(_SQL["not_valid_constraints"]).fetchall() if row not in before]
+        found = _add_not_valid(cursor, sql, execute)
     else:
         return False
     for row in found:
         _mark_valid(cursor, ConstraintName(*row))
     return bool(found)
+
+
+def restore_foreign_key(cursor: psycopg.Cursor[Any], sql: str) -> None:
+    """Add a foreign key of a dump, even if a reference dangles, as one can after a load with disabled triggers."""
+
+    def execute(text: str) -> None:
+        cursor.execute(text.encode())
+
+    if attempt(cursor, partial(execute, sql)) is not None:
+        for row in _add_not_valid(cursor, sql, execute):
+            _mark_valid(cursor, ConstraintName(*row))
+
+
+def _add_not_valid(cursor: psycopg.Cursor[Any], sql: str, execute: Callable[[str], object]) -> list[Any]:
+    """Return the constraints that `sql` has added. They may have no names, and so are found in the catalog."""
+    before = set(cursor.execute(_SQL["not_valid_constraints"]).fetchall())
+    words = Words(postgresql_tokens(sql))
+    last = max(position for position in range(len(words)) if words[position] != ";")
+    execute(f"{sql[: words.tokens[last].stop]} NOT VALID")
+    return [row for row in cursor.execute(_SQL["not_valid_constraints"]).fetchall() if row not in before]
 
 
 def _mark_valid(cursor: psycopg.Cursor[Any], named: ConstraintName) -> None:

@@ -83,13 +83,13 @@ WHERE quote_ident(conname) = %(name)s
     END;
 
 -- name: not_valid_constraints
--- The ConstraintName of each CHECK constraint that is NOT VALID.
+-- The ConstraintName of each CHECK constraint and foreign key that is NOT VALID.
 SELECT
     CASE contypid WHEN 0 THEN 'TABLE' ELSE 'DOMAIN' END,
     CASE contypid WHEN 0 THEN conrelid::regclass::text ELSE contypid::regtype::text END,
     quote_ident(conname)
 FROM pg_constraint
-WHERE contype = 'c' AND NOT convalidated
+WHERE contype IN ('c', 'f') AND NOT convalidated
 ORDER BY oid;
 
 -- name: constraints_to_validate

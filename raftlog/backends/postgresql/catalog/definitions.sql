@@ -43,14 +43,15 @@ $$;
 id, part, name, version, xmin, definition
 
 -- name: constraints
--- A CHECK may be NOT VALID on one host only (rule: repeated checks). Only PostgreSQL 18 lists NOT NULL here, and a
+-- A CHECK or a foreign key may be NOT VALID on one host only (rule: repeated checks).
+-- Only PostgreSQL 18 lists NOT NULL here, and a
 -- restore may give other names to the copies of a partitioned table's constraints. IS TRUE keeps the planner from the
 -- index on conparentid, in which nearly all constraints have the value 0.
 SELECT oid, 'constraint',
     format('constraint %I on %s', conname, CASE contypid WHEN 0 THEN conrelid::regclass::text ELSE contypid::regtype::text END),
-    concat(conname, condeferrable, condeferred, convalidated OR contype = 'c'),
+    concat(conname, condeferrable, condeferred, convalidated OR contype IN ('c', 'f')),
     xmin,
-    CASE WHEN oid = ANY (described) THEN regexp_replace(pg_get_constraintdef(oid), '^(CHECK .*) NOT VALID$', '\1') END
+    CASE WHEN oid = ANY (described) THEN regexp_replace(pg_get_constraintdef(oid), ' NOT VALID$', '') END
 FROM pg_constraint
 WHERE contype NOT IN ('n', 't')
     AND (conparentid = 0) IS TRUE

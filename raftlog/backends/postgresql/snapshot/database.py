@@ -123,7 +123,9 @@ def _count_dumped_rows(connection: psycopg.Connection[Any]) -> dict[str, int]:
     return rows
 
 
-def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:
+def install(
+    alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, may_move: bool = False
+) -> Position:
     """Replace the contents of the database and return its new position. Raises SnapshotError, OSError."""
     port = port_of(connections[alias])
     connections[alias].close()
@@ -141,6 +143,10 @@ def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
     connections[alias].close()
     on_progress(header.database_bytes, header.database_bytes)
     return position
+
+
+def resume_install(alias: str) -> None:
+    """install() never moves its snapshot, so the pull thread finds the file and starts over."""
 
 
 def replace(
@@ -189,7 +195,7 @@ def dump(alias: str, target: Path) -> None:
         snapshot_session(alias, f"DATABASES[{alias!r}] could not be dumped") as connection,
         flushing_in_background(partial(flush_file, target)),
     ):
-        run_pg_dump(connection, alias, "--format=custom", f"--file={target}")
+        run_pg_dump(connection, alias, "--format=custom", "--compress=1", f"--file={target}")
 
 
 def estimated_size(alias: str) -> Size:

@@ -1,7 +1,7 @@
 """Loads the SQL of pg_dump through an open transaction, so that the caller decides whether to commit.
 
 The dump is adapted in four ways. Settings that only a newer server knows are skipped. Existing schemas and extensions
-are kept. Rows are loaded even if a CHECK constraint rejects them by now (rule: repeated checks). Finally, the project's
+are kept. Rows are loaded even if a constraint rejects them by now (rule: repeated checks). Finally, the project's
 schemas stay visible to functions, because pg_dump clears `search_path`, which breaks any CHECK, index or generated
 column whose function calls another by an unqualified name.
 """
@@ -14,7 +14,6 @@ import io
 import re
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
-from itertools import takewhile
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple, cast
 
@@ -37,6 +36,7 @@ _VIEW_ROWS: Final = "rows of a materialized view"  # the same for write_view_row
 # The comment that pg_dump prints before each object.
 _HEADING: Final = re.compile(rb"-- (?:Data for )?Name: (?P<name>.*); Type: (?P<type>[A-Z ]+); Schema: .*; Owner: ")
 _COPY_END: Final = b" FROM stdin;\n"
+_END_OF_ROWS: Final = b"\\.\n"
 _SETTING: Final = re.compile(rb"SET (\w+) = .*;\n")
 _SQL: Final = load_sql(__name__)
 
@@ -63,7 +63,7 @@ def write_view_rows(connection: psycopg.Connection[Any], file: IO[bytes]) -> Non
             dump.write(heading(_VIEW_ROWS, "TABLE DATA") + f"COPY {view}".encode() + _COPY_END)
             with connection.cursor() as cursor, cursor.copy(f"COPY (TABLE {view}) TO STDOUT".encode()) as copy:
                 dump.writelines(copy)
-            dump.write(b"\\.\n")
+            dump.write(_END_OF_ROWS)
     file.flush()
 
 
@@ -76,7 +76,7 @@ def load(
     are_schemas_open = True
     with (
         path.open("rb") as file,
-        gzip.open(cast(IO[bytes], PartReader(file, 0, size))) as dump,
+        io.BufferedReader(gzip.open(cast(IO[bytes], PartReader(file, 0, size))), COPY_BYTES) as dump,
         contextlib.ExitStack() as until_loaded,
     ):
         copy_rows = partial(_copy_rows, dump, lambda: on_progress(file.tell(), size))
@@ -115,7 +115,7 @@ def load(
     connection.execute("RESET search_path")
 
 
-def _copy_rows(dump: gzip.GzipFile, on_block: Callable[[], object], copy: psycopg.Copy) -> None:
+def _copy_rows(dump: io.BufferedReader[Any], on_block: Callable[[], object], copy: psycopg.Copy) -> None:
     for block in _rows(dump):
         copy.write(block)
         on_block()
@@ -134,6 +134,8 @@ def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: 
         check_constraints.run_statement(
             connection.cursor(), sql.decode(), lambda text: connection.execute(text.encode())
         )
+    elif kind == b"FK CONSTRAINT":
+        check_constraints.restore_foreign_key(connection.cursor(), sql.decode())
     elif kind == b"EXTENSION":
         privileges.create_extension(connection, sql, project_role)
     elif kind == b"COMMENT" and name.startswith(b"EXTENSION "):  # only the extension's owner may set the comment
@@ -185,15 +187,12 @@ def _alter_functions(connection: psycopg.Connection[Any], functions: list[str], 
         connection.execute(f"ALTER FUNCTION {function} {action}".encode())
 
 
-def _rows(dump: Iterable[bytes]) -> Iterator[bytearray]:
-    """Yield the rows of one COPY in blocks, up to the line that ends it."""
-    block = bytearray()
-    for line in takewhile(lambda line: line != b"\\.\n", dump):
-        block += line
-        if len(block) >= COPY_BYTES:
-            yield block
-            block = bytearray()
-    yield block
+def _rows(dump: io.BufferedReader[Any]) -> Iterator[bytes]:
+    """Yield the rows of one COPY in blocks of whole lines, up to the line that ends it."""
+    while (line := dump.readline()) not in (_END_OF_ROWS, b""):
+        buffered = b"\n" + dump.peek()
+        end = buffered.find(b"\n" + _END_OF_ROWS)
+        yield line + dump.read(end if end >= 0 else buffered.rfind(b"\n"))
 
 
 class PartReader(io.RawIOBase):

@@ -5,7 +5,7 @@ from contextlib import closing
 
 import psycopg
 import pytest
-from django.db import connections, transaction
+from django.db import IntegrityError, connections, transaction
 
 from raftlog.apply.administration import administration_of
 from raftlog.backends.postgresql.snapshot import database as module
@@ -378,3 +378,16 @@ def test_a_dump_is_private_whatever_the_umask(database, tmp_path):
         module.dump(ALIAS, tmp_path / "dump")
     assert (tmp_path / "dump").stat().st_size > 0
     assert mode_of(tmp_path / "dump") == 0o600
+
+
+def test_a_dangling_reference_is_restored_and_its_foreign_key_still_applies(database, tmp_path):
+    with postgresql.connect(database.connection.settings_dict) as raw:
+        raw.execute("SET raftlog.capture = off; SET session_replication_role = replica")
+        raw.execute("INSERT INTO child (parent_id) VALUES (404)")
+    set_applied_index(database, 7)
+    snapshot_of(tmp_path / "snapshot")
+    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+    assert database.run("SELECT parent_id FROM child") == [(404,)]
+    assert database.run("SELECT conname FROM pg_constraint WHERE NOT convalidated") == []
+    with pytest.raises(IntegrityError):
+        database.run("INSERT INTO child (parent_id) VALUES (405)")
