@@ -83,6 +83,7 @@ from raftlog.raft.transport.handshake import Identity, RemoteHello
 from raftlog.raft.transport.peer_channel import WebSocketPeerChannel
 from raftlog.raft.transport.refusals import Refusals
 from raftlog.snapshots.component import Snapshots
+from raftlog.snapshots.make import resume_install
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.uploads.component import Files
 from raftlog.utils import clock, staleness
@@ -316,6 +317,7 @@ class Node:
 
     def make_state_machine(self) -> StateMachine:
         """The benchmarks of the log replace this method."""
+        resume_install(self.settings.database)
         return DatabaseStateMachine(self.settings.database)
 
     def _assemble(self, storage: Storage) -> RaftServer:

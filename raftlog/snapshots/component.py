@@ -56,7 +56,7 @@ class Snapshots(Component):
         self.tally = Tally()
         self.healing = service.maintenance = Healing(
             machine,
-            partial(install_into, machine, install_files=files.install),
+            partial(install_into, machine, install_files=files.install, may_move=True),
             raft,
             partial(refuse_unreplicated, settings),
             check,

@@ -20,8 +20,13 @@ class SnapshotEngine(Protocol):
     def make(self, alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
         """Copy the database into an empty file. `started` is called with the position before each attempt."""
 
-    def install(self, alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:
-        """Replace the contents of the database, and return its new position."""
+    def install(
+        self, alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, may_move: bool = False
+    ) -> Position:
+        """Replace the contents of the database, and return its new position. `may_move` lets this use up the file."""
+
+    def resume_install(self, alias: str) -> None:
+        """Before the node starts, complete an install() that was interrupted after it had moved the file."""
 
     def replace(
         self, alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, move_aside: Callable[[], None]

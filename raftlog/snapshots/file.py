@@ -113,6 +113,11 @@ def ignore_progress(done: int, total: int) -> None:
     """The default progress callback, which does nothing."""
 
 
+def part_of(on_progress: Progress, number: int, parts: int) -> Progress:
+    """Return the callback for one of several equal parts of some work. They are numbered from 0."""
+    return lambda done, total: on_progress((number * total + done) // parts, total)
+
+
 def digest_content(file: IO[bytes], content_bytes: int, on_progress: Progress) -> bytes:
     """Compute SnapshotHeader.digest from the first `content_bytes` of `file`."""
     digest, done = blake3(), 0

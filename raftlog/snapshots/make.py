@@ -6,8 +6,8 @@ A snapshot is an ordinary file, so it can be copied, sent in chunks, or kept as 
 from __future__ import annotations
 
 import contextlib
+import logging
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 
 from django.conf import settings
@@ -39,12 +39,15 @@ from raftlog.snapshots.space import Need, Size
 from raftlog.uploads.media import Media
 from raftlog.uploads.snapshot import FilesSection, contents_kept, pack_files, total_bytes
 from raftlog.utils import clock
+from raftlog.utils.log_fields import log_fields
+
+logger = logging.getLogger("raftlog.snapshots")
 
 # Maps the (index, term) of the last applied entry to the base of a log that continues from that entry. Called
 # before each attempt to copy the database. If the function raises, no snapshot is created.
 Describe = Callable[[int, int], LogBase]
 # Replaces the uploaded files with the ones of the verified snapshot at a path.
-InstallFiles = Callable[[Path, FilesSection], None]
+InstallFiles = Callable[[Path, FilesSection, Progress], None]
 
 
 def make_snapshot(
@@ -114,6 +117,8 @@ def install_snapshot(
     on_progress: Progress = ignore_progress,
     move_aside: Callable[[], None] | None = None,
     install_files: InstallFiles | None = None,
+    *,
+    may_move: bool = False,
 ) -> SnapshotHeader:
     """Verify a snapshot and replace the contents of `DATABASES[alias]` with the snapshot's, in a single transaction.
 
@@ -124,21 +129,40 @@ def install_snapshot(
     `move_aside` preserves the old database on a host whose node is stopped. On SQLite `move_aside` must move the file
     away, and is called once the new file is complete. On PostgreSQL `move_aside` must make a copy.
 
+    `may_move` means that the caller has no further use for the file, which may then become the database.
+
     Raises SnapshotError or OSError, in which case the database is unchanged unless the message says "was installed".
     """
     engine, source = snapshot_engine(alias), Path(path)
-    header = verify_snapshot(source, lambda done, total: on_progress(done, 2 * total))
+    header = verify_snapshot(source, lambda done, total: on_progress(0, total))  # a small part of the time
     check_installable(alias, source, header)
-    if install_files is not None:
-        install_files(source, header.files)
-    install = partial(engine.replace, move_aside=move_aside) if move_aside else engine.install
-    position = install(alias, source, header, lambda done, total: on_progress(total + done, 2 * total))
+    files_bytes = header.files.size if install_files else 0
+    all_bytes = files_bytes + header.database_bytes
+
+    def on_database_progress(done: int, total: int) -> None:
+        on_progress(files_bytes + header.database_bytes * done // total, all_bytes)
+
+    if install_files:
+        install_files(source, header.files, lambda done, total: on_progress(done, all_bytes))
+    if move_aside:
+        position = engine.replace(alias, source, header, on_database_progress, move_aside)
+    else:
+        position = engine.install(alias, source, header, on_database_progress, may_move=may_move)
     if (position.cluster_id, position.index, position.term) != (header.cluster_id, header.index, header.term):
         raise SnapshotError(
             f"{path} was installed, but the database is at entry {position.index} of term {position.term} instead "
             f"of entry {header.index} of term {header.term}. Install a snapshot from another node"
         )
     return header
+
+
+def resume_install(alias: str) -> None:
+    """Complete an interrupted installation, before the state machine opens the database."""
+    try:
+        snapshot_engine(alias).resume_install(alias)
+    except (SnapshotError, OSError) as error:
+        fields = log_fields("snapshot_failed", reason=str(error))
+        logger.error("the snapshot could not be installed: %s. The node will fetch another", error, extra=fields)
 
 
 def dry_run_snapshot(alias: str, path: Path, on_progress: Progress = ignore_progress, *, is_live: bool) -> None:
@@ -158,13 +182,17 @@ def install_into(
     path: str | Path,
     on_progress: Progress = ignore_progress,
     install_files: InstallFiles | None = None,
+    *,
+    may_move: bool = False,
 ) -> SnapshotHeader:
     """Install a snapshot under a running state machine, from the machine's thread.
 
     See install_snapshot() for errors.
     """
     machine.disconnect()
-    header = install_snapshot(machine.alias, path, on_progress=on_progress, install_files=install_files)
+    header = install_snapshot(
+        machine.alias, path, on_progress=on_progress, install_files=install_files, may_move=may_move
+    )
     machine.database_replaced()
     return header
 

@@ -50,6 +50,7 @@ logger = logging.getLogger("raftlog.snapshots")
 POLL: Final = 0.2  # seconds between checks for whether a snapshot is needed, or is ready
 PAUSE: Final = 1.0  # seconds to wait after every peer has failed
 REPORT: Final = 0.25  # seconds between reports to the leader
+LOG_INTERVAL: Final = 5.0  # seconds between log messages about the progress
 CHUNK_TIME: Final = 0.5  # seconds' worth of data in one request, so that round trips do not limit the rate
 TIMEOUT: Final = 10.0  # seconds to wait for a response
 ATTEMPTS: Final = 3  # per request, before trying another peer
@@ -92,6 +93,7 @@ class Puller:
         self._speed = 0.0  # bytes per second since that peer was asked
         self._transfer = Transfer()  # progress of the current step
         self._reported_at = float("-inf")  # when `_transfer` was last reported to the leader
+        self._logged_at = float("-inf")
         self._problem = ""  # why the last attempt failed; cleared when data arrives
 
     def stop(self) -> None:
@@ -128,7 +130,7 @@ class Puller:
     @request("snapshot_fits")
     def check_space(self, arguments: dict[str, Any]) -> None:
         """Raise SnapshotError if this host lacks the space to pull and install a snapshot of "bytes"."""
-        size = Size(int(arguments["bytes"]), bool(arguments.get("is_staged")), int(arguments.get("files", 0)))
+        size = Size(int(arguments["bytes"]), int(arguments.get("files", 0)))
         needs = [(self._incoming.snapshot, size.bytes - self._incoming.received), *self._space_to_install(size)]
         require_space("receiving and installing a snapshot", needs)
 
@@ -329,6 +331,10 @@ class Puller:
             return False
         self._reported_at = now
         snapshots.report(self._state, transfer)
+        if self._step and transfer.total and now - self._logged_at >= LOG_INTERVAL:
+            self._logged_at = now
+            fields = log_fields("snapshot_progress", node=self._node_id, peer=self._source)
+            logger.info("%s: %s", self._node_id, self.describe(), extra=fields)
         return True
 
     def _install(self, header: SnapshotHeader) -> None:

@@ -17,7 +17,6 @@ class Size(NamedTuple):
     """The estimated size of a database's snapshot."""
 
     bytes: int
-    is_staged: bool = False  # whether the snapshot is installed by way of a further copy, in which indexes are rebuilt
     files: int = 0  # the part of `bytes` that is uploaded files
 
 

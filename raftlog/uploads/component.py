@@ -137,11 +137,11 @@ class Files(Component):
                 self._changed = self._changed_files({}) if has_peers else None
             pause = min(max(CHECK_INTERVAL, CHECK_REST * (clock.monotonic() - began_at)), STEP_TIMEOUT / 2)
 
-    def install(self, path: Path, section: FilesSection) -> None:
+    def install(self, path: Path, section: FilesSection, on_progress: Callable[[int, int], object]) -> None:
         """Replace the files with the files of a snapshot. Called by the apply thread. Raises SnapshotError, OSError."""
         with self._lock:
             self._machine.close()
-            unpack_files(self._machine.media, path, section, had_files=self._machine.exists)
+            unpack_files(self._machine.media, path, section, on_progress, had_files=self._machine.exists)
             self.problem = self._loss = ""
             with self._state.monitor:
                 self._state.files.index = section.log_index

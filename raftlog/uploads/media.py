@@ -1,7 +1,8 @@
 """One host's MEDIA_ROOT, and the contents that it keeps in DATA_DIR while they have no name there.
 
-Each method is durable on return, and can be repeated after a crash at any point. None of them decides a result:
-whatever is in the way was not put there by raftlog, and is moved aside. Symbolic links are never followed.
+Unless it says otherwise, each method is durable on return, and can be repeated after a crash at any point. None of
+them decides a result: whatever is in the way was not put there by raftlog, and is moved aside. Symbolic links are never
+followed.
 
 Methods raise OSError. Only one thread at a time may change anything.
 """
@@ -97,6 +98,16 @@ class Media:
 
     def write(self, content: int, offset: int, chunks: Iterable[bytes], mode: int | None, modified: int) -> None:
         """Write into the file of `content`. `modified` is in nanoseconds since the epoch."""
+        with self.writing(content, offset, chunks, mode, modified) as file:
+            sync_file(file.fileno())
+        if not offset:
+            _file_system.sync_directory(str(self.contents))
+
+    @contextlib.contextmanager
+    def writing(
+        self, content: int, offset: int, chunks: Iterable[bytes], mode: int | None, modified: int
+    ) -> Iterator[BinaryIO]:
+        """Like write(), but yield the written file for the caller to sync."""
         path = self.contents / str(content)
         with contextlib.suppress(FileNotFoundError):  # an attempt before a crash may have made it read-only
             path.chmod(stat.S_IMODE(path.stat().st_mode) | stat.S_IWUSR)
@@ -110,9 +121,7 @@ class Media:
             if mode is not None:
                 path.chmod(stat.S_IMODE(mode) & 0o777 | stat.S_IRUSR)
             os.utime(path, ns=(modified, modified))
-            sync_file(file.fileno())
-        if not offset:
-            _file_system.sync_directory(str(self.contents))
+            yield file
 
     def keep(self, name: bytes, content: int) -> None:
         """Preserve a file that is about to be replaced or deleted, for snapshots of earlier entries."""
@@ -158,13 +167,25 @@ class Media:
 
     def place(self, content: int, name: bytes, *, replaces: bool) -> None:
         """Give `content` a name, whose parent exists, atomically. If `replaces`, a file of that name is expected."""
+        _link(*self._make_way(content, name, replaces=replaces))
+
+    def move(self, content: int, name: bytes, *, replaces: bool) -> None:
+        """Like place(), but give up the content's own file. The caller syncs the directory of `name`."""
+        source, path = self._make_way(content, name, replaces=replaces)
+        try:
+            source.replace(path)
+        except OSError:  # on another file system
+            _link(source, path)
+            source.unlink()
+
+    def _make_way(self, content: int, name: bytes, *, replaces: bool) -> tuple[Path, Path]:
         source, path = self.contents / str(content), self.path(name)
         found = self.mode_of(name)
         if found and not (stat.S_ISREG(found) and (replaces or _are_equal(source, path))):
             self.move_aside(name)
         with contextlib.suppress(PermissionError):  # as FileSystemStorage does
             os.chown(source, -1, self.root.stat().st_gid)
-        _link(source, path)
+        return source, path
 
     def remove(self, name: bytes) -> None:
         """Remove a file or a directory, if it exists."""

@@ -17,6 +17,7 @@ import sqlite3
 import stat
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Executor, ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
 from typing import IO, Any, Final, NamedTuple
@@ -25,6 +26,8 @@ import msgspec
 from django.conf import settings
 
 from raftlog.exceptions.storage import SnapshotError
+from raftlog.raft.log.filesystem import RealFileSystem, sync_file
+from raftlog.raft.log.large_files import FLUSH_BYTES
 from raftlog.uploads.catalog import has_catalog, locked, open_catalog
 from raftlog.uploads.change import CHUNK_BYTES, MAX_NAME_BYTES, TEMPORARY, name_error
 from raftlog.uploads.media import Media, is_configured, is_placeholder, local_storages
@@ -36,6 +39,8 @@ if sys.platform != "win32":  # see conf/platforms.py
 logger = logging.getLogger("raftlog.snapshots")
 
 MIN_LOST_FILES: Final = 3
+BATCH_FILES: Final = 64  # that are unpacked before any of them is synced
+SYNC_THREADS: Final = 8
 # The last column is the name under which an unfinished upload has been saved since.
 _FILES_AT: Final = (
     "SELECT content, iif(placed <= :index, name, NULL), size, began_at, iif(placed <= :index, placed, NULL), name "
@@ -144,7 +149,14 @@ def _write_list(file: IO[bytes], frames: Iterable[bytes]) -> None:
 # Unpacking
 
 
-def unpack_files(media: Media, path: Path, section: FilesSection, *, had_files: bool) -> None:
+def unpack_files(
+    media: Media,
+    path: Path,
+    section: FilesSection,
+    on_progress: Callable[[int, int], object] = lambda done, total: None,
+    *,
+    had_files: bool,
+) -> None:
     """Replace MEDIA_ROOT and the catalog from a verified snapshot. Raises SnapshotError, OSError; repeat the call then.
 
     Nothing happens if neither the snapshot nor this host (`had_files`) has ever had replicated files.
@@ -156,6 +168,7 @@ def unpack_files(media: Media, path: Path, section: FilesSection, *, had_files: 
         file.seek(section.offset)
 
         def frames() -> Iterator[bytes]:
+            on_progress(file.tell() - section.offset, section.size)
             return iter(lambda: file.read(int.from_bytes(file.read(4), "big")) if section.size else b"", b"")
 
         def rows() -> Iterator[Any]:
@@ -179,11 +192,38 @@ def unpack_files(media: Media, path: Path, section: FilesSection, *, had_files: 
 def _unpack_contents(media: Media, catalog: sqlite3.Connection, frames: Callable[[], Iterator[bytes]]) -> None:
     for left in media.contents.iterdir():
         left.unlink()
-    for content, name, mode, modified in map(_decode_header, frames()):
-        media.write(content, 0, frames(), mode, modified)
-        if name is not None and _is_directory(catalog, "files", name) is False:
-            media.place(content, name, replaces=_is_directory(catalog, "old", name) is False)
-            (media.contents / str(content)).unlink()
+    directories = set()
+    with ThreadPoolExecutor(SYNC_THREADS, thread_name_prefix="raftlog-sync") as pool:
+        headers = frames()
+        while batch := _write_batch(media, headers, frames, pool):
+            for content, name in batch:
+                if name is not None and _is_directory(catalog, "files", name) is False:
+                    media.move(content, name, replaces=_is_directory(catalog, "old", name) is False)
+                    directories.add(os.path.dirname(name))
+    for directory in (*map(media.path, directories), media.contents):
+        RealFileSystem().sync_directory(str(directory))
+
+
+def _write_batch(
+    media: Media, headers: Iterator[bytes], frames: Callable[[], Iterator[bytes]], pool: Executor
+) -> list[tuple[int, bytes | None]]:
+    """Make the next few contents durable, and return them with their names.
+
+    Concurrent syncs share a commit of the file system's journal. The files stay open until then, because a new
+    descriptor might not learn that a write has failed.
+    """
+    batch, descriptors, size = [], [], 0
+    with contextlib.ExitStack() as stack:
+        for content, name, mode, modified in map(_decode_header, headers):
+            file = stack.enter_context(media.writing(content, 0, frames(), mode, modified))
+            batch.append((content, name))
+            descriptors.append(file.fileno())
+            size += file.tell()
+            if len(batch) == BATCH_FILES or size >= FLUSH_BYTES:
+                break
+        for sync in wait([pool.submit(sync_file, descriptor) for descriptor in descriptors]).done:
+            sync.result()
+    return batch
 
 
 def _start_over(catalog: sqlite3.Connection, index: int) -> None:

@@ -9,6 +9,7 @@ from contextlib import closing
 
 import pytest
 
+from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.operations.status.conditions import STOP
 from raftlog.testing.processes import free_ports
 from tests.processes.projects import ProjectHost
@@ -162,3 +163,24 @@ def test_a_laptop_needs_one_command(hosts):
     assert steps_of(a.manage("raft", "init", "--adopt", answers="yes\n", ALONE="1")) == [("a", "raft run")]
     a.manage("shell", "-c", ORDER, ALONE="1")
     assert count(a) == 21
+
+
+def test_a_large_database_with_a_dangling_reference_is_adopted_and_replicates(hosts):
+    a, b, _ = hosts.values()
+    a.manage("shell", "-c", MAKE.format(name="old", count=10_000), STOCK="1")
+    with closing(sqlite3.connect(a.directory / "db.sqlite3")) as raw, raw:
+        raw.execute("INSERT INTO auth_user_groups (user_id, group_id) VALUES (404, 1)")
+
+    def is_hashed(host):
+        with closing(sqlite3.connect(host.directory / "db.sqlite3")) as raw:
+            return not Versions(raw.cursor()).table("auth_group").unhashed
+
+    printed = carry_out(a, "raft init --adopt")
+    assert not is_hashed(a)
+    follow(hosts, printed)
+    b.manage("shell", "-c", f"{ORDER}; Group.user_set.through.objects.update(group_id=2)")
+    assert_well(hosts, 10_001)
+    for host in hosts.values():
+        wait_until(lambda host=host: host.query("SELECT user_id, group_id FROM auth_user_groups") == [(404, 2)])
+        wait_until(lambda host=host: is_hashed(host))
+    a.manage("raft", "check-replicas")

@@ -1,6 +1,7 @@
 """A node that needs removed entries gets a snapshot, also after lost connections and restarts."""
 
 import contextlib
+import re
 import threading
 
 import pytest
@@ -487,3 +488,12 @@ def test_the_part_of_a_snapshot_that_is_no_longer_needed_is_removed(cluster, mon
     incoming.append(b"rows")
     cluster.start(follower)
     cluster.wait(lambda: not incoming.received, "the part is removed")
+
+
+def test_a_waiting_node_logs_its_progress(cluster, monkeypatch, caplog):
+    monkeypatch.setattr(pulling, "LOG_INTERVAL", 0.0)
+    caplog.set_level("INFO", "raftlog.snapshots")
+    follower = next(node_id for node_id in cluster.servers if node_id != cluster.leader())
+    lose_database(cluster, follower)
+    wait_healed(cluster, follower)
+    assert len(set(re.findall(r"pulling a snapshot from .*: (\d+) % of", caplog.text))) > 1

@@ -1,13 +1,23 @@
 """A snapshot has the files as of its own index, whatever has been applied since (rule: files)."""
 
 import io
+import os
 import random
+from unittest.mock import Mock
 
 import pytest
 
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.uploads.media import Media
-from raftlog.uploads.snapshot import FilesSection, adopt_files, check_root, contents_kept, pack_files, unpack_files
+from raftlog.uploads.snapshot import (
+    BATCH_FILES,
+    FilesSection,
+    adopt_files,
+    check_root,
+    contents_kept,
+    pack_files,
+    unpack_files,
+)
 from tests.uploads.hosts import Host, Log, tree
 
 
@@ -138,3 +148,32 @@ def test_media_root_must_not_contain_the_files_of_another_storage(tmp_path, sett
     settings.STORAGES = {"default": {"BACKEND": "raftlog.files.ReplicatedStorage"}, "backups": backups}
     with pytest.raises(OSError, match="media/b, which belongs to"):
         check_root(Media(tmp_path / "data", settings.MEDIA_ROOT))
+
+
+def test_a_file_is_synced_once_before_it_has_a_name_and_its_directory_at_the_end(tmp_path, monkeypatch):
+    source, target = Host(tmp_path / "a"), Host(tmp_path / "b")
+    (source.root / "d").mkdir(parents=True)
+    for number in range(BATCH_FILES + 3):
+        (source.root / f"d/{number}").write_text(str(number))
+    adopt_files(source.media, 1)
+    syncs = []  # the inode, and those that had names by then
+
+    def named():
+        return {path.stat().st_ino for path in target.root.glob("d/*")}
+
+    monkeypatch.delattr("fcntl.F_FULLFSYNC", raising=False)
+    monkeypatch.setattr("os.fsync", lambda descriptor: syncs.append((os.fstat(descriptor).st_ino, named())))
+    copy(source, 1, target)
+    assert tree(target.root) == tree(source.root)
+    assert {inode for inode, had_names in syncs if inode not in had_names} >= named()
+    assert ((target.root / "d").stat().st_ino, named()) in syncs
+    assert len(syncs) < BATCH_FILES + 15
+
+
+def test_a_file_whose_sync_fails_gets_no_name(tmp_path, monkeypatch):
+    source, target = Host(tmp_path / "a"), Host(tmp_path / "b")
+    Log(source).do("save", b"a", data=b"one")
+    monkeypatch.setattr("raftlog.uploads.snapshot.sync_file", Mock(side_effect=OSError("I/O error")))
+    with pytest.raises(OSError, match="I/O error"):
+        copy(source, 1, target)
+    assert tree(target.root) == {}

@@ -12,6 +12,7 @@ from typing import Final
 from raftlog.apply.administration import Administration, Query
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
+from raftlog.backends.sqlite3.connection.file import remove_journals
 from raftlog.backends.sqlite3.connection.side import connect
 from raftlog.operations.backup.empty import path_aside, rename_aside
 from raftlog.raft.log.access import adopt_database
@@ -95,8 +96,8 @@ class DatabaseAdministration(Administration):
                 os.link(f"{path}{suffix}", f"{new_path}{suffix}")
         if exists:
             rename_aside(path, new_path)
-        for suffix in ("-wal", "-shm", "-journal"):
-            Path(f"{path}{suffix}").unlink(missing_ok=True)
+        remove_journals(str(path))
+        for suffix in ("-wal", "-journal"):
             with suppress(OSError):
                 os.chmod(f"{new_path}{suffix}", 0o600)
         with suppress(OSError):  # a file of another user keeps the mode that it had as the database

@@ -3,12 +3,9 @@
 A snapshot is created in one read transaction on a separate connection. In WAL mode this blocks no writer, although the
 WAL grows until the transaction ends.
 
-To install one, a single transaction writes the pages into the existing file under the host's write lock. Transactions
-that are already open keep reading the old data. After a crash, the file holds either the old or the new data. A new
-file, which no application may open yet, uses a rollback journal meanwhile, so that the pages are written only once.
-
-A snapshot is first converted in a file next to the database if the snapshot has a different page size, or if the
-snapshot's indexes may hold values computed by another SQLite release.
+Every installation first stages the snapshot beside the database (staging.py). If no application can have the database
+open, the staged file is renamed over it. Otherwise a single transaction writes the pages into the existing file, and
+transactions that are already open keep reading the old data. A crash leaves either the old or the new data.
 
 The backup API copies pages rather than rows, and so preserves rowids, which VACUUM INTO may change. This matters
 because nodes identify rows by rowid in tables without a primary key.
@@ -31,10 +28,19 @@ from django.db import connections
 from raftlog.apply.dispatch import REBUILD_ADVICE
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.table_schema import TableSchema, quoted
+from raftlog.backends.sqlite3.connection.file import RECEIVED
 from raftlog.backends.sqlite3.connection.side import connect, file_uri
 from raftlog.backends.sqlite3.flush import flush_database
-from raftlog.backends.sqlite3.schema.computed import has_computed_keys
 from raftlog.backends.sqlite3.schema.table_schema import Schema
+from raftlog.backends.sqlite3.staging import (
+    copy_snapshot,
+    move_snapshot,
+    prepare,
+    remove_database,
+    scratch_file,
+    size_in_bytes,
+    sync_fully,
+)
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.log.access import create_private, make_database
 from raftlog.raft.log.large_files import Flusher, flush_file, remove_in_steps
@@ -44,7 +50,9 @@ from raftlog.snapshots.file import (
     Position,
     Progress,
     SnapshotHeader,
+    ignore_progress,
     make_durable_file,
+    part_of,
     read_position,
     rename_durably,
 )
@@ -70,7 +78,7 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
         source = stack.enter_context(_connect_bare(name, "ro"))
         source.execute("BEGIN")
         started(read_position(source, name, sqlite3.OperationalError))
-        require_space("making a snapshot", [(path, _size_in_bytes(source))])
+        require_space("making a snapshot", [(path, size_in_bytes(source))])
         # The file is made durable when it is complete, and thrown away if it never is.
         with _connect_bare(path, "rwc") as target:
             target.execute("PRAGMA journal_mode = OFF")
@@ -91,31 +99,38 @@ def make(alias: str, path: Path, started: Callable[[Position], None], on_progres
     return rows, f"SQLite {sqlite3.sqlite_version}"
 
 
-def install(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress) -> Position:
+def install(
+    alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, may_move: bool = False
+) -> Position:
     """Replace or create the database and return its new position. Raises SnapshotError, OSError."""
     name = _database_name(alias)
-    is_file = not _is_in_memory(name)
-    if is_file:
+    if not _is_in_memory(name):
         make_database(name)
+    if may_move and _is_filling(alias) and move_snapshot(path, Path(name + RECEIVED), name):
+        return _install_received(alias, on_progress)
     with (
         _as_snapshot_errors(f"the snapshot {path} could not be installed into {name}"),
-        contextlib.ExitStack() as stack,
+        _staged_copy(alias, path, header, "staged", part_of(on_progress, 0, 2)) as staged,
     ):
-        source = stack.enter_context(_connect_bare(path, "ro"))
-        if _tables_with_computed_keys(source):
-            path = stack.enter_context(_staged(alias, path, _beside(name, path, "staged"), on_progress))
-            source = stack.enter_context(_connect_bare(path, "ro"))
-        stack.enter_context(port_of(connections[alias]).host_write_lock())
-        target = stack.enter_context(_connect_bare(name, "rw"))
-        target.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
-        if is_file and port_of(connections[alias]).is_filling():
-            with contextlib.suppress(sqlite3.OperationalError):  # another connection is open, so the WAL stays
-                target.execute("PRAGMA journal_mode = DELETE").fetchall()
-        _sync_fully(target)
-        _copy(_with_page_size_of(alias, target, source, path, stack), target, partial(_flush, name), on_progress)
-        if is_file:
-            _checkpoint(target, name, readers_timeout_ms=0)
-        return read_position(target, name, sqlite3.OperationalError)
+        return _install_staged(alias, staged, part_of(on_progress, 1, 2))
+
+
+def resume_install(alias: str) -> None:
+    """Complete an installation that had already moved its snapshot. Raises SnapshotError, OSError."""
+    name = str(connections[alias].settings_dict["NAME"])
+    if os.path.exists(name + RECEIVED) and os.path.exists(name) and _is_filling(alias):
+        _install_received(alias, ignore_progress)
+
+
+def _install_received(alias: str, on_progress: Progress) -> Position:
+    name = _database_name(alias)
+    received = Path(name + RECEIVED)
+    try:
+        with _as_snapshot_errors(f"the snapshot {received} could not be installed into {name}"):
+            prepare(alias, received)
+            return _install_staged(alias, received, on_progress)
+    finally:
+        remove_database(received)
 
 
 def replace(
@@ -125,12 +140,9 @@ def replace(
     name = _database_name(alias)
     with (
         _as_snapshot_errors(f"the snapshot {path} could not be restored to {name}"),
-        _staged(alias, path, _beside(name, path, "staged"), on_progress) as staged,
+        _staged_copy(alias, path, header, "staged", on_progress) as staged,
     ):
-        with _connect_bare(staged, "rw") as new:
-            position = read_position(new, str(path), sqlite3.OperationalError)
-            new.execute("PRAGMA journal_mode = WAL").fetchall()
-        make_durable_file(staged)
+        position = _finish_staged(staged)
         move_aside()
         rename_durably(staged, Path(name))
     return position
@@ -138,10 +150,10 @@ def replace(
 
 def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progress, *, is_live: bool) -> Position:
     """Restore into a scratch file, check its tables and indexes, and remove the file. Raises SnapshotError, OSError."""
-    scratch = _beside(_database_name(alias), path, f"scratch-{os.urandom(4).hex()}")  # containers repeat PIDs
+    suffix = f"scratch-{os.urandom(4).hex()}"  # containers repeat PIDs
     with (
         _as_snapshot_errors(f"the snapshot {path} cannot be restored on this host"),
-        _staged(alias, path, scratch, on_progress),
+        _staged_copy(alias, path, header, suffix, on_progress) as scratch,
         contextlib.closing(connect(alias, scratch, "rw")) as restored,
     ):
         if damage := _damage(restored, "integrity_check"):
@@ -159,8 +171,8 @@ def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
     with _as_snapshot_errors(f"{name} could not be vacuumed"), contextlib.ExitStack() as stack:
         stack.enter_context(port_of(connections[alias]).host_write_lock())
         target = stack.enter_context(contextlib.closing(connect(alias, name, "rw")))
-        before, size = _size_in_bytes(target), _size_in_bytes(target, "page_count - freelist_count")
-        copy = stack.enter_context(_scratch(Path(f"{name}-vacuum")))
+        before, size = size_in_bytes(target), size_in_bytes(target, "page_count - freelist_count")
+        copy = stack.enter_context(scratch_file(Path(f"{name}-vacuum")))
         require_space("a vacuum", [(copy, 2 * size)])  # the copy, and the WAL
 
         def report() -> None:
@@ -177,17 +189,17 @@ def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
                 "on this host only. Give that table an INTEGER PRIMARY KEY"
             )
         target.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
-        _sync_fully(target)
+        sync_fully(target)
         _copy(source, target, partial(_flush, name), lambda done, total: on_progress(total + done, 2 * total))
         _checkpoint(target, name, READERS_TIMEOUT_MS)
-        return before, _size_in_bytes(target)
+        return before, size_in_bytes(target)
 
 
 def make_durable(alias: str) -> int:
     """Return the applied index that would survive a power failure. Raises SnapshotError, OSError."""
     name = _database_name(alias)
     with _as_snapshot_errors(f"{name} could not be made durable"), _connect_bare(name, "rw") as connection:
-        _sync_fully(connection)
+        sync_fully(connection)
         (index,) = connection.execute("SELECT applied_index FROM raftlog_appliedindex WHERE id = 1").fetchone()
         if _is_in_memory(name):
             return int(index)
@@ -204,18 +216,18 @@ def make_durable(alias: str) -> int:
 def estimated_size(alias: str) -> Size:
     name = _database_name(alias)
     with _as_snapshot_errors(f"could not determine the size of {name}"), _connect_bare(name, "ro") as connection:
-        return Size(_size_in_bytes(connection), bool(_tables_with_computed_keys(connection)))
+        return Size(size_in_bytes(connection))
 
 
 def space_to_install(alias: str, size: Size) -> list[Need]:
-    """The database file grows. Unless it is new, all pages pass through the WAL first."""
+    """A new database is the staged file itself. Any other grows, and all pages pass through its WAL first."""
     name = _database_name(alias)
     if _is_in_memory(name):
         return []
-    growth = max(0, size.bytes - (os.path.getsize(name) if os.path.exists(name) else 0))
-    wal_bytes = 0 if port_of(connections[alias]).is_filling() else size.bytes
-    staged_bytes = size.bytes if size.is_staged else 0
-    return [(Path(name), growth + wal_bytes + staged_bytes)]
+    if _is_filling(alias):
+        return [(Path(name), size.bytes)]
+    growth = max(0, size.bytes - os.path.getsize(name))
+    return [(Path(name), growth + 2 * size.bytes)]
 
 
 def _copy(
@@ -245,12 +257,6 @@ def _flush(name: str) -> None:
         flush_database(name)
 
 
-def _size_in_bytes(connection: sqlite3.Connection, pages: str = "page_count") -> int:
-    sql = f"SELECT ({pages}) * page_size FROM pragma_page_count, pragma_freelist_count, pragma_page_size"
-    [(size,)] = connection.execute(sql).fetchall()
-    return int(size)
-
-
 def _damage(connection: sqlite3.Connection, check: str) -> str:
     """Return the problems that the PRAGMA `check` finds. A row that fails a CHECK must not prevent backups."""
     connection.execute("PRAGMA ignore_check_constraints = ON")
@@ -263,54 +269,54 @@ def _beside(name: str, snapshot: Path, suffix: str) -> Path:
     return Path(f"{neighbour}-{suffix}")
 
 
-def _tables_with_computed_keys(connection: sqlite3.Connection) -> list[str]:
-    schema = Schema(connection)
-    return [table for table in schema.table_names() if has_computed_keys(connection, table)]
-
-
 @contextlib.contextmanager
-def _staged(alias: str, path: Path, staged: Path, on_progress: Progress) -> Iterator[Path]:
-    """Copy the snapshot's database to `staged` and rebuild its computed indexes. Remove the copy on exit.
-
-    SQLite finds a row's index entry by recomputing the entry, so an entry from another release can look like
-    corruption.
-    """
-    with _scratch(staged):
-        with _connect_bare(path, "ro") as source, _connect_bare(staged, "rw") as target:
-            require_space("restoring a snapshot", [(staged, _size_in_bytes(source))])
-            target.execute("PRAGMA synchronous = OFF")
-            _copy(source, target, partial(flush_file, staged), on_progress)
-        with (
-            flushing_in_background(partial(flush_file, staged)),
-            flushing_in_background(partial(flush_file, f"{staged}-journal")),
-            contextlib.closing(connect(alias, staged, "rw")) as target,
-        ):
-            target.execute("PRAGMA journal_mode = DELETE").fetchall()
-            for table in _tables_with_computed_keys(target):
-                try:
-                    target.execute(f"REINDEX main.{quoted(table)}")
-                except sqlite3.IntegrityError as error:
-                    raise SnapshotError(
-                        f"SQLite {sqlite3.sqlite_version} cannot rebuild the indexes of {table} in {path}: {error}. "
-                        "Install the release that created the snapshot; `raft backup --show` prints its version"
-                    ) from error
+def _staged_copy(alias: str, path: Path, header: SnapshotHeader, suffix: str, on_progress: Progress) -> Iterator[Path]:
+    """Yield a prepared copy of the snapshot's database, which is removed on exit."""
+    with scratch_file(_beside(_database_name(alias), path, suffix)) as staged:
+        copy_snapshot(path, staged, header.database_bytes, on_progress)
+        prepare(alias, staged)
         yield staged
 
 
-@contextlib.contextmanager
-def _scratch(path: Path) -> Iterator[Path]:
-    """Create an empty database file, replacing one that a killed process has left. Remove the file on exit."""
+def _install_staged(alias: str, staged: Path, on_progress: Progress) -> Position:
+    name, port = _database_name(alias), port_of(connections[alias])
+    with port.host_write_lock(), contextlib.ExitStack() as stack:
+        target = stack.enter_context(_connect_bare(name, "rw"))
+        target.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
+        sync_fully(target)
+        if _is_filling(alias):
+            position = _finish_staged(staged)
+            if _leave_wal_mode(target):
+                target.close()
+                rename_durably(staged, Path(name))
+                return position
+        source = stack.enter_context(_connect_bare(staged, "ro"))
+        _copy(_with_page_size_of(alias, target, source, staged, stack), target, partial(_flush, name), on_progress)
+        if not _is_in_memory(name):
+            _checkpoint(target, name, readers_timeout_ms=0)
+        return read_position(target, name, sqlite3.OperationalError)
 
-    def remove() -> None:
-        for suffix in ("", "-wal", "-shm", "-journal"):
-            remove_in_steps(Path(f"{path}{suffix}"))
 
-    remove()
+def _finish_staged(staged: Path) -> Position:
+    """Make the file ready to be renamed. Two connections that switch to WAL mode at once could fail."""
+    with _connect_bare(staged, "rw") as connection:
+        sync_fully(connection)
+        position = read_position(connection, "the snapshot", sqlite3.OperationalError)
+        connection.execute("PRAGMA journal_mode = WAL").fetchall()
+    make_durable_file(staged)
+    return position
+
+
+def _is_filling(alias: str) -> bool:
+    return not _is_in_memory(_database_name(alias)) and port_of(connections[alias]).is_filling()
+
+
+def _leave_wal_mode(connection: sqlite3.Connection) -> bool:
+    """Remove the WAL, which SQLite would apply to a new file of this name. Fails while another connection is open."""
     try:
-        make_database(str(path))
-        yield path
-    finally:
-        remove()
+        return connection.execute("PRAGMA journal_mode = DELETE").fetchall() == [("delete",)]
+    except sqlite3.OperationalError:
+        return False
 
 
 def _with_page_size_of(
@@ -374,12 +380,6 @@ def _database_name(alias: str) -> str:
 def _is_in_memory(name: str) -> bool:
     """`name` is a result of _database_name(), which allows no other URIs."""
     return name.startswith("file:")
-
-
-def _sync_fully(connection: sqlite3.Connection) -> None:
-    """Make the connection's commits and checkpoints survive a power failure. Only macOS needs the second setting."""
-    connection.execute("PRAGMA synchronous = FULL")
-    connection.execute("PRAGMA fullfsync = ON")
 
 
 def _connect_bare(name: str | Path, mode: str) -> contextlib.closing[sqlite3.Connection]:

@@ -116,6 +116,8 @@ def run(options: dict[str, Any], output: Output) -> None:
         with output.progress("verify") as on_progress:
             refuse_unusable(settings, path, entries, on_progress)
         header = read_header(path)
+        if options["replace"]:
+            output.line("Checking the old database for rows that would be lost")
         replaced = () if options["drill"] else incarnations_to_replace(settings, header)
         make_room(settings, header, options, output)
         with output.progress("restore") as on_progress:

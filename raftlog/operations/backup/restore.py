@@ -31,7 +31,7 @@ from raftlog.raft.consensus.entries import FEATURE_VERSION, EntryBatch
 from raftlog.raft.log.data_directory import LOCK, METADATA
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.raft_log import load_raft_log
-from raftlog.snapshots.file import Progress, SnapshotHeader, verify_snapshot
+from raftlog.snapshots.file import Progress, SnapshotHeader, read_header, verify_snapshot
 from raftlog.snapshots.make import check_installable, install_snapshot
 from raftlog.snapshots.unreplicated import inspect_database
 from raftlog.uploads.catalog import has_catalog
@@ -98,15 +98,21 @@ def restore(
     SnapshotError, StorageError, OSError, DirectoryInUse.
     """
     stamp, had_files = now_stamp(), has_catalog(settings.data_dir)
+    header = read_header(path)
+
+    def on_files_progress(done: int, total: int) -> None:
+        on_progress(header.database_bytes + done, header.content_bytes)
 
     def move_aside() -> None:
+        if replace:
+            note("Saving the old database")  # on PostgreSQL, this takes as long as a backup
         for text in keep_database(settings, stamp):
             note(text)
 
     with ExitStack() as stack:
         if settings.data_dir.exists():  # no process may become the node while its database is replaced
             stack.callback(RealFileSystem().lock(str(settings.data_dir / LOCK)).release)
-        header = install_snapshot(settings.database, path, on_progress, move_aside)
+        install_snapshot(settings.database, path, lambda done, _: on_progress(done, header.content_bytes), move_aside)
     if replace:
         for text in move_directory(settings, stamp):
             note(text)
@@ -117,9 +123,8 @@ def restore(
         replaced_incarnations=replaced_incarnations,
     ) as storage:
         # The catalog is new, so every file that the backup lacks or has with other contents is moved aside.
-        unpack_files(
-            Media(settings.data_dir, django_settings.MEDIA_ROOT, note), path, header.files, had_files=had_files
-        )
+        media = Media(settings.data_dir, django_settings.MEDIA_ROOT, note)
+        unpack_files(media, path, header.files, on_files_progress, had_files=had_files)
         storage.log.reset_to(header.base)
         last_term, last_log_time = header.base.term, header.base.log_time
         for batch in entries():

@@ -78,11 +78,16 @@ def remove_in_steps(path: Path) -> None:
         path.unlink(missing_ok=True)
 
 
+def truncate_in_steps(descriptor: int, size: int) -> None:
+    """Shrink a file to `size` bytes. The last step is not synced."""
+    for step in range(os.fstat(descriptor).st_size - TRUNCATE_BYTES, size, -TRUNCATE_BYTES):
+        os.ftruncate(descriptor, step)
+        sync_file(descriptor)
+    os.ftruncate(descriptor, size)
+
+
 def _free_in_steps(descriptor: int) -> None:
-    """Shrink a file unless it still has a name. Closing it frees the rest, also after an error."""
+    """Shrink a file unless it still has a name. After an error, closing it frees the rest."""
     with contextlib.suppress(OSError):
-        found = os.fstat(descriptor)
-        if found.st_nlink == 0:
-            for size in range(found.st_size - TRUNCATE_BYTES, 0, -TRUNCATE_BYTES):
-                os.ftruncate(descriptor, size)
-                sync_file(descriptor)
+        if os.fstat(descriptor).st_nlink == 0:
+            truncate_in_steps(descriptor, 0)

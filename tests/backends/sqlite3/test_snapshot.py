@@ -1,15 +1,17 @@
 """A snapshot is installed into the file that application connections have open (rule: installed snapshots)."""
 
+import errno
 import os
 import signal
 import sqlite3
 import threading
+from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
 from django.db import connections, transaction
 
-from raftlog.backends.sqlite3 import idle_pool
+from raftlog.backends.sqlite3 import idle_pool, staging
 from raftlog.backends.sqlite3 import snapshot as sqlite
 from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.exceptions.database import TransactionConflict
@@ -128,8 +130,8 @@ def test_a_process_killed_at_any_step_of_an_install_leaves_the_old_or_the_new_da
     set_applied_index(replicated, 9)
     connections.close_all()  # the child process must inherit no connection
 
-    # The check of the file reports progress for each block, then each step does.
-    blocks = -(-header.content_bytes // BLOCK_BYTES)
+    # The check of the file and its staging report progress for each block, then each step does.
+    blocks = 2 * -(-header.content_bytes // BLOCK_BYTES)
     steps = -(-header.database_bytes // (4096 * 8))
     assert steps > 4
     left = {kill_in_child(tmp_path / "snapshot", blocks + step, tmp_path) for step in range(1, steps + 1)}
@@ -203,7 +205,7 @@ def test_the_pages_of_a_new_database_do_not_pass_through_its_wal(replicated, tmp
     )
     assert (max(sizes) < 1_000_000) == is_new
     [(_, needed)] = snapshots.space_to_install(ALIAS, snapshots.estimated_size(ALIAS))
-    assert (needed < 1_000_000) == is_new
+    assert needed // 10_000_000 == (1 if is_new else 2)
     (tmp_path / "db.sqlite3-filling").unlink(missing_ok=True)
     assert replicated.run("PRAGMA journal_mode") == [("wal",)]
 
@@ -226,3 +228,87 @@ def test_a_snapshot_is_flushed_while_it_is_made_and_installed(replicated, tmp_pa
     snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
     for name in ("db.sqlite3", "db.sqlite3-wal"):
         assert [each.st_ino for each in flushes].count((tmp_path / name).stat().st_ino) > 10
+
+
+@pytest.fixture
+def filling(replicated, tmp_path):
+    """A closed database that applications may not open yet, and whose one row differs from its snapshot's."""
+    replicated.run("CREATE INDEX lower_name ON parent (lower(name))")
+    header = snapshot_of(replicated, tmp_path / "snapshot")
+    replicated.run("UPDATE parent SET name = 'old'")
+    replicated.connection.close()
+    idle_pool.close_all()
+    (tmp_path / "db.sqlite3-filling").touch()
+    return header
+
+
+def assert_installed(replicated, directory):
+    (directory / "db.sqlite3-filling").unlink()
+    assert names(replicated) == ["first"]
+    assert replicated.run("PRAGMA integrity_check") == [("ok",)]
+    assert not [*directory.glob("*-received*"), *directory.glob("*-staged*")]
+
+
+def test_the_snapshot_itself_becomes_the_database_of_a_host_without_data(replicated, filling, tmp_path):
+    (tmp_path / "db.sqlite3").chmod(0o660)
+    inode = (tmp_path / "snapshot").stat().st_ino
+    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot", may_move=True)
+    found = (tmp_path / "db.sqlite3").stat()
+    assert (found.st_ino, found.st_size, found.st_mode & 0o777) == (inode, filling.database_bytes, 0o660)
+    assert_installed(replicated, tmp_path)
+
+
+def test_a_snapshot_on_another_file_system_is_copied(replicated, filling, tmp_path, monkeypatch):
+    def rename(old, new):
+        if old == tmp_path / "snapshot":
+            raise OSError(errno.EXDEV, "Invalid cross-device link")
+        os.replace(old, new)
+
+    monkeypatch.setattr(os, "rename", rename)
+    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot", may_move=True)
+    assert_installed(replicated, tmp_path)
+
+
+def test_a_new_database_that_another_program_has_open_is_not_renamed_over(replicated, filling, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "db.sqlite3")) as other:
+        assert other.execute("SELECT name FROM parent").fetchall() == [("old",)]
+        snapshots.install_snapshot(ALIAS, tmp_path / "snapshot", may_move=True)
+        assert other.execute("SELECT name FROM parent").fetchall() == [("first",)]
+    assert_installed(replicated, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("module", "step"),
+    [
+        (sqlite, "move_snapshot"),
+        (staging, "_rebuild_computed_indexes"),
+        (sqlite, "prepare"),
+        (sqlite, "_leave_wal_mode"),
+        (sqlite, "rename_durably"),
+    ],
+)
+def test_an_install_that_is_killed_after_moving_its_snapshot_is_resumed(replicated, filling, tmp_path, module, step):
+    original = getattr(module, step)
+
+    def then_die(*arguments):
+        original(*arguments)
+        os.kill(os.getpid(), signal.SIGKILL)
+
+    if not (child := os.fork()):
+        try:
+            setattr(module, step, then_die)
+            snapshots.install_snapshot(ALIAS, tmp_path / "snapshot", may_move=True)
+        finally:
+            os._exit(1)
+    assert os.WTERMSIG(os.waitpid(child, 0)[1]) == signal.SIGKILL
+    snapshots.resume_install(ALIAS)
+    assert_installed(replicated, tmp_path)
+
+
+def test_only_the_computed_indexes_of_a_table_are_rebuilt():
+    with closing(sqlite3.connect(":memory:")) as raw:
+        raw.executescript("CREATE TABLE t (a, b); CREATE INDEX whole ON t (a); CREATE INDEX part ON t (a, b) WHERE b")
+        statements = []
+        raw.set_trace_callback(statements.append)
+        staging._rebuild_computed_indexes(raw)
+    assert [sql for sql in statements if "REINDEX" in sql] == ['REINDEX main."part"']

@@ -23,6 +23,8 @@ Raw = TypeVar("Raw", bound=sqlite3.Connection)
 ATTEMPTS: Final = 5  # to open a file that keeps being replaced
 # While a file with this suffix exists next to the database, the node is rebuilding the database from the log.
 FILLING: Final = "-filling"
+# A verified snapshot that is about to replace such a database. Like a journal, it belongs to that database alone.
+RECEIVED: Final = "-received"
 
 
 class DatabaseFile:
@@ -65,7 +67,7 @@ def is_complete(path: str) -> bool:
 
 def remove_journals(path: str) -> None:
     """Remove the files of an earlier database at `path`, because SQLite would assume that they belong to a new one."""
-    for suffix in ("-wal", "-shm", "-journal"):
+    for suffix in ("-wal", "-shm", "-journal", RECEIVED):
         Path(path + suffix).unlink(missing_ok=True)
 
 

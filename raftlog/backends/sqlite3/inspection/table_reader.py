@@ -21,7 +21,7 @@ from raftlog.backends.sqlite3.inspection.virtual_contents import (
     passes_integrity_check,
     read_virtual_table,
 )
-from raftlog.backends.sqlite3.schema.computed import computed_values, has_computed_keys
+from raftlog.backends.sqlite3.schema.computed import computed_indexes, computed_values
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.operations.divergence.table_reader import COMPUTED
 
@@ -98,7 +98,7 @@ class Snapshot(BaseSnapshot):
         found = {
             table: self._check_integrity(table, pause)
             for table in self.tables()
-            if has_computed_keys(self._connection, table)
+            if computed_indexes(self._connection, table)
         }
         return {table: text for table, text in found.items() if text != "ok"}
 

@@ -34,9 +34,9 @@ def computed_values(connection: sqlite3.Connection, table: str) -> dict[str, str
     return dict(sorted(found.items()))
 
 
-def has_computed_keys(connection: sqlite3.Connection, table: str) -> bool:
-    """Whether the content or the order of an index of this SQLite table depends on the host that built the index."""
-    return bool(connection.execute(_SQL["computed_index_parts"], {"table": table}).fetchall())
+def computed_indexes(connection: sqlite3.Connection, table: str) -> list[str]:
+    """Return the indexes of this SQLite table whose content or order depends on the host that built them."""
+    return [name for (name,) in connection.execute(_SQL["computed_indexes"], {"table": table})]
 
 
 def _parts_of_index(sql: str) -> tuple[list[str], str]:

@@ -10,9 +10,9 @@ SELECT seqno
 FROM pragma_index_xinfo(?, 'main')
 WHERE cid = {{ expression }};
 
--- name: computed_index_parts
--- One row for each part of the table's indexes whose value or order is computed by the host.
-SELECT 1
+-- name: computed_indexes
+-- The table's indexes with a part whose value or order is computed by the host.
+SELECT DISTINCT list.name
 FROM pragma_index_list(:table, 'main') AS list, pragma_index_xinfo(list.name, 'main') AS part
 WHERE list.partial
     OR part.cid = {{ expression }}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import sqlite3
 from contextlib import closing, nullcontext, suppress
+from types import SimpleNamespace
 
 import pytest
 from django.db import IntegrityError, OperationalError, transaction
@@ -455,5 +456,6 @@ def test_an_index_comes_with_a_snapshot_and_open_connections_search_the_new_one(
     with closing(sqlite3.connect(tmp_path / "snapshot")) as raw:
         raw.execute("INSERT INTO inside (rowid, body) VALUES (9, 'tea of another time')")
         raw.commit()
-    snapshots.install(other.name, tmp_path / "snapshot", None, lambda done, total: None)
+    header = SimpleNamespace(database_bytes=(tmp_path / "snapshot").stat().st_size)
+    snapshots.install(other.name, tmp_path / "snapshot", header, lambda done, total: None)
     assert found(other) == [2, 9]
