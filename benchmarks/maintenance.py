@@ -20,8 +20,8 @@ from typing import Final
 
 from benchmarks.adopted import Site
 from benchmarks.large.remote import Client
+from benchmarks.nodes import is_ready
 from benchmarks.output import describe_machine, parser_for, print_table, tell
-from raftlog.exceptions import RaftlogError
 from raftlog.testing.processes import NodeProcess
 
 ROWS_PER_MEGABYTE: Final = 4_500
@@ -84,7 +84,7 @@ class Maintenance:
         learner = self._cluster.new_temporary_learner(name)
         learner.start()
         began = time.monotonic()
-        while not _is_ready(learner):
+        while not is_ready(learner):
             self._cluster.refuse_dead()
             waited = time.monotonic() - began
             if waited > TIMEOUT:
@@ -96,13 +96,6 @@ class Maintenance:
         learner.stop()
         if discarded := learner.log_file.read_text().count("discarding the pulled snapshot"):
             self.failures.append(f"The {name} learner discarded {discarded} snapshots")
-
-
-def _is_ready(node: NodeProcess) -> bool:
-    try:
-        return not node.client().request("readiness")
-    except RaftlogError:
-        return False
 
 
 def main(arguments: list[str] | None = None) -> int:

@@ -13,7 +13,7 @@ from typing import Literal
 
 from benchmarks.processes import cpu_seconds
 from raftlog.exceptions import RaftlogError
-from raftlog.testing.processes import ProcessCluster
+from raftlog.testing.processes import NodeProcess, ProcessCluster
 
 SETTINGS = "benchmarks.site.settings"
 LOG_ONLY_SETTINGS = "benchmarks.log_only.settings"
@@ -53,3 +53,10 @@ def leader_of(cluster: ProcessCluster) -> str:
 def node_cpu(cluster: ProcessCluster) -> dict[str, float]:
     """Map each node to the seconds of CPU time that its process has used so far."""
     return {node.node_id: cpu_seconds(node.pid) for node in cluster if node.pid}
+
+
+def is_ready(node: NodeProcess) -> bool:
+    try:
+        return not node.client().request("readiness")
+    except RaftlogError:
+        return False

@@ -213,13 +213,13 @@ def attempt(call: Callable[..., Any], *arguments: Any) -> tuple[Any, str]:
         return None, f"{type(error).__name__}: {error}"
 
 
-def main() -> None:
+def serve(application_class: type) -> None:
     django.setup()
-    application = Application()
+    application = application_class()
     for line in sys.stdin:
         name, *arguments = json.loads(line)
         print(json.dumps(attempt(getattr(application, name), *arguments)), flush=True)
 
 
 if __name__ == "__main__":
-    main()
+    serve(Application)

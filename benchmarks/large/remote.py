@@ -16,8 +16,10 @@ class CallFailed(Exception):
 class Client:
     """Leaving its `with` block ends the process."""
 
-    def __init__(self, environment: dict[str, str], directory: Path | None = None) -> None:
-        command = [sys.executable, "-m", "benchmarks.large.client"]
+    def __init__(
+        self, environment: dict[str, str], directory: Path | None = None, module: str = "benchmarks.large.client"
+    ) -> None:
+        command = [sys.executable, "-m", module]
         pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
         self.process: Any = subprocess.Popen(command, env=environment, cwd=directory, **pipes)
 

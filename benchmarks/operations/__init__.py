@@ -1,0 +1,1 @@
+"""The operations that read or copy a whole database."""

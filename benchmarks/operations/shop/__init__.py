@@ -1,0 +1,1 @@
+"""The site whose database is adopted, copied and restored."""
