@@ -222,7 +222,7 @@ def described(payload):
 def constants():
     """Bytes that both ends of a connection compute, and numbers inside entries. None of them may ever change."""
     transcript = handshake._Transcript(b"key", b"client hello", b"server hello")
-    writer = frames.FrameWriter(b"key", frames.PEER_CODEC)
+    writer = frames.FrameWriter(bytes(32), frames.PEER_CODEC)
     return plain(
         {
             "key id": handshake.key_id(b"key", b"nonce"),

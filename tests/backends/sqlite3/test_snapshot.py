@@ -205,7 +205,7 @@ def test_the_pages_of_a_new_database_do_not_pass_through_its_wal(replicated, tmp
     )
     assert (max(sizes) < 1_000_000) == is_new
     [(_, needed)] = snapshots.space_to_install(ALIAS, snapshots.estimated_size(ALIAS))
-    assert needed // 10_000_000 == (1 if is_new else 2)
+    assert needed == (1 if is_new else 2) * snapshots.estimated_size(ALIAS).bytes
     (tmp_path / "db.sqlite3-filling").unlink(missing_ok=True)
     assert replicated.run("PRAGMA journal_mode") == [("wal",)]
 
