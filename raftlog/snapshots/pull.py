@@ -331,7 +331,7 @@ class Puller:
             return False
         self._reported_at = now
         snapshots.report(self._state, transfer)
-        if self._step and transfer.total and now - self._logged_at >= LOG_INTERVAL:
+        if self._step and transfer.total_bytes and now - self._logged_at >= LOG_INTERVAL:
             self._logged_at = now
             fields = log_fields("snapshot_progress", node=self._node_id, peer=self._source)
             logger.info("%s: %s", self._node_id, self.describe(), extra=fields)

@@ -29,7 +29,7 @@ LAYERS: dict[str, list[set[str]]] = {
         {"interceptor", "idle_pool"},
         {"execution"},
         {"transaction", "snapshot", "inspection"},
-        {"optimistic"},
+        {"optimistic", "staging"},
         {"apply"},
         {"capture"},
         {"connection", "tables"},

@@ -120,7 +120,7 @@ def test_a_backup_that_cannot_be_loaded_fails_verification_and_replaces_nothing(
     def fails(*arguments):
         raise SnapshotError("this host cannot load it")
 
-    monkeypatch.setattr("raftlog.backends.sqlite3.snapshot._copy", fails)
+    monkeypatch.setattr("raftlog.backends.sqlite3.snapshot.prepare", fails)
     monkeypatch.setattr("raftlog.backends.postgresql.snapshot.sql_dump._rows", fails)
     with override_settings(RAFTLOG={"CLUSTER": "raftlog", "NODE_ID": "a", "DATA_DIR": settings.data_dir}):
         for arguments in (["backup", "--verify"], ["restore", "--replace", "--noinput", "--move-aside", "3"]):
