@@ -110,7 +110,12 @@ def is_refusal(error: BaseException) -> bool:
         return not state.startswith(_HOST_ERRORS)
     if type(cause).__name__ in _CALL_ERRORS:
         return "closed database" not in str(cause)
-    return str(cause).startswith("Could not decode to UTF-8")
+    return is_invalid_text(cause)
+
+
+def is_invalid_text(error: BaseException | None) -> bool:
+    """Whether SQLite has returned text that its driver cannot decode."""
+    return str(error).startswith("Could not decode to UTF-8")
 
 
 def describe_refusal(error: Exception) -> str:

@@ -16,7 +16,7 @@ from contextlib import closing, suppress
 from math import inf
 from typing import Any, Final
 
-from raftlog.apply.failures import SESSION_EXPIRED, is_damage, refusal_of
+from raftlog.apply.failures import SESSION_EXPIRED, is_damage, is_invalid_text, refusal_of
 from raftlog.apply.held import Watch
 from raftlog.apply.transactions.fingerprint import Remainder
 from raftlog.apply.transactions.write_set import Checksum, reservation
@@ -40,11 +40,16 @@ SCRUB_INTERVAL: Final = 3600.0  # seconds between routine scans
 FIRST_SCAN_DELAY: Final = 60.0  # seconds until the first routine scan on a node that has no peers
 # Seconds until an unhashed table is read, because the next migration may change the table again.
 UNHASHED_DELAY: Final = 5.0
+DAMAGE_DELAY: Final = 60.0  # seconds until a scan that has met an unreadable row is repeated
 PROPOSAL_TIMEOUT: Final = 1.0  # seconds; short, so that the node can stop
 # The ratio of a scan's idle time to its working time: after an outside change, and for all other scans.
 REST_AFTER_CHANGE: Final = 1.0
 REST_ROUTINE: Final = 9.0
 MAX_REST: Final = 0.5  # seconds
+UNREADABLE: Final = (
+    "the tables are not checked for edits, because the database is damaged or has text that is not UTF-8. "
+    "See the event scan_failed in the node's log, and run `manage.py raft check-integrity --database`"
+)
 INTERRUPTED: Final = (
     "this host crashed during a commit, so its tables are not checked for edits before a snapshot replaces them"
 )
@@ -74,6 +79,7 @@ class Scanner(Component):
         self._disputed: list[str] = []  # tables whose remainders differ between voters, without a majority
         self._stale: dict[str, str] = {}  # table -> how one of its indexes is stale, as of the last routine scan
         self._changes_seen = 0  # how many changes by other programs the last whole scan has covered
+        self._damaged_at = -inf  # when a scan last met an unreadable row, unless a whole scan has succeeded since
         # Whether a scan has found an edit, even if the edited rows could not be identified.
         self._has_found_edit = False
         self.add_thread("scan", self._main, inf)  # the scan is throttled, and may take hours
@@ -90,6 +96,8 @@ class Scanner(Component):
         ]
         if self._watch.last_certain_change > self._changes_seen and self._comparison.divergence is None:
             warnings.append(f"the database was written to outside the log ({LIKELY_CAUSE}). Its rows are being checked")
+        if self._damaged_at > -inf:
+            warnings.append(UNREADABLE)
         return {"warnings": warnings}
 
     @request("remainders")
@@ -100,16 +108,19 @@ class Scanner(Component):
         """Run the thread's main loop."""
         # `migrate` and `shell` briefly act as the node of a single-node cluster, and should not check every index.
         next_scrub = clock.monotonic() + (FIRST_SCAN_DELAY if self._comparison.is_alone() else 0.0)
+        is_replaced = False
         while not self.stopping.is_set():
             if self._history is not self._watch.history:  # a snapshot may have brought unhashed tables
                 self._history, self._found, next_scrub = self._watch.history, {}, 0.0
+                is_replaced, self._damaged_at = True, -inf
             changes, seen = self._watch.changes, self._changes_seen
-            # Apply's first check always reports a change. A scan that began before that check would be repeated.
-            if changes and not self._watch.diverged and self._watch.history.last_index:
+            # Apply's first check reports a change, unless a snapshot came first. An earlier scan would be repeated.
+            if (changes or is_replaced) and not self._watch.diverged and self._watch.history.last_index:
                 set_status("comparing tables with their sums")
                 is_routine = clock.monotonic() >= next_scrub
                 rest = REST_AFTER_CHANGE if changes != seen else REST_ROUTINE
-                if (is_routine or changes != seen) and self.scan(rest, with_indexes=is_routine):
+                is_due = (is_routine or changes != seen) and clock.monotonic() >= self._damaged_at + DAMAGE_DELAY
+                if is_due and self.scan(rest, with_indexes=is_routine):
                     self._changes_seen, next_scrub = changes, clock.monotonic() + SCRUB_INTERVAL
                 self.scan_unhashed()
                 self.propose_remainders()
@@ -141,10 +152,14 @@ class Scanner(Component):
         except ScanEnded:
             return False
         except self._comparison.driver_error as error:
+            if is_damage(error) or is_invalid_text(error):
+                self._damaged_at = clock.monotonic()
             if before_snapshot and not is_damage(error):
                 raise SnapshotError(f"the scan for edits failed: {error}. If this persists: {REPAIR_ADVICE}") from error
             self._comparison.log_unreadable("the tables could not be scanned; the node will retry", error)
             return False
+        if not tables:
+            self._damaged_at = -inf
         return True
 
     def _judge(self, table: str, index: int, found: Remainder) -> None:

@@ -162,10 +162,37 @@ def test_the_work_of_a_scan_is_linear_in_the_number_of_tables(hosts):
     assert 5 * steps(0, 40) > steps(40, 160)
 
 
+def run_main(host, *events):
+    """Run the scan thread's loop, with one of the events between each two rounds."""
+    host.scanner._comparison.is_alone = lambda: False
+    pending = [*events, host.scanner.stopping.set]
+    host.watch.wait = lambda timeout: pending.pop(0)()
+    host.scanner._main(lambda status: None)
+
+
 def test_a_restart_scans_once_although_apply_is_slow_to_make_its_first_check(hosts):
-    scanner, watch = hosts[0].scanner, hosts[0].watch
-    scanner._comparison.is_alone = lambda: False
-    events = [lambda: watch.changed_elsewhere(1, is_certain=False), lambda: None, scanner.stopping.set]
-    watch.wait = lambda timeout: events.pop(0)()
-    scanner._main(lambda status: None)
-    assert hosts[0].open_reader.call_count == 1
+    a = hosts[0]
+    run_main(a, lambda: a.watch.changed_elsewhere(1, is_certain=False), lambda: None)
+    assert a.open_reader.call_count == 1
+
+
+def test_a_snapshot_is_scanned_although_it_arrived_before_the_first_check_of_apply(hosts):
+    a = hosts[0]
+    run_main(a, lambda: a.watch.start_over(History(5, EMPTY), ""), lambda: None)
+    assert a.open_reader.call_count == 1
+
+
+def test_an_unreadable_row_is_reported_and_the_scan_is_not_repeated_at_once(hosts):
+    a = hosts[0]
+    a.scanner._comparison.driver_error = sqlite3.Error
+    a.scanner._comparison.log_unreadable = Mock()
+    a.raw.execute("INSERT INTO t VALUES (404, CAST(x'e9' AS text))")
+    a.watch.changed_elsewhere(1, is_certain=False)
+    run_main(a, lambda: None)
+    assert a.open_reader.call_count == 1
+    assert "not UTF-8" in a.scanner.status()["warnings"][0]
+
+    a.raw.execute("DELETE FROM t WHERE rowid = 404")
+    a.scanner.stopping.clear()
+    assert a.scanner.scan(rest=0.0)
+    assert a.scanner.status()["warnings"] == []
