@@ -14,6 +14,7 @@ from psycopg.adapt import Transformer
 from psycopg.pq import Format
 from psycopg.rows import tuple_row
 
+from raftlog.apply.transactions.table_schema import values_at
 from raftlog.backends.postgresql.apply.batching_cursor import BatchingCursor
 from raftlog.backends.postgresql.apply.table_rows import TableRows
 from raftlog.backends.postgresql.apply.versions import Versions
@@ -165,17 +166,26 @@ class Snapshot(BaseSnapshot):
             parameters = [value for _, values in bounds for value in values]
         where = " AND ".join(f"({key}) {operator} ({placeholders})" for operator, _ in bounds) or "true"
         clauses = f"FROM {table_schema.rows} WHERE {where} ORDER BY {key} {limit_clause}"
-        # A value is sent as the same text that it has in a record. Only those that need a function come as records.
-        selected = table_schema.names(range(len(table_schema.columns)), "raftlog_row.")
-        records = list(table_schema.naming_objects)
-        for position in records:
-            selected[position] = f"raftlog.row_text(ROW({selected[position]}))"
+        return self._select_images(table_schema, computed, clauses, parameters)
+
+    def _select_images(
+        self, table_schema: PostgreSQLTable, computed: list[str], clauses: str, parameters: list[Any]
+    ) -> list[Image]:
+        """A value is sent as the same text that it has in a record. Only those that need a function come as records."""
+        naming, width = table_schema.naming_objects, len(table_schema.columns)
+        plain = [position for position in range(width) if position not in naming]
+        selected = table_schema.names(plain, "raftlog_row.")
+        if naming:  # in one record, because each call of the function is slow
+            selected.append(f"raftlog.row_text(ROW({', '.join(table_schema.names(naming, 'raftlog_row.'))}))")
         if computed:
-            records.append(len(selected))
             selected.append(f"({self._select_computed(table_schema, computed)})")
         images = self._fetch_texts(f"SELECT {', '.join(selected)} {clauses}", parameters)
-        for position in records if images else ():
-            images = _expand_records(images, position)
+        if images and computed:
+            images = _expand_records(images, len(selected) - 1)
+        if images and naming:
+            images = _expand_records(images, len(plain))
+            received = [*plain, *naming, *range(width, len(images[0]))]
+            images = values_at([received.index(position) for position in sorted(received)], images)
         return images
 
     def _fetch_texts(self, sql: str, parameters: list[Any]) -> list[Image]:

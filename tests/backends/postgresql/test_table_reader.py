@@ -129,3 +129,11 @@ def test_a_scan_reads_each_value_as_apply_does():
     with closing(Database(0, VALUES)) as database:
         found = {name: remainder for name, _, remainder in remainders(database.reader, lambda: None)}
     assert found == dict.fromkeys(["kinds", "no_columns"], (0, bytes(16)))
+
+
+def test_a_scan_calls_the_slow_function_once_per_row():
+    with closing(Database(0, VALUES)) as database, database.reader.snapshot() as snapshot:
+        snapshot._cursor.execute("SET track_functions = 'pl'")
+        rows = snapshot.images("kinds", None, None, 10)
+        calls = snapshot._value("SELECT calls FROM pg_stat_xact_user_functions WHERE funcname = 'row_text'")
+    assert calls == 2 * len(rows)  # a table without a key is also sorted by its text
