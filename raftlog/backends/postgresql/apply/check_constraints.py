@@ -121,9 +121,14 @@ def restore_foreign_key(cursor: psycopg.Cursor[Any], sql: str) -> None:
     def execute(text: str) -> None:
         cursor.execute(text.encode())
 
-    if attempt(cursor, partial(execute, sql)) is not None:
-        for row in _add_not_valid(cursor, sql, execute):
-            _mark_valid(cursor, ConstraintName(*row))
+    if (violation := attempt(cursor, partial(execute, sql))) is None:
+        return
+    try:
+        added = _add_not_valid(cursor, sql, execute)
+    except psycopg.errors.WrongObjectType:  # a partitioned table, before PostgreSQL 18
+        raise violation from None
+    for row in added:
+        _mark_valid(cursor, ConstraintName(*row))
 
 
 def _add_not_valid(cursor: psycopg.Cursor[Any], sql: str, execute: Callable[[str], object]) -> list[Any]:

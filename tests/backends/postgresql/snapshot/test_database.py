@@ -391,3 +391,17 @@ def test_a_dangling_reference_is_restored_and_its_foreign_key_still_applies(data
     assert database.run("SELECT conname FROM pg_constraint WHERE NOT convalidated") == []
     with pytest.raises(IntegrityError):
         database.run("INSERT INTO child (parent_id) VALUES (405)")
+
+
+def test_a_dangling_reference_that_cannot_be_restored_is_named(database, tmp_path):
+    if database.connection.pg_version >= 180_000:
+        pytest.skip("this version restores the reference")
+    database.run("CREATE TABLE parts (n integer REFERENCES parent) PARTITION BY LIST (n)")
+    database.run("CREATE TABLE part PARTITION OF parts DEFAULT")
+    with postgresql.connect(database.connection.settings_dict) as raw:
+        raw.execute("SET raftlog.capture = off; SET session_replication_role = replica")
+        raw.execute("INSERT INTO parts VALUES (404)")
+    set_applied_index(database, 70)
+    snapshot_of(tmp_path / "snapshot")
+    with pytest.raises(SnapshotError, match='violates foreign key constraint "parts_n_fkey"'):
+        snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
