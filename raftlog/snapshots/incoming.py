@@ -64,7 +64,7 @@ class Incoming:
     def begin(self, about: About) -> None:
         """Resume `part` if that file belongs to this snapshot, and start over otherwise."""
         self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if about != self.about or self.received > about.bytes or self.snapshot.exists():
+        if about != self.about or not 0 < self.received <= about.bytes or self.snapshot.exists():
             self.drop()
             self._about.write_bytes(msgspec.json.encode(about))
             create_private(self._part)

@@ -157,3 +157,13 @@ def test_a_storage_that_is_down_passes_the_check_and_is_examined_when_it_returns
 def test_a_data_directory_that_the_site_serves_is_a_warning(settings, tmp_path):
     settings.MEDIA_ROOT, settings.RAFTLOG = tmp_path, {"DATA_DIR": tmp_path / "raft"}
     assert [each.id for each in checks.check_published_copies()] == ["raftlog.W018"]
+
+
+def test_a_snapshot_that_is_pulled_again_after_a_failed_installation_is_private(tmp_path):
+    incoming, about = Incoming(tmp_path), About("name", 7, 4)
+    incoming.begin(about)
+    (tmp_path / "part").unlink()  # the installation has moved the complete file away
+    with no_umask():
+        incoming.begin(about)
+        incoming.append(b"rows")
+    assert mode_of(tmp_path / "part") == 0o600
