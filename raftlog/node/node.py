@@ -317,7 +317,7 @@ class Node:
 
     def make_state_machine(self) -> StateMachine:
         """The benchmarks of the log replace this method."""
-        resume_install(self.settings.database)
+        resume_install(self.settings.database, self._storage.log.base.index)
         return DatabaseStateMachine(self.settings.database)
 
     def _assemble(self, storage: Storage) -> RaftServer:

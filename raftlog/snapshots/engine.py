@@ -25,7 +25,7 @@ class SnapshotEngine(Protocol):
     ) -> Position:
         """Replace the contents of the database, and return its new position. `may_move` lets this use up the file."""
 
-    def resume_install(self, alias: str) -> None:
+    def resume_install(self, alias: str, base_index: int) -> None:
         """Before the node starts, complete an install() that was interrupted after it had moved the file."""
 
     def replace(

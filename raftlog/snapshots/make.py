@@ -156,10 +156,10 @@ def install_snapshot(
     return header
 
 
-def resume_install(alias: str) -> None:
-    """Complete an interrupted installation, before the state machine opens the database."""
+def resume_install(alias: str, base_index: int) -> None:
+    """Complete an interrupted installation before the database is opened. The log begins after `base_index`."""
     try:
-        snapshot_engine(alias).resume_install(alias)
+        snapshot_engine(alias).resume_install(alias, base_index)
     except (SnapshotError, OSError) as error:
         fields = log_fields("snapshot_failed", reason=str(error))
         logger.error("the snapshot could not be installed: %s. The node will fetch another", error, extra=fields)
@@ -190,6 +190,7 @@ def install_into(
     See install_snapshot() for errors.
     """
     machine.disconnect()
+    may_move = may_move and not machine.last_applied  # resume_install() replaces no database that has data
     header = install_snapshot(
         machine.alias, path, on_progress=on_progress, install_files=install_files, may_move=may_move
     )

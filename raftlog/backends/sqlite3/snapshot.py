@@ -37,6 +37,7 @@ from raftlog.backends.sqlite3.staging import (
     move_snapshot,
     prepare,
     remove_database,
+    rename_over,
     scratch_file,
     size_in_bytes,
     sync_fully,
@@ -57,6 +58,7 @@ from raftlog.snapshots.file import (
     rename_durably,
 )
 from raftlog.snapshots.space import Need, Size, require_space
+from raftlog.snapshots.unreplicated import inspect_database
 
 STEP_PAGES: Final = 1_024  # copied by one call of the backup API, after which progress is reported
 BUSY_TIMEOUT_MS: Final = 60_000
@@ -115,11 +117,26 @@ def install(
         return _install_staged(alias, staged, part_of(on_progress, 1, 2))
 
 
-def resume_install(alias: str) -> None:
+def resume_install(alias: str, base_index: int) -> None:
     """Complete an installation that had already moved its snapshot. Raises SnapshotError, OSError."""
     name = str(connections[alias].settings_dict["NAME"])
-    if os.path.exists(name + RECEIVED) and os.path.exists(name) and _is_filling(alias):
-        _install_received(alias, ignore_progress)
+    received = Path(name + RECEIVED)
+    if not received.exists():
+        return
+    try:
+        # Since the interruption, someone may have removed the log, or put another database in place.
+        if base_index and os.path.exists(name) and _is_filling(alias) and not inspect_database(alias).applied_index:
+            _refuse_damaged(alias, received)
+            _install_received(alias, ignore_progress)
+    finally:
+        remove_database(received)
+
+
+def _refuse_damaged(alias: str, received: Path) -> None:
+    """The snapshot's digest no longer applies, because prepare() may have changed the file."""
+    with _as_snapshot_errors(f"{received} cannot be read"), contextlib.closing(connect(alias, received, "rw")) as raw:
+        if damage := _damage(raw, "quick_check"):
+            raise SnapshotError(f"{received} is damaged: {damage}. Check this host's disk")
 
 
 def _install_received(alias: str, on_progress: Progress) -> Position:
@@ -288,7 +305,7 @@ def _install_staged(alias: str, staged: Path, on_progress: Progress) -> Position
             position = _finish_staged(staged)
             if _leave_wal_mode(target):
                 target.close()
-                rename_durably(staged, Path(name))
+                rename_over(staged, Path(name))
                 return position
         source = stack.enter_context(_connect_bare(staged, "ro"))
         _copy(_with_page_size_of(alias, target, source, staged, stack), target, partial(_flush, name), on_progress)

@@ -5,6 +5,7 @@ Nothing else opens such a *staged* file. These functions raise SnapshotError, OS
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import os
 import shutil
@@ -22,7 +23,7 @@ from raftlog.raft.log.access import make_database
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.large_files import flush_file, open_flushed, remove_in_steps, truncate_in_steps
 from raftlog.raft.server.background_flush import flushing_in_background
-from raftlog.snapshots.file import BLOCK_BYTES, Progress
+from raftlog.snapshots.file import BLOCK_BYTES, Progress, rename_durably
 from raftlog.snapshots.space import require_space
 
 
@@ -67,6 +68,24 @@ def move_snapshot(path: Path, staged: Path, database: str) -> bool:
     for directory in (staged.parent, path.parent):
         RealFileSystem().sync_directory(str(directory))
     return True
+
+
+def rename_over(staged: Path, database: Path) -> None:
+    """Durably replace a database that has left WAL mode. The old file stays locked until this process ends.
+
+    SQLite cannot report a connection that has not read yet. That connection would combine the old file with the new
+    file's WAL, and closing it would drop this process's locks on that WAL.
+    """
+    old = sqlite3.Connection(database, isolation_level=None, check_same_thread=False)
+    try:
+        old.executescript("PRAGMA journal_mode = OFF; PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; COMMIT")
+        # An old journal that reappeared after a power failure would be applied to the new file.
+        RealFileSystem().sync_directory(str(database.parent))
+        rename_durably(staged, database)
+    except BaseException:
+        old.close()
+        raise
+    atexit.register(old.close)
 
 
 def prepare(alias: str, staged: Path) -> None:

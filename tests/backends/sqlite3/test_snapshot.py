@@ -17,6 +17,7 @@ from raftlog.backends.sqlite3.apply.versions import Versions
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.consensus.log_base import LogBase
+from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots.file import BLOCK_BYTES
 from tests.backends.conftest import ALIAS, make_database
@@ -236,6 +237,7 @@ def filling(replicated, tmp_path):
     replicated.run("CREATE INDEX lower_name ON parent (lower(name))")
     header = snapshot_of(replicated, tmp_path / "snapshot")
     replicated.run("UPDATE parent SET name = 'old'")
+    set_applied_index(replicated, 0)
     replicated.connection.close()
     idle_pool.close_all()
     (tmp_path / "db.sqlite3-filling").touch()
@@ -284,7 +286,7 @@ def test_a_new_database_that_another_program_has_open_is_not_renamed_over(replic
         (staging, "_rebuild_computed_indexes"),
         (sqlite, "prepare"),
         (sqlite, "_leave_wal_mode"),
-        (sqlite, "rename_durably"),
+        (staging, "rename_durably"),
     ],
 )
 def test_an_install_that_is_killed_after_moving_its_snapshot_is_resumed(replicated, filling, tmp_path, module, step):
@@ -301,7 +303,7 @@ def test_an_install_that_is_killed_after_moving_its_snapshot_is_resumed(replicat
         finally:
             os._exit(1)
     assert os.WTERMSIG(os.waitpid(child, 0)[1]) == signal.SIGKILL
-    snapshots.resume_install(ALIAS)
+    snapshots.resume_install(ALIAS, filling.index)
     assert_installed(replicated, tmp_path)
 
 
@@ -312,3 +314,40 @@ def test_only_the_computed_indexes_of_a_table_are_rebuilt():
         raw.set_trace_callback(statements.append)
         staging._rebuild_computed_indexes(raw)
     assert [sql for sql in statements if "REINDEX" in sql] == ['REINDEX main."part"']
+
+
+def test_a_connection_that_has_not_read_before_the_rename_cannot_use_the_old_file(replicated, filling, tmp_path):
+    with closing(sqlite3.connect(tmp_path / "db.sqlite3", timeout=0)) as other:
+        snapshots.install_snapshot(ALIAS, tmp_path / "snapshot", may_move=True)
+        with pytest.raises(sqlite3.OperationalError, match="locked"):
+            other.execute("SELECT name FROM parent")
+    assert_installed(replicated, tmp_path)
+
+
+def test_the_old_journals_are_durably_removed_before_the_rename(filling, tmp_path, monkeypatch):
+    headers = []  # of the database at each sync of its directory; byte 18 is 1 once it has left WAL mode
+    with (tmp_path / "db.sqlite3").open("rb") as old:
+
+        def sync_directory(self, path):
+            if os.fstat(old.fileno()).st_nlink:
+                headers.append(os.pread(old.fileno(), 100, 0))
+
+        monkeypatch.setattr(RealFileSystem, "sync_directory", sync_directory)
+        snapshots.install_snapshot(ALIAS, tmp_path / "snapshot", may_move=True)
+    assert headers[-1][18] == 1
+
+
+@pytest.mark.parametrize("change", ["another database", "no log", "damage"])
+def test_a_moved_snapshot_is_discarded_after_a_change_while_the_node_was_down(replicated, filling, tmp_path, change):
+    received = (tmp_path / "snapshot").rename(tmp_path / "db.sqlite3-received")
+    with closing(sqlite3.connect(tmp_path / "db.sqlite3")) as raw, raw:
+        (page,) = raw.execute("SELECT rootpage FROM sqlite_master WHERE name = 'plain'").fetchone()
+        if change == "another database":
+            raw.execute("UPDATE raftlog_appliedindex SET applied_index = 1")
+    if change == "damage":
+        with received.open("r+b") as file:
+            os.pwrite(file.fileno(), bytes(4096), (page - 1) * 4096)
+    snapshots.resume_install(ALIAS, 0 if change == "no log" else filling.index)
+    (tmp_path / "db.sqlite3-filling").unlink()
+    assert names(replicated) == ["old"]
+    assert not received.exists()

@@ -145,7 +145,7 @@ def install(
     return position
 
 
-def resume_install(alias: str) -> None:
+def resume_install(alias: str, base_index: int) -> None:
     """install() never moves its snapshot, so the pull thread finds the file and starts over."""
 
 
