@@ -58,7 +58,19 @@ nav:
       - Kubernetes and Compose: howto/containers.md
       - Workers and jobs: howto/temporary-learners.md
       - Load balancers: howto/load-balancer.md
-      - Operations: operations.md
+      - Operations:
+          - operations/index.md
+          - operations/setup.md
+          - operations/nodes.md
+          - operations/members.md
+          - operations/upgrades.md
+          - operations/backups.md
+          - operations/disk-space.md
+          - operations/security.md
+          - operations/troubleshooting.md
+          - operations/recovery.md
+          - operations/restore.md
+          - operations/replicas.md
   - Contrib apps:
       - Overview and recipes: howto/contrib.md
       - Locks: howto/locks.md

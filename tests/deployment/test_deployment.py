@@ -19,6 +19,7 @@ from tests import services
 from tests.architecture.source import ROOT
 from tests.deployment.customers import Customer, status_of
 from tests.deployment.hosts import USER, Host, Machine, PostgresqlHost
+from tests.recipes import read_pages
 from tests.torture.network import NamespaceNetwork, NetworkUnavailable
 from tests.waiting import wait_until
 
@@ -94,9 +95,9 @@ class Deployment:
         return [customer.failures.pop(0) for customer in self.customers for _ in list(customer.failures)]
 
     def follow(self, recipe, host, install):
-        """Carry out a recipe of docs/operations.md on one host. `install` stands for the line that is a comment."""
-        page = (ROOT / "docs" / "operations.md").read_text()
-        (lines,) = re.findall(rf"<!-- on each host: {recipe} -->\n```console\n(.*?)```", page, re.DOTALL)
+        """Carry out a recipe of docs/operations on one host. `install` stands for the line that is a comment."""
+        pages = read_pages(ROOT / "docs" / "operations")
+        (lines,) = re.findall(rf"<!-- on each host: {recipe} -->\n```console\n(.*?)```", pages, re.DOTALL)
         for line in lines.splitlines():
             match shlex.split(line.removeprefix("$ "), comments=True):
                 case []:

@@ -1,4 +1,4 @@
-"""The recipes of docs/operations.md, carried out: commands are taken from the page, only addresses and paths differ.
+"""The recipes of docs/operations, carried out: commands are taken from the pages, only addresses and paths differ.
 
 <!-- recipe: NAME -->
 ```console
@@ -19,16 +19,17 @@ from typing import Any
 from raftlog import conf
 from raftlog.exceptions import RaftlogError
 from tests.hosts import Host, HostCluster
+from tests.recipes import ROOT, read_pages
 
-PAGE = Path(__file__).parents[2] / "docs" / "operations.md"
+OPERATIONS = ROOT / "docs" / "operations"
 RECIPE = re.compile(r"<!-- recipe: ([\w-]+) -->\n```console\n(.*?)```", re.DOTALL)
 LINE = re.compile(r"([a-z])\$ (?:manage\.py (.*)|(systemctl (?:stop|start|restart) shop-node))")
 TIMEOUT = 120
 
 
-def steps(name: str, page: Path = PAGE) -> list[tuple[str, list[str]]]:
+def steps(name: str, page: Path = OPERATIONS) -> list[tuple[str, list[str]]]:
     """(node id, arguments of manage.py, or systemctl and its own) of each line."""
-    (text,) = [text for found, text in RECIPE.findall(page.read_text()) if found == name]
+    (text,) = [text for found, text in RECIPE.findall(read_pages(page)) if found == name]
     matches = [LINE.fullmatch(line) for line in text.splitlines()]
     assert matches
     assert all(matches), text

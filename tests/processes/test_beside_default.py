@@ -16,7 +16,7 @@ from tests.waiting import wait_until
 pytestmark = pytest.mark.long("scenarios")
 
 LOCKS, SINGLETON, CHANGES = (f"docs/howto/{name}.md" for name in ("locks", "singleton", "changes"))
-RECIPES, OPERATIONS = "docs/howto/contrib.md", "docs/operations.md"
+RECIPES, OPERATIONS = "docs/howto/contrib.md", "docs/operations"
 MODELS = """
 class Item(ReplicatedModel):
     name = models.CharField(max_length=40)

@@ -1,4 +1,4 @@
-"""A majority is gone for good, on real processes: the recipe of docs/operations.md, and an old member that returns."""
+"""A majority is gone for good, on real processes: docs/operations/recovery.md, and an old member that returns."""
 
 import json
 import shutil

@@ -1,4 +1,4 @@
-"""The tests provoke each failure of the table in docs/operations.md, on three real nodes. `raft status` prints the
+"""The tests provoke each failure of the table in docs/operations, on three real nodes. `raft status` prints the
 table's commands for the failure, and they repair it."""
 
 import pytest

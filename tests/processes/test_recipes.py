@@ -1,4 +1,4 @@
-"""The recipes of docs/operations.md that change the members or restart nodes, one after the other on one cluster, while
+"""The recipes of docs/operations that change the members or restart nodes, one after the other on one cluster, while
 writers write."""
 
 import shutil

@@ -69,8 +69,8 @@ class UsualProject(Tutorial):
         self.blocks = [(*step, text.replace("mysite.settings", "mysite.usual_settings")) for *step, text in self.blocks]
 
     def follow_recipe(self, name: str, replacements: dict[str, str] | None = None, marker: str = "recipe") -> str:
-        """Run a console block of the page on operations, each line on the host in its prompt. Returns the output."""
-        text, output = recipe("docs/operations.md", name, marker), ""
+        """Run a console block of the pages on operations, each line on the host in its prompt. Returns the output."""
+        text, output = recipe("docs/operations", name, marker), ""
         for example, value in (replacements or {}).items():
             assert example in text
             text = text.replace(example, value)

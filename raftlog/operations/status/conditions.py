@@ -1,7 +1,7 @@
 """The catalog of everything that can be wrong with a node or the cluster, with the commands that fix each problem.
 
-`raft status`, the admin's Cluster page, the metrics and docs/operations.md all use these texts. diagnosis.py decides
-which conditions apply. The module has no mutable state.
+`raft status`, the admin's Cluster page, the metrics and docs/operations/troubleshooting.md all use these texts.
+diagnosis.py decides which conditions apply. The module has no mutable state.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The table of failures in docs/operations.md, as the test reads it.
+"""The table of failures in docs/operations/troubleshooting.md, as the test reads it.
 
     | Failure | `raft status` reports | Fix |
     | --- | --- | --- |
@@ -13,7 +13,7 @@ import re
 from pathlib import Path
 from typing import NamedTuple
 
-PAGE = Path(__file__).parents[3] / "docs" / "operations.md"
+PAGE = Path(__file__).parents[3] / "docs" / "operations" / "troubleshooting.md"
 TABLE = re.compile(r"<!-- failures -->\n\|.*\n\| --- .*\n((?:\|.*\n)+)")
 
 
