@@ -84,6 +84,10 @@ nav:
       - Metrics, probes, signals: reference/metrics.md
       - Logs: reference/logs.md
       - Checks: reference/checks.md
+      - reference/commands.md
+      - reference/scheduling.md
+      - reference/reads.md
+      - reference/locks.md
       - Isolation: reference/isolation.md
       - Tested packages: reference/packages.md
       - API stability: reference/stability.md
