@@ -36,6 +36,7 @@ class Application:
     may_be_locked: bool = False
     # A pattern for the writes that it is documented to lose when a node is killed. That is an expected failure.
     known_losses: str = ""
+    lost_by: str = ""  # the part of the application that loses those writes
     django: str = "django==5.2.20"
     python: str = ""  # the versions that it needs, if not the one that runs this command
     uses_postgresql: bool = False  # instead of SQLite, on the server of tests/services.py

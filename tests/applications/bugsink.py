@@ -72,6 +72,7 @@ APPLICATION = Application(
             HAVING i.digested_event_count != count(*) OR max(e.digest_order) != count(*)""",
     },
     known_losses="[0-9a-f]{32}",  # events, but not releases, because the worker never retries a task
+    lost_by="Bugsink's own task queue",
     local_databases=["snappea"],
     worker=["runsnappea"],
     # The worker deletes an event's file when it has finished with it, whether or not it succeeded.

@@ -27,7 +27,8 @@ def cell(application: Application, result: Result, *, killed: bool) -> str:
         parts.append(f"{result.worker_restarts} worker restart{'s' * (result.worker_restarts != 1)}")
     if problems := result.problems(application, killed=killed):
         more = f", and {len(problems) - 1} more" * (len(problems) > 1)
-        parts.append(f"**{problems[0].splitlines()[0]}{more}**")
+        cause = "" if result.unexpected_problems(application, killed=killed) else f" by {application.lost_by}"
+        parts.append(f"**{problems[0].splitlines()[0]}{cause}{more}**")
     return "; ".join(parts)
 
 
