@@ -23,6 +23,12 @@ def word(number: int) -> str:
     return WORDS[number] if number < len(WORDS) else str(number)
 
 
+def named(node_ids: list[str]) -> str:
+    """Return "node a" or "nodes a, b and c", because a bare "a" reads as an article."""
+    *others, last = node_ids
+    return f"nodes {', '.join(others)} and {last}" if others else f"node {last}"
+
+
 class Scene(NamedTuple):
     title: str
     point: str
@@ -128,15 +134,16 @@ class Scenes:
 async def election(scenes: Scenes) -> None:
     room = scenes.room
     old = room.leader
-    scenes.say(f"{old} leads, and sends each payment to all the others. In a moment, {old} will be killed.")
+    scenes.say(f"Node {old} leads, and sends each payment to all the others. In a moment, it will be killed.")
     await scenes.read()
     room.kill(old)
     await room.some_leader()
     await scenes.payments(2)
-    scenes.say(f"{await room.some_leader()} continues where {old} left off. {old} restarts and catches up.")
+    new = await room.some_leader()
+    scenes.say(f"Node {new} continues where node {old} left off. Node {old} restarts and catches up.")
     room.bring_back(old)
     await scenes.caught_up(old)
-    scenes.say(f"{old} is up to date again and follows {await room.some_leader()}.")
+    scenes.say(f"Node {old} is up to date again and follows node {await room.some_leader()}.")
 
 
 async def lonely(scenes: Scenes) -> None:
@@ -147,11 +154,11 @@ async def lonely(scenes: Scenes) -> None:
     scenes.say("These notes were never confirmed, because one node is not a majority.")
     await room.until(lambda: room.leader not in ("", old))
     await room.until(lambda: room.committed > written)
-    scenes.say(f"The others have different entries at the same positions. Now {old} comes back.")
+    scenes.say(f"The others have different entries at the same positions. Now node {old} comes back.")
     await scenes.read()
     room.bring_back(old)
     await scenes.caught_up(old)
-    scenes.say(f"{old} now has the same log as the others. The unconfirmed notes have to be sent again.")
+    scenes.say(f"Node {old} now has the same log as the others. The unconfirmed notes have to be sent again.")
 
 
 async def write_alone(scenes: Scenes) -> str:
@@ -161,17 +168,17 @@ async def write_alone(scenes: Scenes) -> str:
         await room.some_leader()
         await scenes.caught_up(*room.seen)
         old = room.leader
-        scenes.say(f"{old} leads. Its network fails, but it doesn't know that yet.")
+        scenes.say(f"Node {old} leads. Its network fails, but it doesn't know that yet.")
         end = room.seen[old]["last"] + 3
         room.cut(old)
         writing = asyncio.create_task(room.pay(old, "note", [NOTE] * 3, timeout=3))
         while room.seen[old]["last"] < end and not writing.done():
             await scenes.read(0.05)
         if room.seen[old]["last"] >= end:
-            scenes.say(f"Three people leave a note at {old}. It stores the notes, but no other node responds.")
+            scenes.say(f"Three people leave a note at node {old}. It stores the notes, but no other node responds.")
             await writing
             return old
-        scenes.say(f"{old} noticed before anyone wrote. Trying again.")
+        scenes.say(f"Node {old} noticed before anyone wrote. Trying again.")
         await scenes.all_up()
 
 
@@ -180,7 +187,7 @@ async def most(scenes: Scenes) -> None:
     old = room.leader
     victims = [old, *(each for each in room.seen if each != old)][: scenes.most]
     left = len(room.seen) - len(victims)
-    scenes.say(f"In a moment, {', '.join(victims)} will be killed at once.")
+    scenes.say(f"In a moment, {named(victims)} will be killed at once.")
     await scenes.read()
     room.kill(*victims)
     await room.some_leader()
@@ -199,16 +206,17 @@ async def split(scenes: Scenes) -> None:
     old = room.leader
     few = [old, *(each for each in room.seen if each != old)][: scenes.most]
     many = [each for each in room.seen if each not in few]
-    scenes.say(f"The network splits: {', '.join(few)} cannot reach {', '.join(many)}. All nodes are running.")
+    scenes.say(f"The network splits: {named(few)} cannot reach {named(many)}. All nodes are running.")
     room.cut(*few)
     await room.until(lambda: room.leader in many and all(room.seen[each]["role"] != "leader" for each in few))
     while await scenes.visitors.pay(old, timeout=2) != "refused":
         await scenes.read(0.1)
-    scenes.say(f"Somebody pays at {old}. It refuses: {word(len(few))} of {word(len(room.seen))} are not a majority.")
+    minority = f"{word(len(few))} of {word(len(room.seen))}"
+    scenes.say(f"Somebody pays at node {old}. It refuses: {minority} are not a majority.")
     await scenes.read()
     while await scenes.visitors.pay(await room.some_leader()) != "done":
         await scenes.read(0.1)
-    scenes.say(f"Somebody pays at {room.leader}. It succeeds: {word(len(many))} are a majority.")
+    scenes.say(f"Somebody pays at node {room.leader}. It succeeds: {word(len(many))} are a majority.")
     await scenes.read()
     for node_id in few:
         room.bring_back(node_id)
@@ -219,7 +227,7 @@ async def split(scenes: Scenes) -> None:
 async def behind(scenes: Scenes) -> None:
     room = scenes.room
     away = next(each for each in reversed(room.seen) if each != room.leader)
-    scenes.say(f"{away} is killed. The others store {MISSED:,} notes as fast as they can.")
+    scenes.say(f"Node {away} is killed. The others store {MISSED:,} notes as fast as they can.")
     room.kill(away)
     with scenes.nobody_else_pays():
         room.set_pace("live")
@@ -227,8 +235,8 @@ async def behind(scenes: Scenes) -> None:
             # Each note is an entry, whereas many calls of a command would share one.
             await room.pay(await room.some_leader(), "note", [NOTE] * AT_ONCE, timeout=60)
         room.set_pace("slow")
-        scenes.say(f"{away} is {room.behind(away):,} entries behind. It restarts and reports its last entry.")
+        scenes.say(f"Node {away} is {room.behind(away):,} entries behind. It restarts and reports its last entry.")
         await scenes.read()
         room.bring_back(away)
         await scenes.caught_up(away)
-    scenes.say(f"{away} has caught up: the same entries, in the same order.")
+    scenes.say(f"Node {away} has caught up: the same entries, in the same order.")

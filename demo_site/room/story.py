@@ -30,15 +30,16 @@ class Story:
         kind, term = event["kind"], event["term"]
         if kind == "candidate":
             if term - 1 in self._candidates and self._winner != term - 1:
-                self.say(f"The vote was split, so no candidate won. {node_id} tries again.", kind)
+                self.say(f"The vote was split, so no candidate won. Node {node_id} tries again.", kind)
             elif term not in self._candidates:
-                self.say(f"{node_id} has not heard from a leader, so it becomes a candidate and requests votes.", kind)
+                text = f"Node {node_id} has not heard from a leader, so it becomes a candidate and requests votes."
+                self.say(text, kind)
             self._candidates.add(term)
         elif kind == "leader":
             self._winner = term
-            self.say(f"A majority of the {nodes} voted for {node_id}. It is the leader now, in term {term}.", kind)
+            self.say(f"A majority of the {nodes} voted for node {node_id}. It is the leader now, in term {term}.", kind)
         elif kind == "stepped-down":
-            self.say(f"{node_id} can no longer reach a majority, so it steps down.", "down")
+            self.say(f"Node {node_id} can no longer reach a majority, so it steps down.", "down")
 
     def replaced(self, node_id: str, before: dict[str, Any], after: dict[str, Any]) -> None:
         """Narrate any entries that the node has discarded."""
@@ -49,7 +50,7 @@ class Story:
         ]
         if gone:
             what = f"entry {gone[0]}" if len(gone) == 1 else f"{len(gone)} entries"
-            self.say(f"{node_id} discards {what} that no majority stored, and copies the leader's log.", "down")
+            self.say(f"Node {node_id} discards {what} that no majority stored, and copies the leader's log.", "down")
 
     def entry(self, command: str, arguments: dict[str, Any], leader: str) -> tuple[str, str]:
         """Return (short label, sentence) for a log entry."""
@@ -61,7 +62,7 @@ class Story:
             amount = money(arguments.get("amount") or arguments.get("balance", 0))
             return f"+{amount}" if len(amount) < 3 else "+", f"{arguments['name']} deposits {amount}"
         if name == "no-op":
-            return "★", f"{leader} becomes the leader"
+            return "★", f"Node {leader} becomes the leader"
         return SETUP, "the site’s own housekeeping"
 
 

@@ -101,7 +101,7 @@ class Visitors:
 
     async def _pay_in(self, name: str, node_id: str) -> None:
         say = self.room.story.say
-        say(f"{name} deposits 10 at {node_id}.")
+        say(f"{name} deposits 10 at node {node_id}.")
         [answer] = await self._pay_all(node_id, "pay_in", [{"name": name, "amount": 10_00}], WAIT_TIMEOUT)
         if answer == "done":
             say(f"{name} is told: your deposit is safe. A majority has it on disk.")

@@ -147,9 +147,9 @@ class RoomApplication:
 
 
 NARRATION = {
-    "kill": "You kill {} without warning (kill -9).",
-    "cut": "You disconnect {} from the network.",
-    "back": "You bring {} back.",
+    "kill": "You kill node {} without warning (kill -9).",
+    "cut": "You disconnect node {} from the network.",
+    "back": "You bring node {} back.",
 }
 
 

@@ -49,7 +49,7 @@ def test_when_the_leader_dies_the_others_elect_one_and_continue(room, demo, tmp_
     [new] = room.lanes("leader")
     assert new != old
     assert demo.status(old)["leader_id"] == new
-    assert f"voted for {new}" in room.story()
+    assert f"voted for node {new}" in room.story()
 
 
 def test_entries_that_a_leader_has_alone_are_overwritten_when_it_comes_back(room, demo):
@@ -113,7 +113,7 @@ def test_a_server_that_was_away_gets_all_that_it_has_missed(room, demo):
             room.page.wait_for_selector(f".lane.follower[data-node={away}]:not(.far)")
             room.page.wait_for_timeout(2_000 if FILMS else 0)
     assert demo.status(away)["last_applied"] >= missed
-    assert f"{away} has caught up" in room.story()
+    assert f"Node {away} has caught up" in room.story()
 
 
 def test_a_scene_can_be_left_for_another_one_or_for_none(room):

@@ -25,9 +25,9 @@ def test_an_election_has_a_line_for_the_question_and_one_for_the_answer(view):
     story.event("a", election("candidate", 3), 3)
     story.event("a", election("leader", 3), 3)
     assert lines(view) == [
-        "a has not heard from a leader, so it becomes a candidate and requests votes.",
-        "The vote was split, so no candidate won. a tries again.",
-        "A majority of the 3 voted for a. It is the leader now, in term 3.",
+        "Node a has not heard from a leader, so it becomes a candidate and requests votes.",
+        "The vote was split, so no candidate won. Node a tries again.",
+        "A majority of the 3 voted for node a. It is the leader now, in term 3.",
     ]
 
 
@@ -41,7 +41,7 @@ def test_an_election_has_a_line_for_the_question_and_one_for_the_answer(view):
 )
 def test_entries_that_a_node_throws_away_are_counted(view, after, told):
     Story(view).replaced("a", {"last": 8, "terms": [1, 1, 1]}, after)
-    assert [line.removeprefix("a discards ").partition(" that")[0] for line in lines(view)] == told
+    assert [line.removeprefix("Node a discards ").partition(" that")[0] for line in lines(view)] == told
 
 
 def test_an_entry_has_a_name_for_a_box_and_a_sentence(view):
@@ -49,4 +49,4 @@ def test_an_entry_has_a_name_for_a_box_and_a_sentence(view):
     transfer = {"source": "Ada", "target": "Ben", "amount": 450, "reference": "x"}
     assert story.entry("bank.transfer", transfer, "a") == ("4.5", "Ada pays Ben 4.5")
     assert story.entry("bank.pay_in", {"name": "Zoe", "amount": 1000}, "a") == ("+10", "Zoe deposits 10")
-    assert story.entry("no-op", {}, "a") == ("★", "a becomes the leader")
+    assert story.entry("no-op", {}, "a") == ("★", "Node a becomes the leader")

@@ -103,7 +103,7 @@
         let how = `${disks}. That is not enough yet.`;
         if (isLive) how = "The messages are too fast to see. Slow motion holds them back.";
         else if (up.length && up.every((node) => node.applied >= index)) how = `${disks}. It is committed, and every running node has applied it.`;
-        else if (leader?.committed >= index) how = `${disks}. It is committed: ${view.leader} has confirmed it and is notifying the others.`;
+        else if (leader?.committed >= index) how = `${disks}. It is committed: node ${view.leader} has confirmed it and is notifying the others.`;
         else if (isMost) how = `${disks}: a majority. It can no longer be lost.`;
         if (view.pace === "steps" && how !== $("newest-how").textContent) unspoken.push(how);
         write($("newest-how"), how);
