@@ -7,7 +7,6 @@ import pytest
 from tests.applications import page
 from tests.applications.__main__ import APPLICATIONS
 from tests.applications.client import Client, Record, WrongResponse
-from tests.applications.page import cell
 from tests.applications.run import Result
 
 FINE = Result(requests=9, failed=[], exceptions=[], worker_restarts=0, acknowledged=3, lost=[], violations=[])
@@ -51,8 +50,8 @@ def test_only_bugsinks_events_may_be_lost_and_only_when_a_node_is_killed():
 
 def test_the_table_names_a_cause_only_for_an_expected_loss():
     result, bugsink = replace(FINE, lost=["0f" * 16]), APPLICATIONS["bugsink"]
-    assert cell(bugsink, result, killed=True).endswith("**1 acknowledged write lost by Bugsink's own task queue**")
-    assert cell(bugsink, result, killed=False).endswith("**1 acknowledged write lost**")
+    assert page.cell(bugsink, result, killed=True).endswith("**1 acknowledged write lost by Bugsink's own task queue**")
+    assert page.cell(bugsink, result, killed=False).endswith("**1 acknowledged write lost**")
 
 
 def test_a_bad_request_counts_as_failed_only_once_for_each_session_that_an_outage_left_unsaved():

@@ -1,4 +1,4 @@
-"""The recipe of docs/operations/upgrades.md takes three hosts from the oldest PostgreSQL to the newest, one at a time."""
+"""The recipe of docs/operations/upgrades.md takes three hosts, one by one, from the oldest PostgreSQL to the newest."""
 
 import json
 import os
