@@ -147,7 +147,7 @@ class NodeLog:
             proposer = propose.current_session().proposer
         except NodeUnavailable:
             return False
-        return bool(getattr(proposer, "would_create_cluster", lambda: False)())
+        return proposer.would_create_cluster()
 
     @forks.using_node
     def make_database(self, path: str) -> None:

@@ -239,7 +239,7 @@ def missing_space(space: RequiredSpace) -> str:
 
 def _check_space(space: RequiredSpace) -> str:
     try:
-        return str(getattr(current_session().proposer, "check_space", lambda space: "")(space))
+        return current_session().proposer.check_space(space)
     except RequestFailed as error:
         raise NodeUnavailable(f"the free disk space could not be checked: {error.text}") from error
 
@@ -377,7 +377,7 @@ class EntryProposal:
 async def _without_blocking(function: Callable[..., Result], *arguments: Any) -> Result:
     """Call a function that proposes, in a thread if it first has to open the session or connect."""
     session = _here().session
-    if session is not None and session.is_open and not getattr(session.proposer, "may_block", lambda: False)():
+    if session is not None and session.is_open and not session.proposer.may_block():
         return function(*arguments)
     return await asyncio.to_thread(function, *arguments)
 

@@ -51,8 +51,6 @@ class ReadRounds:
 
     def __init__(self, proposer: Proposer) -> None:
         self.proposer = proposer
-        # Whether no other host can have committed anything. Only a HostProposer can tell.
-        self.is_alone = getattr(proposer, "is_alone", bool)
         # The newest answer, if any, for recent(). Changes: note().
         self.newest: Confirmed | None = None
         # Protects the fields below. The proposer is called without this lock.
@@ -97,6 +95,10 @@ class ReadRounds:
         with Wait(WaitEvent.READ_INDEX):
             return _result(await request.wait_async(timeout + REASON_GRACE), timeout)
 
+    def is_alone(self) -> bool:
+        """Return whether no other host can have committed anything."""
+        return self.proposer.is_alone()
+
     def confirm(self, max_age: float, timeout: float, on_slow: Callable[[], None] | None = None) -> Confirmed:
         """Return a recent() answer, or wait() for a new one."""
         return self.recent(max_age, timeout) or self.wait(timeout, on_slow)
@@ -134,7 +136,7 @@ class ReadRounds:
             if self._is_in_flight():
                 return
         request, is_to_send = self._join(timeout)
-        if is_to_send and getattr(self.proposer, "may_block", bool)():
+        if is_to_send and self.proposer.may_block():
             threading.Thread(target=self._send, args=(request,), name="raftlog-read-refresh", daemon=True).start()
         elif is_to_send:
             self._send(request)
@@ -231,7 +233,7 @@ def current_rounds() -> ReadRounds:
     try:
         proposer: Any = propose.current_session().proposer
         # Tests may have several hosts in one process (raftlog.testing.cluster). Each confirms its own reads.
-        return _rounds_of(getattr(proposer, "of_this_thread", proposer))
+        return _rounds_of(proposer.of_this_thread)
     except NodeUnavailable as error:
         raise not_confirmed(str(error)) from error
 

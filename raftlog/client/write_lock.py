@@ -71,7 +71,7 @@ class HeldWriteLock:
         self.sequence = sequence
         self.claim = claim
         # Tests may have several hosts in one process (raftlog.testing.cluster).
-        self._proposer = getattr(session.proposer, "of_this_thread", session.proposer)
+        self._proposer = session.proposer.of_this_thread
         self.thread = threading.current_thread()
         self._pid = os.getpid()
         self._renewed_at = 0.0

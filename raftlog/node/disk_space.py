@@ -49,7 +49,7 @@ class DiskSpace(Component):
         self._askers: dict[str, ThreadPoolExecutor] = defaultdict(partial(ThreadPoolExecutor, 1, "raftlog-space"))
         self._uploaders: dict[int, object] = {}  # an unfinished upload -> the client that is sending it
         self._abandoned: set[int] = set()
-        service.check_space = self.check
+        service.space_check = self.check
         self.add_thread("uploads", self._main)
 
     def ask_to_stop(self) -> None:

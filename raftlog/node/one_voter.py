@@ -12,7 +12,7 @@ import logging
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 from django.db.utils import Error as DjangoDatabaseError
@@ -70,8 +70,8 @@ class Queued(NamedTuple):
     refused: Callable[[str], None] | None = None
 
 
-class HostProposer:
-    """Implements ports.Proposer. Thread-safe; one for each process.
+class HostProposer(Proposer):
+    """The proposer of an application's process. Thread-safe; one for each process.
 
     Calls go to `_node` if there is one, and to `raft run` if there is no `_supervisor` thread. Otherwise the supervisor
     is starting or stopping the node, and calls wait in `_queue`.
@@ -134,7 +134,7 @@ class HostProposer:
         return is_marked(self.settings.data_dir, ALONE) or self.would_create_cluster()
 
     def would_create_cluster(self) -> bool:
-        """Return whether there is no cluster yet, and the first proposal would create one with only this node."""
+        """See ports.Proposer."""
         settings = self.settings
         return settings.members.keys() == {settings.node_id} and not (settings.data_dir / METADATA).exists()
 
@@ -235,9 +235,9 @@ class HostProposer:
         """See ports.Proposer. Raises NodeUnavailable or RequestFailed."""
         use, timeout = object(), self.settings.proposal_timeout
         try:
-            service: Any = self._service_for(use, timeout)
+            service = self._service_for(use, timeout)
             if service is not self._client:
-                return str(service.check_space(space))
+                return service.check_space(space)
             return str(self._client.request("check_space", {"space": space}, timeout, waits=True))
         finally:
             self._write_lock_is_over(use)

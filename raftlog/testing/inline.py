@@ -26,7 +26,7 @@ from raftlog.apply.port import port_of
 from raftlog.apply.transactions.write_set import CallRecord
 from raftlog.client import effects
 from raftlog.client.node_log import log_for, log_replaced
-from raftlog.client.propose import limits, proposing_to
+from raftlog.client.propose import InlineProposer, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
 from raftlog.commands import schedule_table
 from raftlog.commands.context import CommandContext, datetime_of
@@ -71,7 +71,7 @@ class Proposed(NamedTuple):
     proposal_id: str
 
 
-class Inline:
+class Inline(InlineProposer):
     """A context manager that applies commands immediately. Use one at a time, from one thread at a time.
 
     `context.now` and `timezone.now()` are the same time, which stands still unless you call travel() or reset().

@@ -90,8 +90,7 @@ class Upload:
         self._tell_node("ended" if is_over else "abandoned")
 
     def _tell_node(self, state: str) -> None:
-        if note := getattr(propose.current_session().proposer, "note_upload", None):
-            note(self._next.upload, state)
+        propose.current_session().proposer.note_upload(self._next.upload, state)
 
     def write(self, chunks: Iterable[bytes], path: str) -> None:
         """Send all but the last CHUNK_BYTES, so that a small file needs only one entry."""

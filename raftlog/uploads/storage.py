@@ -241,9 +241,10 @@ def _is_test() -> bool:
     if log_for(propose.limits().alias).is_inline:
         return True
     try:
-        return hasattr(propose.current_session().proposer, "of_this_thread")  # these nodes share one MEDIA_ROOT
+        proposer = propose.current_session().proposer
     except propose.NodeOffLimits:
         return True
+    return proposer.of_this_thread is not proposer  # a test cluster, whose nodes share one MEDIA_ROOT
 
 
 def _wait_until_fresh() -> None:

@@ -22,12 +22,12 @@ from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimS
 from raftlog.raft.server.call_queue import CallQueue
 from raftlog.raft.server.calls import CallBatch
 from raftlog.raft.server.hook_waiters import HookWaiters
-from raftlog.raft.server.ports import NOT_PROPOSED, UNKNOWN, Outcome
+from raftlog.raft.server.ports import NOT_PROPOSED, UNKNOWN, Outcome, Proposer
 from tests.apply.log import START, batch, configuration
 from tests.apply.machines import new_machine
 
 
-class OneNode:
+class OneNode(Proposer):
     """Implements ports.Proposer over a DatabaseStateMachine. Tests switch faults on."""
 
     def __init__(self, commands=registry) -> None:
@@ -243,6 +243,10 @@ class Worker:
     def propose(self, payloads, timeout, done):
         self.entries += payloads
         self._node._work.put(lambda: self._node._append(payloads, done))
+
+    @property
+    def of_this_thread(self):
+        return self
 
     def __getattr__(self, name):
         return getattr(self._node, name)

@@ -6,10 +6,10 @@ from raftlog.client import propose
 from raftlog.client import session as client_session
 from raftlog.commands import codec
 from raftlog.raft.consensus.entries import KEY, OPEN_SESSION
-from raftlog.raft.server.ports import APPLIED, Outcome
+from raftlog.raft.server.ports import APPLIED, Outcome, Proposer
 
 
-class SilentNode:
+class SilentNode(Proposer):
     """A node that opens sessions. It answers other proposals only when the test says so."""
 
     def __init__(self):

@@ -10,10 +10,11 @@ from raftlog.client import read_rounds
 from raftlog.client.read_rounds import ReadRounds
 from raftlog.exceptions.database import ReadNotConfirmed
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.raft.server.ports import Proposer
 from raftlog.utils import clock
 
 
-class Node:
+class Node(Proposer):
     """A node that answers when the test calls answer()."""
 
     def __init__(self):
@@ -122,7 +123,7 @@ async def until(condition):
 def test_a_read_that_has_to_connect_does_not_block_the_event_loop():
     connected = threading.Event()
 
-    class Stopped:
+    class Stopped(Proposer):
         def read(self, timeout, done):
             connected.wait(10)
             raise NodeUnavailable("no answer within the time")

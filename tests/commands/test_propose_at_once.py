@@ -88,7 +88,7 @@ def connecting(nails, monkeypatch):
 
     asyncio.run(main_with_open(lambda: asyncio.sleep(0), nails))
     monkeypatch.setattr(nails, "propose", connect_and_propose)
-    monkeypatch.setattr(nails, "may_block", lambda: True, raising=False)
+    monkeypatch.setattr(nails, "may_block", lambda: True)
     return threads, turned
 
 

@@ -235,8 +235,8 @@ def open_session(nodes: Nodes, rng: random.Random, stopping: Callable[[], bool])
     return None
 
 
-class AttachedNode:
-    """The process's proposer (ports.Proposer). It uses the node that the calling thread has pinned."""
+class AttachedNode(ports.Proposer):
+    """The process's proposer. It uses the node that the calling thread has pinned."""
 
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes

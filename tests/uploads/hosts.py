@@ -5,6 +5,7 @@ from pathlib import Path
 
 from raftlog.apply.batch import Entry
 from raftlog.raft.consensus.entries import FILE, client_payload
+from raftlog.raft.server.ports import Proposer
 from raftlog.uploads.change import FileChange, encode_change
 from raftlog.uploads.media import Media
 from raftlog.uploads.state_machine import FileMachine
@@ -27,9 +28,7 @@ class Host(FileMachine):
         self.close()
 
 
-class Log:
-    """Also a Proposer."""
-
+class Log(Proposer):
     def __init__(self, *hosts):
         self.hosts, self.entries, self.time = list(hosts), [], NOW
         self.before_entry = self.before_read = lambda: None

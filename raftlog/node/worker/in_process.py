@@ -61,6 +61,11 @@ class _OwnServer:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._server, name)
 
+    @property
+    def of_this_thread(self) -> _OwnServer:
+        """The server would return itself, and its callers would bypass claim_write_lock() below."""
+        return self
+
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:
         answer = self._server.claim_write_lock(claim)
         if answer.status is ClaimStatus.STOPPING:

@@ -249,9 +249,7 @@ class RequiredSpace(NamedTuple):
 class Proposer(Protocol):
     """A caller's access to the log: either the node in this process or a client of the host's node.
 
-    A proposer that may need to connect first also has a `may_block()` method, which says whether a call would block.
-    One whose node has disks also has `check_space(RequiredSpace)`, which blocks and returns why this host or a majority
-    has no room, or "". One that can outlive its caller also has `note_upload()`; see node/disk_space.py.
+    Implementations inherit from this class, for the defaults at its end.
     """
 
     def propose(self, payloads: list[bytes], timeout: float, done: Done) -> None:
@@ -320,3 +318,34 @@ class Proposer(Protocol):
 
     def allocate_keys(self, key_request: KeyRequest, timeout: float) -> AllocatedKeys | None:
         """Wait for keys from the leader's sequence. Returns None on timeout. Raises NodeUnavailable."""
+
+    # Members with a default
+
+    @property
+    def of_this_thread(self) -> Proposer:
+        """The proposer of the calling thread's host. Only a test cluster has several hosts in one process."""
+        return self
+
+    def may_block(self) -> bool:
+        """Return whether a call would first have to wait for a connection."""
+        return False
+
+    def is_alone(self) -> bool:
+        """Return whether it is known, without asking the node, that no other host can have committed anything."""
+        return False
+
+    def would_create_cluster(self) -> bool:
+        """Return whether there is no cluster yet, and the first proposal would create one with only this node."""
+        return False
+
+    def check_space(self, space: RequiredSpace) -> str:
+        """Return why this host or a majority has no room, or "". Blocks. The default checks nothing."""
+        return ""
+
+    def note_upload(self, upload: int, state: str) -> None:
+        """Tell the node that an upload has "begun", has "ended" or was "abandoned". Does not wait.
+
+        A node that outlives the caller discards the uploads that the caller leaves unfinished (node/disk_space.py).
+        The default tells nobody.
+        """
+        return

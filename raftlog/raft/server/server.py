@@ -50,7 +50,7 @@ DRAIN_TIMEOUT: Final = 2.0  # seconds that a stopping node waits for its holder 
 DRAIN_INTERVAL: Final = 0.005  # seconds
 
 
-class RaftServer:
+class RaftServer(ports.Proposer):
     """The threads of one node. Call start() once and stop() once. Any thread may call the other methods."""
 
     def __init__(
@@ -87,7 +87,8 @@ class RaftServer:
         # Whether apply makes progress, rather than waiting for the database or a lock. The node sets this before
         # start().
         self.is_applying: Callable[[], bool] = lambda: False
-        self.check_space: Callable[[ports.RequiredSpace], str] = lambda space: ""  # see ports.Proposer
+        # Answers check_space(). node/disk_space.py sets this before start().
+        self.space_check: Callable[[ports.RequiredSpace], str] = lambda space: ""
         self._max_payload_bytes = max_payload_bytes
         # The `callers` thread's queue of functions (None ends the thread) and of proposals. Any thread may add to them.
         self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
@@ -469,3 +470,7 @@ class RaftServer:
         answer: Future[AllocatedKeys | None] = Future()
         self.state.allocate_keys(key_request, timeout, answer.set_result)
         return answer.result()
+
+    def check_space(self, space: ports.RequiredSpace) -> str:
+        """See ports.Proposer. Monitor: must not be held."""
+        return self.space_check(space)

@@ -35,7 +35,7 @@ from raftlog.exceptions.transport import FrameRefused, TransportError
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.raft.server.lease_page import Lease
-from raftlog.raft.server.ports import LONG_ENTRY, NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome
+from raftlog.raft.server.ports import LONG_ENTRY, NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, Proposer
 from raftlog.raft.transport.client_calls import (
     LOST,
     PendingRequest,
@@ -81,7 +81,7 @@ class NodeSilent(NodeUnavailable):
     """The node is connected but does not answer, for example because it is stopped or its disk has stalled."""
 
 
-class NodeClient:
+class NodeClient(Proposer):
     """One connection to one node, for all threads of a process. Thread-safe.
 
     Args:

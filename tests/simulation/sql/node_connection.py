@@ -15,7 +15,7 @@ from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimS
 from raftlog.raft.coordinator.reads import ReadDone
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.lease_page import Lease, LeasePage
-from raftlog.raft.server.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, not_proposed
+from raftlog.raft.server.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, Proposer, not_proposed
 from tests.simulation.safety import Violation
 
 if TYPE_CHECKING:
@@ -39,7 +39,7 @@ class _Call:
     is_at_node: bool = False
 
 
-class NodeConnection:
+class NodeConnection(Proposer):
     """Implements the methods of ports.Proposer that the client uses. The threads of its process call them."""
 
     def __init__(self, process: Process) -> None:

@@ -13,6 +13,7 @@ from raftlog.client.node_log import NodeLog, use_log
 from raftlog.exceptions import apply as apply_errors
 from raftlog.exceptions.database import DatabaseMissing, DatabaseReplaced
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.raft.server.ports import Proposer
 from tests.apply.conftest import default_database
 from tests.apply.log import batch, configuration
 from tests.apply.machines import new_machine
@@ -127,7 +128,7 @@ def test_the_node_is_asked_for_a_missing_file(host, monkeypatch):
 
 
 def test_without_a_node_the_error_says_how_to_start_it(tmp_path, monkeypatch):
-    class Nowhere:
+    class Nowhere(Proposer):
         def propose(self, payloads, timeout, done):
             raise NodeUnavailable("no node runs on this host: manage.py raft run")
 
