@@ -7,22 +7,28 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable
 from functools import lru_cache
-from typing import cast
+from typing import NamedTuple, cast
 
 from raftlog.client import effects
-from raftlog.client.read_rounds import Confirmed, ReadRounds, _Request, current_rounds, not_confirmed
+from raftlog.client.read_rounds import Rounds, current_rounds, not_confirmed
 from raftlog.exceptions.database import ReadNotConfirmed
 from raftlog.utils import forks
 
 
-class PrimaryRounds(ReadRounds):
-    """Sends `proposer.confirm_primary()` instead of `read()`, so the `up_to` of each answer is an epoch, or 0."""
+class ConfirmedPrimary(NamedTuple):
+    """The epoch that the leader has stated, or 0 if it has stated none."""
+
+    epoch: int
+
+
+class PrimaryRounds(Rounds[ConfirmedPrimary]):
+    """The `confirm_primary()` requests of one process to one proposer. Thread-safe."""
 
     def _read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         self.proposer.confirm_primary(timeout, done)
 
-    def _answered(self, request: _Request, index: int, reason: str) -> None:
-        self._send(self._end(request, not_confirmed(reason) if reason else Confirmed(index, request.as_of)))
+    def _answer_from(self, epoch: int, reason: str, as_of: float) -> ConfirmedPrimary | Exception:
+        return not_confirmed(reason) if reason else ConfirmedPrimary(epoch)
 
 
 _rounds_of = lru_cache(maxsize=1)(PrimaryRounds)
@@ -39,7 +45,7 @@ def confirm_primary(timeout: float) -> int:
     if rounds.is_alone():
         return 0
     try:
-        return _rounds_of(cast(Hashable, rounds.proposer)).wait(timeout).up_to
+        return _rounds_of(cast(Hashable, rounds.proposer)).wait(timeout).epoch
     except ReadNotConfirmed as error:
         effects.note_failure(error)
         raise
@@ -48,6 +54,6 @@ def confirm_primary(timeout: float) -> int:
 def try_to_confirm_primary(timeout: float) -> int:
     """Like confirm_primary(), but return 0 on failure. The caller is already using the node."""
     try:
-        return _rounds_of(cast(Hashable, current_rounds().proposer)).wait(timeout).up_to
+        return _rounds_of(cast(Hashable, current_rounds().proposer)).wait(timeout).epoch
     except ReadNotConfirmed:
         return 0

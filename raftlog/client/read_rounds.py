@@ -10,9 +10,10 @@ from __future__ import annotations
 import asyncio
 import math
 import threading
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from raftlog.client import effects, propose
 from raftlog.client.answer import PendingAnswer
@@ -27,6 +28,8 @@ ANSWER_GRACE: Final = 1.0  # seconds that a request may exceed its timeout befor
 REASON_GRACE: Final = 0.3  # seconds that a caller waits beyond its timeout, so that the node can report what happened
 SLOW_READ: Final = 0.2  # seconds without an answer, after which a query may run on PostgreSQL's primary instead
 
+Answer = TypeVar("Answer")
+
 
 class Confirmed(NamedTuple):
     """This host has the rows of the log up to `up_to`, which includes everything committed by `as_of` (monotonic)."""
@@ -35,8 +38,8 @@ class Confirmed(NamedTuple):
     as_of: float
 
 
-class _Request(PendingAnswer[Confirmed | Exception]):
-    """One request to the node, and its answer. The lock of ReadRounds protects the fields."""
+class _Request(PendingAnswer[Answer | Exception]):
+    """One request to the node, and its answer. The lock of Rounds protects the fields."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -46,28 +49,26 @@ class _Request(PendingAnswer[Confirmed | Exception]):
         self.deadline = 0.0
 
 
-class ReadRounds:
-    """The read requests of one process to one proposer, which do not rely on a lease. Thread-safe."""
+class Rounds(ABC, Generic[Answer]):
+    """One kind of request from one process to one proposer. Callers that arrive together share one. Thread-safe."""
 
     def __init__(self, proposer: Proposer) -> None:
         self.proposer = proposer
-        # The newest answer, if any, for recent(). Changes: note().
-        self.newest: Confirmed | None = None
         # Protects the fields below. The proposer is called without this lock.
         self._lock = threading.Lock()
         # The request that is in flight, if any.
-        self._in_flight: _Request | None = None
+        self._in_flight: _Request[Answer] | None = None
         # The request shared by callers that arrived while another one was in flight, if any.
-        self._next: _Request | None = None
+        self._next: _Request[Answer] | None = None
 
-    def ask(self, timeout: float) -> PendingAnswer[Confirmed | Exception]:
+    def ask(self, timeout: float) -> PendingAnswer[Answer | Exception]:
         """Return the next confirmation or error. It may never be set if the node does not answer."""
         request, is_to_send = self._join(timeout)
         if is_to_send:
             self._send(request)
         return request
 
-    def wait(self, timeout: float, on_slow: Callable[[], None] | None = None) -> Confirmed:
+    def wait(self, timeout: float, on_slow: Callable[[], None] | None = None) -> Answer:
         """Like ask(), but wait for the answer. Raises ReadNotConfirmed.
 
         `on_slow` is called if the answer takes long, and may end the wait by raising an exception.
@@ -87,13 +88,74 @@ class ReadRounds:
         in_flight = self._in_flight
         return SLOW_READ if in_flight is None else in_flight.as_of + SLOW_READ - clock.monotonic()
 
-    async def wait_async(self, timeout: float) -> Confirmed:
+    async def wait_async(self, timeout: float) -> Answer:
         """Asynchronous version of wait()."""
         request, is_to_send = self._join(timeout)
         if is_to_send:  # in a thread: sending may have to connect, which takes seconds if the node hangs
             asyncio.get_running_loop().run_in_executor(None, self._send, request)
         with Wait(WaitEvent.READ_INDEX):
             return _result(await request.wait_async(timeout + REASON_GRACE), timeout)
+
+    def _join(self, timeout: float) -> tuple[_Request[Answer], bool]:
+        """Return the next request and whether the caller must send it."""
+        with self._lock:
+            request = self._next = self._next or _Request()
+            request.deadline = max(request.deadline, clock.monotonic() + timeout)
+            if self._is_in_flight():
+                return request, False
+            self._begin(request)
+            return request, True
+
+    def _is_in_flight(self) -> bool:
+        """Return whether a request is in flight and not overdue. Called with the lock held."""
+        return self._in_flight is not None and clock.monotonic() < self._in_flight.deadline + ANSWER_GRACE
+
+    def _begin(self, request: _Request[Answer]) -> None:
+        """Mark the request as sent, so that no more callers join it. Called with the lock held."""
+        self._in_flight, self._next = request, None
+        request.as_of = clock.monotonic()
+
+    def _send(self, request: _Request[Answer] | None) -> None:
+        """Send the request, if any, and the following ones if the node refuses immediately."""
+        while request is not None:
+            try:
+                self._read(max(request.deadline - request.as_of, 0.001), partial(self._answered, request))
+                return
+            except NodeUnavailable as error:
+                request = self._end(request, not_confirmed(str(error)))
+
+    @abstractmethod
+    def _read(self, timeout: float, done: Callable[[int, str], None]) -> None:
+        """Send a request to the proposer. Raises NodeUnavailable."""
+
+    @abstractmethod
+    def _answer_from(self, number: int, reason: str, as_of: float, /) -> Answer | Exception:
+        """Return what the callers get for the proposer's reply to the request that was sent at `as_of`."""
+
+    def _answered(self, request: _Request[Answer], number: int, reason: str) -> None:
+        """The proposer's callback."""
+        self._send(self._end(request, self._answer_from(number, reason, request.as_of)))
+
+    def _end(self, request: _Request[Answer], answer: Answer | Exception) -> _Request[Answer] | None:
+        """Deliver the answer to the callers and return the next request to send."""
+        following = None
+        with self._lock:
+            if self._in_flight is request:  # otherwise the request was overdue, and another one was sent
+                self._in_flight = None
+                following = self._next
+                if following is not None:
+                    self._begin(following)
+        request.set(answer)
+        return following
+
+
+class ReadRounds(Rounds[Confirmed]):
+    """The read requests of one process to one proposer, which do not rely on a lease. Thread-safe."""
+
+    def __init__(self, proposer: Proposer) -> None:
+        super().__init__(proposer)
+        # The newest answer, if any, for recent(). Changes: note().
+        self.newest: Confirmed | None = None
 
     def is_alone(self) -> bool:
         """Return whether no other host can have committed anything."""
@@ -141,54 +203,16 @@ class ReadRounds:
         elif is_to_send:
             self._send(request)
 
-    def _join(self, timeout: float) -> tuple[_Request, bool]:
-        """Return the next request and whether the caller must send it."""
-        with self._lock:
-            request = self._next = self._next or _Request()
-            request.deadline = max(request.deadline, clock.monotonic() + timeout)
-            if self._is_in_flight():
-                return request, False
-            self._begin(request)
-            return request, True
-
-    def _is_in_flight(self) -> bool:
-        """Return whether a request is in flight and not overdue. Called with the lock held."""
-        return self._in_flight is not None and clock.monotonic() < self._in_flight.deadline + ANSWER_GRACE
-
-    def _begin(self, request: _Request) -> None:
-        """Mark the request as sent, so that no more callers join it. Called with the lock held."""
-        self._in_flight, self._next = request, None
-        request.as_of = clock.monotonic()
-
-    def _send(self, request: _Request | None) -> None:
-        """Send the request, if any, and the following ones if the node refuses immediately."""
-        while request is not None:
-            try:
-                self._read(max(request.deadline - request.as_of, 0.001), partial(self._answered, request))
-                return
-            except NodeUnavailable as error:
-                request = self._end(request, not_confirmed(str(error)))
-
     def _read(self, timeout: float, done: Callable[[int, str], None]) -> None:
         self.proposer.read(timeout, done)
 
-    def _answered(self, request: _Request, index: int, reason: str) -> None:
-        """The proposer's callback. If `index` is 0, nothing was confirmed and `reason` says why."""
-        self._send(self._end(request, Confirmed(index, request.as_of) if index else not_confirmed(reason)))
-
-    def _end(self, request: _Request, answer: Confirmed | Exception) -> _Request | None:
-        """Deliver the answer to the callers and return the next request to send."""
-        following = None
-        if isinstance(answer, Confirmed):
-            self.note(answer)
-        with self._lock:
-            if self._in_flight is request:  # otherwise the request was overdue, and another one was sent
-                self._in_flight = None
-                following = self._next
-                if following is not None:
-                    self._begin(following)
-        request.set(answer)
-        return following
+    def _answer_from(self, index: int, reason: str, as_of: float) -> Confirmed | Exception:
+        """Also remember the answer. If `index` is 0, nothing was confirmed and `reason` says why."""
+        if not index:
+            return not_confirmed(reason)
+        confirmed = Confirmed(index, as_of)
+        self.note(confirmed)
+        return confirmed
 
 
 class LeasedRounds(ReadRounds):
@@ -211,7 +235,7 @@ def not_confirmed(reason: str) -> ReadNotConfirmed:
     )
 
 
-def _result(answer: Confirmed | Exception | None, timeout: float) -> Confirmed:
+def _result(answer: Answer | Exception | None, timeout: float) -> Answer:
     if answer is None:
         raise not_confirmed(f"this host's node confirmed nothing within {timeout:.3g} s")
     if isinstance(answer, Exception):

@@ -29,7 +29,7 @@ class ServerLog(NodeLog):
         return self._rounds.wait(self.timeout).up_to
 
     def confirm_primary(self) -> int:
-        return self._primary_rounds.wait(self.timeout).up_to
+        return self._primary_rounds.wait(self.timeout).epoch
 
     def read_lease(self) -> None:
         """The node's own threads do not rely on a clock."""
