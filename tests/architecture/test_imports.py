@@ -1,8 +1,10 @@
 """The rules about imports that import-linter does not check. Its contracts, with the layers, are in pyproject.toml."""
 
 import ast
+import re
 import subprocess
 import sys
+import tomllib
 from collections.abc import Iterator
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -21,6 +23,19 @@ def test_the_package_itself_loads_none_of_its_modules():
     code = "import sys, raftlog; sys.exit(' '.join(name for name in sys.modules if name.startswith('raftlog.')) or 0)"
     ended = subprocess.run([sys.executable, "-c", code], cwd=PACKAGE.parent, stderr=subprocess.PIPE, check=False)
     assert ended.returncode == 0, ended.stderr.decode()
+
+
+@pytest.mark.parametrize("engine", ["sqlite3", "postgresql"])
+def test_the_architecture_page_shows_the_layers_of_the_engines_contract(engine):
+    contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+    [contract] = [each for each in contracts if each.get("containers") == [f"raftlog.backends.{engine}"]]
+    layers = enumerate(reversed(contract["layers"]), start=1)
+    enforced = [(str(number), part) for number, layer in layers for part in layer.split(" | ")]
+
+    page = (ROOT / "docs/internals/architecture.md").read_text()
+    table = page.partition(f"| Layer | Part of `backends/{engine}/` |")[2].partition("\n\n")[0]
+    shown = re.findall(r"^\| (\d+) \| `(\w+)(?:/|\.py)` \|", table, re.MULTILINE)
+    assert sorted(shown) == sorted(enforced)
 
 
 def test_imports_for_type_checkers_count_too(tmp_path):
