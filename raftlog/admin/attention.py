@@ -6,11 +6,12 @@ the admin site or the URL prefix.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from django.utils.translation import gettext_lazy as _
+
+from raftlog.raft.server.warning_topics import WarningTopic
 
 
 class PageLink(NamedTuple):
@@ -40,21 +41,18 @@ BY_CONDITION: Final = {
     "all_diverged": CONSISTENCY,
     "mixed_releases": CONSISTENCY,
 }
-# A node reports its warnings as text, so they share one condition.
-BY_WARNING: Final = {
-    r"scheduled calls? ha(s|ve) failed": FAILED_CALLS,
-    r"^the command ": ACTIVITY,
-    r"scheduled calls? (is|are) being retried": RETRYING_CALLS,
-    r"scheduled calls? (is|are) overdue": OVERDUE_CALLS,
-    r"MEDIA_ROOT": MEMBERS,  # the Consistency page compares rows, not files
-    r"\bdiffer|diverged|outside the log": CONSISTENCY,
-    r"^entry \d|writes may be lost": LOG,
+# A node's warnings share one condition, and differ in their topic.
+BY_TOPIC: Final[dict[str, PageLink]] = {
+    WarningTopic.FAILED_CALLS: FAILED_CALLS,
+    WarningTopic.RETRYING_CALLS: RETRYING_CALLS,
+    WarningTopic.OVERDUE_CALLS: OVERDUE_CALLS,
+    WarningTopic.SLOW_COMMAND: ACTIVITY,
+    WarningTopic.DIVERGENCE: CONSISTENCY,
+    WarningTopic.FAILED_ENTRY: LOG,
 }
 
 
 def link_for(condition: Mapping[str, Any]) -> PageLink:
     if condition["name"] == "warning":
-        for pattern, link in BY_WARNING.items():
-            if re.search(pattern, condition["text"]):
-                return link
+        return BY_TOPIC.get(condition["topic"], MEMBERS)
     return BY_CONDITION.get(condition["name"], MEMBERS)

@@ -284,6 +284,7 @@ class Node:
             fields = component.status()
             status.problems += fields.pop("problems", [])
             status.warnings += fields.pop("warnings", [])
+            status.warning_topics |= fields.pop("warning_topics", {})
             status = replace(status, **fields)
         overdue = [sentence for component in self.components for sentence in component.overdue()]
         for node_id, member in status.members.items():

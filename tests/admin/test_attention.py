@@ -4,11 +4,13 @@ import re
 
 import pytest
 
-from raftlog.admin.attention import BY_CONDITION
+from raftlog.admin.attention import BY_CONDITION, BY_TOPIC, FAILED_CALLS, MEMBERS, link_for
 from raftlog.admin.live import fragment
 from raftlog.admin.pages import LIVE_PERMISSIONS
 from raftlog.operations.status.conditions import CONDITIONS, describe_condition
 from raftlog.operations.status.report import ClusterReport
+from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
+from tests.operations.status.reports import report_of, settings, status
 
 pytestmark = pytest.mark.usefixtures("with_admin")
 
@@ -31,19 +33,42 @@ def test_every_condition_has_a_link_and_keeps_the_banner_from_being_green():
         assert len(links_in(markup)) == 1, name
 
 
+def test_every_topic_has_a_link():
+    assert set(BY_TOPIC) == set(WarningTopic)
+
+
 @pytest.mark.parametrize(
-    ("warning", "permission", "url"),
+    ("topic", "permission", "url"),
     [
-        ("2 scheduled calls have failed.", "view_scheduledcall", "../scheduledcall/?state=failed"),
-        ("1 scheduled call is being retried.", "view_scheduledcall", "../scheduledcall/?state=retrying"),
-        ("2 scheduled calls are overdue by", "view_scheduledcall", "../scheduledcall/?state=overdue"),
-        ("the rows of shop_order differ between hosts", "view_cluster", "consistency/"),
-        ("entry 7 is applied on the other hosts", "view_log", "log/?kind=all"),
+        (WarningTopic.FAILED_CALLS, "view_scheduledcall", "../scheduledcall/?state=failed"),
+        (WarningTopic.RETRYING_CALLS, "view_scheduledcall", "../scheduledcall/?state=retrying"),
+        (WarningTopic.OVERDUE_CALLS, "view_scheduledcall", "../scheduledcall/?state=overdue"),
+        (WarningTopic.SLOW_COMMAND, "view_log", "activity/"),
+        (WarningTopic.DIVERGENCE, "view_cluster", "consistency/"),
+        (WarningTopic.FAILED_ENTRY, "view_log", "log/?kind=all"),
     ],
 )
-def test_a_link_requires_the_permission_of_its_page(warning, permission, url):
-    condition = describe_condition("warning", "a", detail=warning)
+def test_a_link_requires_the_permission_of_its_page(topic, permission, url):
+    warning = "something needs attention"
+    condition = describe_condition("warning", "a", topic=topic, detail=warning)
     assert links_in(above_the_diagram(condition, rights=[permission])) == [url]
     markup = above_the_diagram(condition, rights=[])
     assert warning in markup
     assert links_in(markup) == []
+
+
+def links_for_status(**fields):
+    """Return the links for the warnings of a node whose status has these fields."""
+    report = report_of(settings(), a=status("a", **fields), b=status("b", role="leader"), c=status("c"))
+    return [link_for(each) for each in report.conditions if each["name"] == "warning"]
+
+
+@pytest.mark.parametrize("text", ["2 scheduled calls have failed", "two jobs went wrong", "the rows differ"])
+def test_a_reworded_warning_keeps_its_link(text):
+    assert links_for_status(**warning_fields({text: WarningTopic.FAILED_CALLS})) == [FAILED_CALLS]
+
+
+def test_a_warning_without_a_known_topic_links_to_the_members():
+    text = "2 scheduled calls have failed"
+    assert links_for_status(warnings=[text]) == [MEMBERS]
+    assert links_for_status(warnings=[text], warning_topics={text: "of a later release"}) == [MEMBERS]

@@ -14,6 +14,7 @@ from raftlog.commands.registry import registry
 from raftlog.exceptions.database import TransactionNotProposed
 from raftlog.models import ScheduledCall
 from raftlog.node.worker import scheduler
+from raftlog.raft.server.warning_topics import WarningTopic
 from tests.apply.warehouse.commands import add_item, take
 from tests.apply.warehouse.models import Item
 from tests.backends.postgresql.transaction.beside import in_thread
@@ -102,6 +103,7 @@ def test_the_leader_reports_failed_calls_until_they_are_cancelled(raft_cluster):
     with raftlog.actor(7):
         take.using(schedule_key="k").schedule(name="missing", quantity=1)
     wait_until(lambda: "1 scheduled call has failed" in str(leader.status().warnings))
+    assert WarningTopic.FAILED_CALLS in leader.status().warning_topics.values()
     assert leader.counts()["failed_scheduled_calls"] == 1
     assert take.cancel("k")
     wait_until(lambda: not leader.status().warnings)

@@ -16,6 +16,7 @@ from raftlog.raft.server.calls import Call, CallBatch, Report
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus
+from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -53,7 +54,10 @@ class CommandDispatcher(Component):
             self._describe_congestion(seconds, lengths) if seconds is not None else "",
             self._describe_blocked(now),
         ]
-        return {"call_queue": {"lengths": lengths, "wait": round(wait, 3)}, "warnings": list(filter(None, warnings))}
+        return {
+            "call_queue": {"lengths": lengths, "wait": round(wait, 3)},
+            **warning_fields({text: WarningTopic.SLOW_COMMAND for text in warnings if text}),
+        }
 
     def _describe_congestion(self, seconds: dict[str, float], lengths: dict[str, int]) -> str:
         """Name the command that has had most of the worker's time, unless the calls have waited for something else."""

@@ -25,6 +25,7 @@ from raftlog.raft.server.component import Component
 from raftlog.raft.server.entry_watch import EntryWatch
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus
+from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.redaction import error_without_values
@@ -74,23 +75,26 @@ class Scheduler(Component):
 
     def status(self) -> dict[str, Any]:
         failed, retrying, overdue = self.counts
-        warnings = []
+        warnings = {}
         if failed:
-            warnings.append(
+            text = (
                 f"{_number_of_calls(failed, 'has', 'have')} failed. Run or cancel each on the admin's page Scheduled "
                 "calls, or with `manage.py raft scheduled --state failed`"
             )
+            warnings[text] = WarningTopic.FAILED_CALLS
         if retrying:
-            warnings.append(
+            text = (
                 f"{_number_of_calls(retrying, 'is', 'are')} being retried. "
                 "See why with `manage.py raft scheduled --state retrying`"
             )
+            warnings[text] = WarningTopic.RETRYING_CALLS
         if overdue:
-            warnings.append(
+            text = (
                 f"{_number_of_calls(overdue, 'is', 'are')} overdue by more than {OVERDUE_AFTER} s. See which with "
                 "`manage.py raft scheduled --state overdue`, and what is running with `manage.py raft activity`"
             )
-        return {"warnings": warnings}
+            warnings[text] = WarningTopic.OVERDUE_CALLS
+        return warning_fields(warnings)
 
     def _note_change(self) -> None:
         self._has_changed = True

@@ -34,6 +34,7 @@ from raftlog.operations.divergence.row_requests import ANSWERS
 from raftlog.operations.divergence.table_reader import TableReader
 from raftlog.raft.server.component import Component, Request, request
 from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -83,9 +84,9 @@ class Comparison(Component):
         self.differing: dict[str, str] = {}
         # Peer -> the last index at which that peer had the same running hash. Written by the compare thread.
         self.in_sync: dict[str, int] = {}
-        # If nodes differ and no majority is known to agree, a description of the difference. Written by the compare
-        # thread.
-        self.undecided = ""
+        # If nodes differ and no majority is known to agree, a description of the difference and its topic. Written by
+        # the compare thread.
+        self.undecided: tuple[str, WarningTopic] | None = None
         # Saves acknowledged writes that the majority has rejected. The node sets this before the threads start.
         self.save_lost_writes: SaveLostWrites = lambda indexes, reason: None
         self._overruled: OverruledEntry | None = None  # set by _diverged()
@@ -108,9 +109,10 @@ class Comparison(Component):
         """Return this component's items for `raft status`."""
         history = self._watch.history
         index = history.last_index
-        warnings = [f"{peer}: {text}" for peer, text in sorted(self.differing.items())]
-        if self.undecided:
-            warnings.append(self.undecided)
+        warnings = {f"{peer}: {text}": WarningTopic.DIVERGENCE for peer, text in sorted(self.differing.items())}
+        if undecided := self.undecided:
+            text, topic = undecided
+            warnings[text] = topic
         problems = []
         if self.divergence is not None and not self._watch.diverged:
             problems.append(f"the database has diverged {self.divergence}")
@@ -122,7 +124,7 @@ class Comparison(Component):
             },
             "divergence": msgspec.to_builtins(self.divergence) if self.divergence is not None else None,
             "differing_peers": dict(self.differing),
-            "warnings": warnings,
+            **warning_fields(warnings),
             "problems": problems,
         }
 
@@ -214,7 +216,7 @@ class Comparison(Component):
                 self._note(peer, answer["diverged"])
             else:
                 suspicious = index if suspicious is None else suspicious
-        self.undecided = ""
+        self.undecided = None
         if suspicious is not None:
             self._judge(history, suspicious, self._ask_all(suspicious))
 
@@ -255,10 +257,11 @@ class Comparison(Component):
             self._watch.accept(index)
             self._note_failure(held, [] if primary.node_id in configuration.servers else [primary.node_id])
         elif primary.node_id != self._node_id:
-            self.undecided = (
+            text = (
                 f"entry {index} fails here, and waits for {primary.node_id}, which may have committed it as the "
                 f"primary. Only if that host will never return, run `manage.py raft remove {primary.node_id}`"
             )
+            self.undecided = text, WarningTopic.FAILED_ENTRY
 
     def _note_failure(self, held: Held, silent: list[str]) -> None:
         """Report that a held entry's failure is final. A `silent` peer may have applied and acknowledged the entry."""
@@ -293,7 +296,8 @@ class Comparison(Component):
             watch.accept(index)  # no majority has rejected the entry that this host applied
         elif mine is None or not has_majority:
             others = sorted(values.keys() - {self._node_id})
-            self.undecided = f"running hashes at entry {index} differ between {self._node_id} and {others}, no majority"
+            text = f"running hashes at entry {index} differ between {self._node_id} and {others}, no majority"
+            self.undecided = text, WarningTopic.DIVERGENCE
         elif mine == best:
             watch.accept(index)
             for peer, value in values.items():
@@ -301,7 +305,7 @@ class Comparison(Component):
                     self._note(peer, answers[peer]["diverged"] or f"differs from the majority at entry {index}")
         elif held is not None and held.cause.is_refusal:
             here = f"but not on {self._node_id}, which is retrying: {held.cause.summary}"
-            self.undecided = f"entry {index} is applied on the other hosts, {here}"
+            self.undecided = f"entry {index} is applied on the other hosts, {here}", WarningTopic.FAILED_ENTRY
         else:
             self._diverged(history, index, next(node for node in sorted(values) if values[node] == best))
 

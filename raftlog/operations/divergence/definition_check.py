@@ -10,6 +10,7 @@ from raftlog.operations.divergence.definitions import REQUEST, TIMEOUT, Definiti
 from raftlog.raft.server.component import AskPeer, Component, request
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus
+from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.divergence")
@@ -29,7 +30,7 @@ class DefinitionCheck(Component):
         self.add_thread("definitions", self._main)
 
     def status(self) -> dict[str, Any]:
-        return {"warnings": list(self._sentences.values())}
+        return warning_fields(dict.fromkeys(self._sentences.values(), WarningTopic.DIVERGENCE))
 
     @request(REQUEST)
     def _answer(self, arguments: dict[str, Any]) -> Definitions | None:

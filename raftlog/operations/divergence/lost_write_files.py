@@ -15,6 +15,7 @@ from raftlog.operations.inspection.read_log import columns_of
 from raftlog.raft.log.access import create_private
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
 from raftlog.snapshots.file import rename_durably
 from raftlog.utils.log_fields import log_fields
 
@@ -62,4 +63,5 @@ class LostWrites(Component):
         if not files:
             return {}
         more = f" and {len(files) - 1} more files" if len(files) > 1 else ""
-        return {"warnings": [f"acknowledged writes may be lost: see {files[0]}{more}. {ADVICE}"]}
+        text = f"acknowledged writes may be lost: see {files[0]}{more}. {ADVICE}"
+        return warning_fields({text: WarningTopic.FAILED_ENTRY})

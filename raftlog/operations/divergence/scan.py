@@ -30,6 +30,7 @@ from raftlog.raft.consensus.entries import RESERVE
 from raftlog.raft.server.component import Component, request
 from raftlog.raft.server.ports import APPLIED, REFUSED
 from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -96,9 +97,10 @@ class Scanner(Component):
         ]
         if self._watch.last_certain_change > self._changes_seen and self._comparison.divergence is None:
             warnings.append(f"the database was written to outside the log ({LIKELY_CAUSE}). Its rows are being checked")
+        fields = warning_fields(dict.fromkeys(warnings, WarningTopic.DIVERGENCE))
         if self._damaged_at > -inf:
-            warnings.append(UNREADABLE)
-        return {"warnings": warnings}
+            fields["warnings"].append(UNREADABLE)  # no topic, because comparing the databases would not help
+        return fields
 
     @request("remainders")
     def _answer(self, arguments: dict[str, Any]) -> dict[str, Remainder]:

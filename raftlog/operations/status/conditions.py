@@ -300,8 +300,11 @@ def steps_for_temporary_learner(steps: list[dict[str, str]]) -> list[dict[str, s
     return [step | {"run": f"{run} --temporary"} if step["run"] == run else step for step in needed]
 
 
-def describe_condition(name: str, node_id: str = "", **fields: Any) -> dict[str, Any]:
-    """Describe a condition in the format of `raft status --json`. `node_id` is "" for cluster-wide conditions."""
+def describe_condition(name: str, node_id: str = "", *, topic: str = "", **fields: Any) -> dict[str, Any]:
+    """Describe a condition in the format of `raft status --json`. `node_id` is "" for cluster-wide conditions.
+
+    Only a node's warning has a `topic`, which is a WarningTopic.
+    """
     condition = CONDITIONS[name]
     fields = {"node": node_id, "address": "", "member": node_id, "detail": ""} | fields
     steps = []
@@ -311,6 +314,7 @@ def describe_condition(name: str, node_id: str = "", **fields: Any) -> dict[str,
     return {
         "name": name,
         "node_id": node_id,
+        "topic": topic,
         "text": reword(condition.text.format_map(fields)),
         "advice": reword(condition.advice.format_map(fields)),
         "steps": steps,

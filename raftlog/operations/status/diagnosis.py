@@ -58,7 +58,8 @@ def _of_node(row: MemberReport, report: ClusterReport, here: str) -> Iterator[Fo
     for name, detail in _causes(row, report, fields["member"], here):
         match = re.search(CONDITIONS[name].reported_as, detail, re.DOTALL)
         reported = match.groupdict() if match else {}
-        yield describe_condition(name, node_id, detail=detail, **(fields | reported))
+        topic = (row.warning_topics or {}).get(detail, "")
+        yield describe_condition(name, node_id, topic=topic, detail=detail, **(fields | reported))
 
 
 def _causes(row: MemberReport, report: ClusterReport, member: str, here: str) -> Iterator[Cause]:

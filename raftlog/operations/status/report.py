@@ -99,6 +99,7 @@ class NodeStatus(Struct, kw_only=True):
     is_temporary: bool = False  # whether this node runs as one
     problems: list[str] = []
     warnings: list[str] = []
+    warning_topics: dict[str, str] = {}  # a warning -> its WarningTopic, if it has one
     database: str = ""  # the release of SQLite or PostgreSQL
     threads: dict[str, Section] = {}
     # The process.
@@ -147,6 +148,7 @@ class SelfReported(Struct, kw_only=True):
     drained: bool | None = None
     problems: list[str] | None = None
     warnings: list[str] | None = None
+    warning_topics: dict[str, str] | None = None
     divergence: Section | None = None
     commit_failure: CommitFailure | None = None
     server_failure: str | None = None

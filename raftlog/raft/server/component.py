@@ -90,7 +90,7 @@ class Component:
         return [thread.name for thread in self.threads if not thread.join(deadline - clock.monotonic())]
 
     def status(self) -> dict[str, Any]:
-        """Return fields of NodeStatus. The node merges the "problems" and "warnings" of all components."""
+        """Return fields of NodeStatus. The node merges all components' problems, warnings and their topics."""
         return {}
 
     def requests(self) -> dict[str, Request]:
