@@ -1,6 +1,7 @@
 """A project's own tests run unmodified, and leave its real database, data directory and node alone."""
 
 import secrets
+import shutil
 import socket
 import tempfile
 from contextlib import closing
@@ -14,116 +15,7 @@ from tests.testing.project_runs import run, run_pytest
 pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
 CLUSTER = {"NODE_ID": "a", "MEMBERS": {name: f"ws://127.0.0.1:{port}" for port, name in enumerate("abc", 1)}}
-FILES = {
-    "settings.py": """
-SECRET_KEY = "tests of a project"
-INSTALLED_APPS = ["raftlog", "raftlog.contrib.locks", "shop"]
-MIDDLEWARE = ["raftlog.middleware.RetryConflictsMiddleware"]
-ROOT_URLCONF, STATIC_URL = "shop.urls", "/static/"
-DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
-""",
-    "shop/__init__.py": "",
-    "shop/models.py": """
-from django.db import models
-
-class Item(models.Model):
-    name = models.CharField(max_length=50)
-""",
-    "shop/migrations/__init__.py": "",
-    "shop/migrations/0001_initial.py": """
-from django.db import migrations, models
-
-class Migration(migrations.Migration):
-    operations = [
-        migrations.CreateModel(
-            "Item", [("id", models.BigAutoField(primary_key=True)), ("name", models.CharField(max_length=50))]
-        ),
-        migrations.RunSQL("INSERT INTO shop_item (name) VALUES ('seed')"),
-    ]
-""",
-    "shop/commands.py": """
-from raftlog import command
-from shop.models import Item
-
-@command
-def rename(*, name: str) -> int:
-    return Item.objects.update(name=name)
-""",
-    "shop/urls.py": """
-from django.http import HttpResponse
-from django.urls import path
-from shop.commands import rename
-from shop.models import Item
-
-def add(request):
-    Item.objects.create(name="new")
-    return HttpResponse(rename.propose(name="live"))
-
-urlpatterns = [path("add", add)]
-""",
-    "shop/tests.py": """
-import urllib.request
-from django.db import transaction
-from django.test import LiveServerTestCase, TestCase, TransactionTestCase
-from raftlog.operations.ask import fetch_status
-from raftlog.conf import load_settings
-from raftlog import lock
-from raftlog.contrib import singleton
-from raftlog.exceptions.proposals import NodeUnavailable
-from shop.commands import rename
-from shop.models import Item
-
-def names():
-    return sorted(Item.objects.values_list("name", flat=True))
-
-class RolledBack(TestCase):
-    def test_write(self):
-        Item.objects.all().delete()
-        Item.objects.create(name="tea")
-        with lock("till", ttl=30):
-            self.assertEqual(rename.propose(name="coffee"), 1)
-        self.assertEqual(names(), ["coffee"])
-
-    def test_no_node_answers(self):
-        with self.assertRaises(NodeUnavailable):
-            fetch_status(load_settings())
-
-class Committed(TransactionTestCase):
-    serialized_rollback = True
-
-    def test_commit(self):
-        with transaction.atomic():
-            Item.objects.create(name="tea")
-            transaction.on_commit(lambda: Item.objects.create(name="hook"))
-        self.assertEqual(names(), ["hook", "seed", "tea"])
-
-    def test_lead_until_the_process_exits(self):
-        self.assertEqual(names(), ["seed"])
-        self.assertTrue(singleton.election().campaign())
-
-class Live(LiveServerTestCase):
-    serialized_rollback = True
-
-    def test_request(self):
-        browser = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        self.assertEqual(browser.open(f"{self.live_server_url}/add").read(), b"2")
-        self.assertEqual(names(), ["live", "live"])
-""",
-    "reads_at_import.py": """
-from django.db import connection
-connection.cursor().execute("SELECT 1")
-""",
-    "without_database.py": """
-from django.test import SimpleTestCase
-from raftlog.exceptions.proposals import NodeUnavailable
-from shop.commands import rename
-
-class NoDatabase(SimpleTestCase):
-    def test_propose(self):
-        with self.assertRaisesMessage(NodeUnavailable, "A test process cannot use"):
-            rename.propose(name="real")
-""",
-}
+PROJECT = Path(__file__).parent / "project"
 
 
 @pytest.fixture
@@ -141,9 +33,8 @@ def project():
                 database = services.postgresql("public") | {"ENGINE": "raftlog.backends.postgresql"}
                 database["TEST"] = {"NAME": f"test_project_{secrets.token_hex(4)}"}
             own = f"DATABASES = {{'default': {database!r}}}\n" + (f"RAFTLOG = {raftlog!r}\n" if raftlog else "")
-            for path, text in (FILES | {"settings.py": FILES["settings.py"] + own}).items():
-                (directory / path).parent.mkdir(exist_ok=True)
-                (directory / path).write_text(text)
+            shutil.copytree(PROJECT, directory, ignore=shutil.ignore_patterns("__pycache__"), dirs_exist_ok=True)
+            (directory / "settings.py").write_text((PROJECT / "settings.py").read_text() + own)
             return directory
 
         (directory / "real.sqlite3").touch()

@@ -1,0 +1,3 @@
+from django.db import connection
+
+connection.cursor().execute("SELECT 1")
