@@ -14,7 +14,7 @@ import shutil
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from django.apps import apps
 from django.conf import settings as django_settings
@@ -22,6 +22,7 @@ from django.core.management import get_commands
 from django.db import DEFAULT_DB_ALIAS
 
 from raftlog.exceptions import RaftlogError
+from raftlog.utils import loggers
 
 DEFAULT: Final = "manage.py"
 # Not the end of a path, nor the label of a process such as "manage.py migrate (process 4711)".
@@ -61,15 +62,14 @@ def reword_exceptions_and_logs() -> None:
     if name() == DEFAULT or RaftlogError.reword is reword:
         return
     RaftlogError.reword = reword
-    make_record = logging.getLogRecordFactory()
+    for child in loggers.CHILDREN:  # a logger's filter does not see the records of its children
+        logging.getLogger(f"{loggers.ROOT}.{child}").addFilter(_reword_record)
 
-    def make_reworded(*args: Any, **kwargs: Any) -> logging.LogRecord:
-        record = make_record(*args, **kwargs)
-        if str(record.name).startswith("raftlog.") and DEFAULT in (text := record.getMessage()):
-            record.msg, record.args = reword(text), ()
-        return record
 
-    logging.setLogRecordFactory(make_reworded)
+def _reword_record(record: logging.LogRecord) -> bool:
+    if DEFAULT in (text := record.getMessage()):
+        record.msg, record.args = reword(text), ()
+    return True
 
 
 def _find() -> tuple[str, tuple[str, ...]]:

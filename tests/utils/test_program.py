@@ -1,13 +1,15 @@
 """Messages name the program that runs the project's management commands."""
 
 import json
+import logging
 import os
 import subprocess
 import sys
 
 import pytest
 
-from raftlog.utils import program
+from raftlog.exceptions import RaftlogError
+from raftlog.utils import loggers, program
 
 SCRIPT = f"#!{sys.executable}\nfrom django.core.management import execute_from_command_line as run\nrun()\n"
 PROBE = """
@@ -59,3 +61,16 @@ def test_only_commands_are_reworded(monkeypatch):
 def test_the_advice_to_migrate_names_an_alias_other_than_default():
     assert program.migrate_command("default", "shop") == "manage.py migrate shop"
     assert program.migrate_command("replicated") == "manage.py migrate --database=replicated"
+
+
+def test_rewording_leaves_the_factory_of_log_records_alone(monkeypatch, caplog):
+    monkeypatch.setenv("RAFTLOG_PROGRAM", "ara-manage")
+    monkeypatch.setattr(RaftlogError, "reword", RaftlogError.reword)
+    for child in loggers.CHILDREN:
+        monkeypatch.setattr(logging.getLogger(f"raftlog.{child}"), "filters", [])
+    factory = logging.getLogRecordFactory()
+    program.reword_exceptions_and_logs()
+    for name in ("raftlog.node", "shop"):
+        logging.getLogger(name).error("run `%s migrate`", "manage.py")
+    assert caplog.messages == ["run `ara-manage migrate`", "run `manage.py migrate`"]
+    assert logging.getLogRecordFactory() is factory
