@@ -22,7 +22,6 @@ from raftlog.node.allocator import use_few_heaps
 from raftlog.node.from_settings import vendor_of
 from raftlog.node.live import Live
 from raftlog.node.node import HOOK_TIMEOUT, Node
-from raftlog.node.optional_imports import preload_for_daphne
 from raftlog.node.probes import Probes
 from raftlog.node.requests import NodeRequests
 from raftlog.node.shutdown import GracefulShutdown
@@ -83,7 +82,6 @@ def _run(
 
     settings = node.settings
     # Do this slow import before starting the node, so that it listens soon after its peers first hear from it.
-    preload_for_daphne(uses_tls=settings.uses_tls)
     from raftlog.raft.transport.daphne import DaphneServer
 
     start_when_free(node, on_waiting)
