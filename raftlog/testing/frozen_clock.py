@@ -5,6 +5,8 @@ from __future__ import annotations
 import datetime
 from contextlib import ExitStack
 
+from django.core.exceptions import ImproperlyConfigured
+
 from raftlog.testing import query_cache
 from raftlog.utils import clock
 
@@ -13,7 +15,12 @@ class FrozenClock:
     """A context manager that stops this process's wall clock with time-machine."""
 
     def __enter__(self) -> FrozenClock:
-        import time_machine  # it imports pytest, which most runs of `manage.py test` do not need
+        try:
+            import time_machine  # it imports pytest, which most runs of `manage.py test` do not need
+        except ImportError as error:
+            raise ImproperlyConfigured(
+                "raftlog's inline tests need time-machine, which is not installed. Install raftlog[testing]"
+            ) from error
 
         # time-machine would also change the process's time zone for a datetime, and a float is not exact.
         self._seconds, self._microseconds = divmod(clock.wall_microseconds(), 1_000_000)

@@ -1,13 +1,16 @@
 """In a test, commands and `timezone.now()` have one clock, which leaves nothing for the next test."""
 
 import datetime
+import sys
 import time
 
 import pytest
 import time_machine
+from django.core.exceptions import ImproperlyConfigured
 from django.utils import timezone
 
 from raftlog.testing.django import RaftInlineTestCase
+from raftlog.testing.frozen_clock import FrozenClock
 from raftlog.testing.inline import DefaultInline, Inline
 from raftlog.utils import clock
 from tests.apply.conftest import project_database  # noqa: F401
@@ -60,3 +63,9 @@ class TravelTest(RaftInlineTestCase):
         self.raft_inline.travel(DAY)
 
     test_the_next_test_does_too = test_a_test_begins_at_the_time_of_its_class
+
+
+def test_the_error_without_time_machine_names_the_extra(monkeypatch):
+    monkeypatch.setitem(sys.modules, "time_machine", None)
+    with pytest.raises(ImproperlyConfigured, match=r"raftlog\[testing\]"), FrozenClock():
+        pass

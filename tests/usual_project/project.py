@@ -41,7 +41,8 @@ def install(directory: Path) -> Path:
     uv("build", "--wheel", "--out-dir", ".", "source")
     uv("venv", "--python", sys.executable, "environment")
     python = directory / "environment/bin/python"
-    add = ("pip", "install", "--python", python, *directory.glob("*.whl"), *PACKAGES)
+    [wheel] = directory.glob("*.whl")
+    add = ("pip", "install", "--python", python, f"{wheel}[testing]", *PACKAGES)
     uv(*add)
     # These are released one by one, so the resolver chooses the newest version that all of them have.
     instrumentations = subprocess.check_output([python.with_name("opentelemetry-bootstrap")], text=True).split()
