@@ -7,6 +7,7 @@ import os
 import tempfile
 from pathlib import Path
 
+import django
 import hypothesis
 import pytest
 
@@ -92,6 +93,14 @@ def compile_own_share(config):
         # Collection imports the module again, and reports why that fails.
         with contextlib.suppress(Exception, pytest.skip.Exception):
             importlib.import_module(".".join(path.relative_to(config.rootpath).with_suffix("").parts))
+
+
+@pytest.fixture(scope="session", autouse=True)
+def django_counts_as_tested():
+    """These tests are what tries a new Django, so W023 must not fail those that expect no warning."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("raftlog.checks.NEWEST_DJANGO", django.VERSION[:2])
+        yield
 
 
 @pytest.fixture

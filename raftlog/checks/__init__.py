@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
+import django
 from django.apps import apps
 from django.conf import settings as django_settings
 from django.core import checks
@@ -44,6 +45,7 @@ from raftlog.utils.program import reword
 from raftlog.utils.staleness import local_reads
 
 TAG: Final = "raftlog"
+NEWEST_DJANGO: Final = (6, 1)  # the newest feature release that the tests have passed on
 # Commands that show raftlog's warnings. On every `migrate` and `shell`, they would bury more important output.
 WARNING_COMMANDS: Final = frozenset({"check", "runserver", "raft run", "raft check-host"})
 
@@ -112,6 +114,18 @@ def _has_raftlog_engine(alias: str) -> bool:
         return issubclass(load_backend(connections.settings[alias]["ENGINE"]).DatabaseWrapper, ReplicatedWrapper)
     except (KeyError, ImproperlyConfigured):  # other checks report these
         return False
+
+
+@check()
+def check_django_version(settings: Settings) -> Iterator[CheckMessage]:
+    """W023: a feature release of Django may change the internals that raftlog uses."""
+    if django.VERSION[:2] > NEWEST_DJANGO:
+        newest = ".".join(map(str, NEWEST_DJANGO))
+        yield warning(
+            "W023",
+            f"Django {django.get_version()} is newer than {newest}, the newest release that raftlog was tested with.",
+            f"Upgrade raftlog, or install Django {newest}. raftlog replaces parts of Django that may have changed.",
+        )
 
 
 # RAFTLOG

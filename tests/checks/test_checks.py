@@ -178,3 +178,10 @@ def test_a_database_that_every_user_may_open_gives_a_warning_before_deployment(o
     path.chmod(mode)
     options["NAME"] = path
     assert ids(checks.check_database_mode(None)) == expected
+
+
+@pytest.mark.parametrize(("version", "expected"), [((6, 1, 9), []), ((6, 2, 0), ["raftlog.W023"])])
+def test_a_feature_release_of_django_that_was_not_tested_gets_a_warning(version, expected, monkeypatch):
+    monkeypatch.setattr(checks, "NEWEST_DJANGO", (6, 1))
+    monkeypatch.setattr("django.VERSION", (*version, "final", 0))
+    assert ids(checks.check_django_version(None)) == expected
