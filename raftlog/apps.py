@@ -2,14 +2,10 @@
 
 from __future__ import annotations
 
-import functools
-import os
-import sys
 from types import ModuleType
 from typing import TYPE_CHECKING
 
 from django.apps import AppConfig
-from django.core.management.base import BaseCommand
 from django.db import connections
 from django.db.models.signals import post_migrate, pre_migrate
 
@@ -38,6 +34,7 @@ class RaftlogConfig(AppConfig):
         from raftlog.checks import command_middleware, commands, packages  # noqa: F401  (this registers the checks)
         from raftlog.client import in_flight, propose
         from raftlog.commands import discovery
+        from raftlog.django_internals.management import call_before_serving
         from raftlog.utils import blocks, forks, loggers, program
 
         self.project_databases = dict(connections.settings)  # before a test replaces any
@@ -50,7 +47,7 @@ class RaftlogConfig(AppConfig):
         discovery.autodiscover()
         let_checks_read_locally()
         if not IS_WINDOWS:
-            _let_runserver_run_scheduled_calls()
+            call_before_serving(_run_scheduled_calls)
             in_flight.track_requests()
         pre_migrate.connect(record_with_migrations, sender=self)
         pre_migrate.connect(track_data_migrations, sender=self)
@@ -58,31 +55,10 @@ class RaftlogConfig(AppConfig):
         post_migrate.connect(former_models.end, sender=self)
 
 
-@functools.cache
-def _let_runserver_run_scheduled_calls() -> None:
-    """Django sends no signal when `runserver` starts, and staticfiles, Daphne and others replace that command.
+def _run_scheduled_calls() -> None:
+    from raftlog.node.runserver import run_scheduled_calls
 
-    Each of them checks the migrations in the process that is about to serve.
-    """
-    check_migrations = BaseCommand.check_migrations
-
-    @functools.wraps(check_migrations)
-    def check_and_start(command: BaseCommand) -> None:
-        check_migrations(command)
-        if _is_about_to_serve(command):
-            from raftlog.node.runserver import run_scheduled_calls
-
-            run_scheduled_calls()
-
-    BaseCommand.check_migrations = check_and_start  # type: ignore[method-assign,assignment]
-
-
-def _is_about_to_serve(command: BaseCommand) -> bool:
-    """`runserver_plus` also checks the migrations in the reloader's parent, whose code is never reloaded."""
-    names = {base.__module__.rpartition(".")[2] for base in type(command).__mro__}
-    if "runserver_plus" in names:
-        return os.environ.get("WERKZEUG_RUN_MAIN") == "true" or "--noreload" in sys.argv
-    return any(name.startswith("runserver") for name in names)
+    run_scheduled_calls()
 
 
 def _local_proposer() -> Proposer:

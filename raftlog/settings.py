@@ -15,12 +15,12 @@ from typing import Any
 
 from django.conf import LazySettings, global_settings
 from django.core.exceptions import AppRegistryNotReady, ImproperlyConfigured
-from django.db import connections
 from django.db.utils import load_backend
 
 from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.conf import ENGINE_BASE_SETTINGS
 from raftlog.conf.aliases import same_database
+from raftlog.django_internals.handlers import forget_database_settings
 
 _APPS = ("raftlog", "raftlog.contrib.locks")  # `raft singleton` and `raft lock` need the second
 _LOCAL_STORAGE = "django.core.files.storage.FileSystemStorage"
@@ -101,8 +101,7 @@ def _replicated(engine: str) -> str:
             raise
         return f"{ENGINES[_POSTGIS]}.wrapped"
     finally:  # the backend may have read DATABASES through this object, which would keep the old ENGINE
-        vars(connections).pop("settings", None)
-        connections._settings = None  # type: ignore[attr-defined]
+        forget_database_settings()
     packages = [base.__module__.removesuffix(".base") for base in wrapper.__mro__]
     if set(packages) & set(ENGINES.values()):
         return engine

@@ -8,6 +8,7 @@ from __future__ import annotations
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from raftlog.apply.administration import administration_of
+from raftlog.django_internals.transactions import blocks_of_project, blocks_of_test_case
 
 
 def has_table(connection: BaseDatabaseWrapper, name: str) -> bool:
@@ -19,5 +20,4 @@ def is_inside_transaction(connection: BaseDatabaseWrapper) -> bool:
     """Whether an atomic() block is open, other than those that Django's TestCase wraps around each test."""
     if not connection.in_atomic_block:
         return False
-    blocks = connection.atomic_blocks
-    return not blocks or not all(block._from_testcase for block in blocks)  # type: ignore[attr-defined]
+    return bool(blocks_of_project(connection)) or not blocks_of_test_case(connection)

@@ -22,6 +22,9 @@ from raftlog.conf.aliases import is_second_alias
 from raftlog.conf.platforms import require_unix
 from raftlog.exceptions.database import NotReplicable, ReadNotConfirmed
 from raftlog.utils import forks, staleness
+from raftlog.utils.upstream import require
+
+require(BaseDatabaseWrapper, "_prepare_cursor")
 
 
 class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):

@@ -16,6 +16,8 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations import Migration, RunPython, SeparateDatabaseAndState
 from django.db.migrations.operations.base import Operation
 
+from raftlog.django_internals.migrations import wrap_operation
+
 
 class DataMigration(NamedTuple):
     migration: Migration
@@ -39,15 +41,14 @@ def _tracked(operation: Operation, migration: Migration) -> Operation:
         operation.database_operations = [_tracked(each, migration) for each in operation.database_operations]
     elif isinstance(operation, RunPython):
         operation = copy.copy(operation)
-        for name in ("database_forwards", "database_backwards"):
-            setattr(operation, name, partial(_run, getattr(operation, name), migration, dict(operation.hints)))
+        wrap_operation(operation, partial(_run, migration, dict(operation.hints)))
     return operation
 
 
 def _run(
-    method: Callable[..., None],
     migration: Migration,
     hints: dict[str, Any],
+    method: Callable[..., None],
     app_label: str,
     editor: BaseDatabaseSchemaEditor,
     *states: Any,

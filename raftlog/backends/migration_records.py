@@ -7,16 +7,15 @@ leader change can come between them, and the next `migrate` would then fail with
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any
 
 from django.db import connections
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations import Migration
 from django.db.migrations.recorder import MigrationRecorder
-from django.db.migrations.state import ProjectState
 
 from raftlog.apply.port import BackendPort
+from raftlog.django_internals.migrations import call_after, run_deferred_sql
 
 
 def record_with_migrations(*, using: str, plan: list[tuple[Migration, bool]] | None = None, **kwargs: Any) -> None:
@@ -25,25 +24,16 @@ def record_with_migrations(*, using: str, plan: list[tuple[Migration, bool]] | N
         return
     for migration, _ in plan or ():
         if migration.atomic:
-            migration.apply = partial(_apply, migration)  # type: ignore[method-assign]
-            migration.unapply = partial(_unapply, migration)  # type: ignore[method-assign]
+            call_after(migration, applied=_finish_applying, unapplied=_record_unapplied)
 
 
-def _apply(migration: Migration, state: ProjectState, editor: BaseDatabaseSchemaEditor, **options: Any) -> ProjectState:
+def _finish_applying(migration: Migration, editor: BaseDatabaseSchemaEditor) -> None:
     """Without deferred SQL, Django records the migration inside the editor's transaction."""
-    state = type(migration).apply(migration, state, editor, **options)
-    for sql in editor.deferred_sql:
-        editor.execute(sql, None)
-    editor.deferred_sql.clear()
-    return state
+    run_deferred_sql(editor)
 
 
-def _unapply(
-    migration: Migration, state: ProjectState, editor: BaseDatabaseSchemaEditor, **options: Any
-) -> ProjectState:
+def _record_unapplied(migration: Migration, editor: BaseDatabaseSchemaEditor) -> None:
     """Django's own DELETE follows after the commit, and finds nothing left to delete."""
-    state = type(migration).unapply(migration, state, editor, **options)
     recorder = MigrationRecorder(editor.connection)
     for app_label, name in [*migration.replaces, (migration.app_label, migration.name)]:
         recorder.record_unapplied(app_label, name)
-    return state

@@ -23,6 +23,7 @@ from raftlog.client.answer import PendingAnswer
 from raftlog.client.session import ANSWER_GRACE, ClientSession, Pending
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.conf import load_settings
+from raftlog.django_internals.testing import is_testing
 from raftlog.exceptions import OutcomeUnknown, SessionExpired
 from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.proposals import NodeUnavailable
@@ -30,7 +31,6 @@ from raftlog.raft.consensus.entries import COMMAND, client_payload
 from raftlog.raft.server.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Outcome, Proposer, RequiredSpace
 from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock, forks
-from raftlog.utils.testing import is_testing
 
 MAX_TIMEOUT: Final = 86_400  # seconds
 HOOKS_TIMEOUT: Final = 1.0  # seconds for which the caller of a command waits for its hooks

@@ -16,6 +16,8 @@ from django.urls import URLResolver, get_resolver
 from django.urls.resolvers import LocalePrefixPattern, RegexPattern, RoutePattern
 from django.utils.translation import get_language_from_path
 
+from raftlog.django_internals.http import loaded_patterns
+
 NO_PATTERN: Final = "(no URL pattern)"
 MAX_METHOD: Final = 10  # characters
 MAX_ROUTE: Final = 100  # characters
@@ -36,7 +38,7 @@ def request_name(method: str, path_info: str, urlconf: Any = None) -> str:
 def _loaded_patterns(urlconf: Any) -> Iterable[Any]:
     """Return no patterns until Django has loaded them, because the caller may be a query that runs during loading."""
     urlconf = urlconf or getattr(settings, "ROOT_URLCONF", None)
-    return vars(get_resolver(urlconf)).get("url_patterns", ()) if urlconf else ()
+    return loaded_patterns(get_resolver(urlconf)) if urlconf else ()
 
 
 def _find_route(patterns: Iterable[Any], path: str) -> str | None:

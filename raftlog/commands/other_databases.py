@@ -16,6 +16,13 @@ from typing import Any, Final
 from django.db import NotSupportedError, connections, transaction
 
 from raftlog.apply.introspection import is_inside_transaction
+from raftlog.django_internals.transactions import (
+    blocks_of_test_case,
+    commit_hooks,
+    is_on_commit_replaced,
+    preserving_rollback_flag,
+    replacing_on_commit,
+)
 from raftlog.sql.text import text_of
 
 # Queries, and what Django sends to connect and for atomic(). Anything else counts as a write.
@@ -39,10 +46,9 @@ def other_databases_read_only(alias: str) -> Iterator[None]:
             if name != alias:
                 other: Any = connections[name]
                 stack.enter_context(other.execute_wrapper(partial(_refuse_write, alias)))
-                other.on_commit = connections[alias].on_commit
-                stack.callback(delattr, other, "on_commit")
+                stack.enter_context(replacing_on_commit(other, connections[alias].on_commit))
                 # In a test, the caller shares the connection, and a refused write must not break its transaction.
-                stack.callback(setattr, other, "needs_rollback", other.needs_rollback)
+                stack.enter_context(preserving_rollback_flag(other))
         yield
 
 
@@ -52,15 +58,14 @@ def direct_call(alias: str) -> Iterator[None]:
     with transaction.atomic(using=alias), contextlib.ExitStack() as stack:
         for name in connections:
             other: Any = connections[name]
-            if name != alias and "on_commit" not in vars(other):  # an enclosing call may have replaced it already
-                other.on_commit = partial(_on_both_commits, connections[alias], other)
-                stack.callback(delattr, other, "on_commit")
+            if name != alias and not is_on_commit_replaced(other):  # by an enclosing call
+                stack.enter_context(replacing_on_commit(other, partial(_on_both_commits, connections[alias], other)))
         yield
 
 
 def _on_both_commits(replicated: Any, other: Any, func: Callable[[], object], robust: bool = False) -> None:
     """The transaction of a caller who has one on `other` may end before or after that on `replicated`."""
-    if _is_in_test_case(replicated) and _is_in_test_case(other):
+    if blocks_of_test_case(replicated) and blocks_of_test_case(other):
         _on_either_capture([replicated, other], func, robust)
         return
     if not is_inside_transaction(other):
@@ -76,16 +81,12 @@ def _on_both_commits(replicated: Any, other: Any, func: Callable[[], object], ro
     type(other).on_commit(other, run_after_second_commit, robust)
 
 
-def _is_in_test_case(connection: Any) -> bool:
-    return any(block._from_testcase for block in connection.atomic_blocks)
-
-
 def _on_either_capture(both: list[Any], func: Callable[[], object], robust: bool) -> None:
     """A TestCase never commits, and captureOnCommitCallbacks() runs the hooks of only one database."""
     runs = itertools.count(1)
 
     def run_unless_rolled_back() -> None:
-        is_kept = all(run_unless_rolled_back in [hook for _, hook, _ in each.run_on_commit] for each in both)
+        is_kept = all(run_unless_rolled_back in commit_hooks(each) for each in both)
         if is_kept and next(runs) == 1:
             func()
 

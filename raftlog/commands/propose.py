@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from typing import Any, Final
 
-from asgiref.sync import SyncToAsync, sync_to_async
+from asgiref.sync import sync_to_async
 from django.db import connections
 
 from raftlog.apply.failures import proposal_failure, refusal_of
@@ -30,6 +30,7 @@ from raftlog.commands.middleware.loading import has_project_middleware
 from raftlog.commands.numbered_keys import NumberedCall, current_keys
 from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, decode_result
 from raftlog.conf.aliases import non_atomic_decorator
+from raftlog.django_internals.threads import calling_event_loop
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown
 from raftlog.raft.consensus.entries import format_proposal_id
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
@@ -106,7 +107,7 @@ async def _acheck_and_capture(command: CommandFunction) -> Captured:
 
 def _is_loop_inside_sync_to_async() -> bool:
     """Under ASGI, sync_to_async() would wait forever for the thread of a synchronous view that calls asyncio.run()."""
-    outer = getattr(SyncToAsync.threadlocal, "main_event_loop", None)
+    outer = calling_event_loop()
     return outer is not None and outer is not asyncio.get_running_loop() and outer.is_running()
 
 

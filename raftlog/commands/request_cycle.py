@@ -19,6 +19,7 @@ from django.db import Error, connections
 from django.dispatch import receiver
 from django.urls import set_script_prefix
 
+from raftlog.django_internals.handlers import existing_item
 from raftlog.utils import forks
 
 Result = TypeVar("Result")
@@ -68,7 +69,7 @@ def _release_caches() -> None:
     """Call close(), as after a request. Each backend decides whether that ends its connections."""
     backends = {}
     for alias in caches:
-        backend = getattr(caches._connections, alias, None)  # type: ignore[attr-defined]  # caches[alias] creates one
+        backend = existing_item(caches, alias)
         if backend is not None:
             with suppress(Exception):  # the call must not fail for this, and the next one gets a new backend
                 backend.close()

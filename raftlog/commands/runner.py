@@ -29,6 +29,7 @@ from raftlog.commands.named import Mismatch
 from raftlog.commands.other_databases import other_databases_read_only
 from raftlog.commands.registry import CommandFunction, Registry
 from raftlog.commands.request_cycle import run_like_request
+from raftlog.django_internals.transactions import commit_hooks, count_commit_hooks, discard_commit_hooks, open_blocks
 from raftlog.exceptions import CommandNotSupported
 from raftlog.exceptions.commands import NotMigrated
 from raftlog.raft.server.calls import Call
@@ -93,7 +94,7 @@ def run_call(
         check_changes: Called after the function has returned. It raises the error of a deferred constraint.
     """
     connection: Any = connections[alias]
-    first_hook = len(connection.run_on_commit)
+    first_hook = count_commit_hooks(connection)
     hooks = []
     try:
         with _atomic_call(alias, call):
@@ -106,17 +107,16 @@ def run_call(
             else:
                 check_changes()
                 hooks = [
-                    partial(_run_hook, hook, command, body, context)
-                    for _, hook, _ in connection.run_on_commit[first_hook:]
+                    partial(_run_hook, hook, command, body, context) for hook in commit_hooks(connection, first_hook)
                 ]
-                del connection.run_on_commit[first_hook:]
+                discard_commit_hooks(connection, first_hook)
         if is_rolled_back:  # as with atomic(), the function's result stands, so the call has ended
             with _atomic_call(alias, call):
                 check_changes()
     except Interrupted:
         raise
     except BaseException as error:  # noqa: BLE001  (even SystemExit is a result)
-        del connection.run_on_commit[first_hook:]
+        discard_commit_hooks(connection, first_hook)
         return failed(command, error, is_scheduled=call.is_scheduled)
     named_hooks = [Hook(command.name, hook) for hook in hooks]
     return Ended(APPLIED, result, named_hooks, is_repeat=is_repeat, is_rolled_back=is_rolled_back)
@@ -157,18 +157,18 @@ def _own_blocks_only(connection: Any) -> Iterator[None]:
 
     Django keeps the blocks on a stack, so the end of a call or a group would otherwise end the wrong one.
     """
-    blocks = list(connection.atomic_blocks)
+    blocks = open_blocks(connection)
     try:
         yield
     except Interrupted:
         raise
     except BaseException as error:
-        if connection.atomic_blocks != blocks:
+        if open_blocks(connection) != blocks:
             traceback.clear_frames(error.__traceback__)  # this closes a generator that is suspended inside a block
-        if connection.atomic_blocks != blocks:
+        if open_blocks(connection) != blocks:
             raise UnbalancedAtomic(_UNBALANCED) from error
         raise
-    if connection.atomic_blocks != blocks:
+    if open_blocks(connection) != blocks:
         raise UnbalancedAtomic(_UNBALANCED)
 
 

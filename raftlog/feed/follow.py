@@ -10,6 +10,7 @@ from django.db import connections
 from django.db.models import Model
 
 from raftlog import signals
+from raftlog.django_internals.signals import has_any_receiver
 from raftlog.exceptions.apply import ChangeFeedOff
 from raftlog.feed.changes import RETRY, Change, ChangeFeed, FeedReset, changes
 from raftlog.utils import clock, forks
@@ -67,11 +68,8 @@ def stop_following() -> None:
 
 
 def has_receivers() -> bool:
-    """Return whether a signal of the feed has a receiver.
-
-    `Signal.has_listeners()` ignores receivers that name a sender.
-    """
-    return bool(signals.rows_changed.receivers or signals.changes_reset.receivers)
+    """Return whether a signal of the feed has a receiver."""
+    return has_any_receiver(signals.rows_changed) or has_any_receiver(signals.changes_reset)
 
 
 def _send_all(feed: ChangeFeed) -> None:

@@ -8,7 +8,7 @@ import json
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
-from typing import Any, Final, TextIO
+from typing import Any, Final
 
 from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 from rich.padding import Padding
@@ -26,6 +26,7 @@ from rich.progress import (
 from rich.table import Table
 from rich.text import Text
 
+from raftlog.django_internals.management import raw_stream
 from raftlog.operations.status.conditions import STOP
 from raftlog.utils import clock
 from raftlog.utils.program import reword
@@ -47,7 +48,7 @@ class Output:
     """The output of one subcommand. result() prints only with `as_json`; line() and show() only otherwise."""
 
     def __init__(self, stream: Any, errors: Any = None, *, as_json: bool = False) -> None:
-        self.stream: TextIO = getattr(stream, "_out", stream)  # Django's OutputWrapper adds newlines of its own
+        self.stream = raw_stream(stream)
         self.errors = errors
         self.as_json = as_json
         self.is_verbatim = False  # whether to leave `manage.py` as it is

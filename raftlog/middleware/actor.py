@@ -13,10 +13,10 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from django.http import HttpRequest, HttpResponse
-from django.utils.functional import LazyObject, empty
 
 from raftlog.apply.transactions.write_set import MAX_REQUEST_ID, MAX_USER
 from raftlog.client.actor import Actor, acting_as
+from raftlog.django_internals.auth import loaded_user
 from raftlog.middleware.base import Middleware
 
 REQUEST_ID: Final = re.compile(rf"[\w.:=+/@-]{{1,{MAX_REQUEST_ID}}}", re.ASCII)
@@ -74,13 +74,8 @@ class RequestActor:
 
     def _known_user(self) -> Any:
         """Return the user, who may be anonymous, or None if nothing has loaded one yet."""
-        attributes = vars(self._request)
-        user = attributes.get("user")
-        while issubclass(type(user), LazyObject):  # isinstance() would load the user
-            user = user._wrapped  # type: ignore[union-attr]
-        if user is not None and user is not empty:
-            return user
-        return attributes.get("_acached_user", self._user)  # request.auser() leaves request.user lazy
+        user = loaded_user(self._request)
+        return self._user if user is None else user
 
 
 class SessionCopy(dict[str, Any]):

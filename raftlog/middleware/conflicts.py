@@ -10,6 +10,7 @@ from django.http import HttpRequest, HttpResponse
 from raftlog.client import effects
 from raftlog.client.handling import is_retried
 from raftlog.client.retry import arun_with_retries, run_with_retries
+from raftlog.django_internals.http import call_on_close, has_read_body
 from raftlog.middleware.recorded_request import RecordedRequest
 from raftlog.middleware.unavailable import ServiceUnavailableMiddleware
 
@@ -24,7 +25,7 @@ class RetryConflictsMiddleware(ServiceUnavailableMiddleware):
     """
 
     def respond(self, request: HttpRequest) -> HttpResponse:
-        if not can_record(request):
+        if has_read_body(request):  # an earlier middleware has, so the request cannot be recorded
             return super().respond(request)
         recorded = RecordedRequest(request)
 
@@ -33,12 +34,11 @@ class RetryConflictsMiddleware(ServiceUnavailableMiddleware):
             return unless_placeholder(request, self.get_response(request))
 
         response = run_with_retries(attempt)
-        # The response may still read the body.
-        response._resource_closers.append(recorded.close)  # type: ignore[attr-defined]
+        call_on_close(response, recorded.close)  # the response may still read the body
         return response
 
     async def arespond(self, request: HttpRequest) -> HttpResponse:
-        if not can_record(request):
+        if has_read_body(request):
             return await super().arespond(request)
         recorded = RecordedRequest(request)
 
@@ -47,7 +47,7 @@ class RetryConflictsMiddleware(ServiceUnavailableMiddleware):
             return unless_placeholder(request, await self.get_response(request))
 
         response = await arun_with_retries(attempt)
-        response._resource_closers.append(recorded.close)  # type: ignore[attr-defined]
+        call_on_close(response, recorded.close)
         return response
 
     def process_exception(self, request: HttpRequest, exception: Exception) -> HttpResponse | None:
@@ -59,11 +59,6 @@ class RetryConflictsMiddleware(ServiceUnavailableMiddleware):
         request.raftlog_conflict = exception  # type: ignore[attr-defined]
         # 500, so that SessionMiddleware does not save the view's changes of the session.
         return HttpResponse(f"{exception}; retrying", status=500)
-
-
-def can_record(request: HttpRequest) -> bool:
-    """Return False if an earlier middleware has begun to read the body."""
-    return not getattr(request, "_read_started", False)
 
 
 def unless_placeholder(request: HttpRequest, response: HttpResponse) -> HttpResponse:

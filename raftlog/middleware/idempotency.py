@@ -6,7 +6,6 @@ The header follows the draft of the IETF httpapi working group.
 from __future__ import annotations
 
 import asyncio
-import copy
 import hashlib
 import json
 import logging
@@ -31,6 +30,8 @@ from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.idempotent_transaction import idempotent, look_up
 from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.commands.numbered_keys import NumberedKeys
+from raftlog.django_internals.sessions import SessionState
+from raftlog.django_internals.transactions import non_atomic_aliases
 from raftlog.exceptions import (
     IdempotencyKeyReused,
     InvalidArguments,
@@ -51,8 +52,6 @@ logger = logging.getLogger("raftlog.middleware")
 # are not recorded, and the view's writes are rolled back.
 RETRIABLE: Final = frozenset({401, 403, 408, 409, 423, 425, 429})
 FORMS: Final = ("application/x-www-form-urlencoded", "multipart/form-data")
-# The session attributes that a view can change. Logging in creates a new key.
-SESSION_STATE: Final = ("_session_cache", "_session_key", "accessed", "modified")
 CSRF_FIELD: Final = "csrfmiddlewaretoken"  # its value differs each time a form is rendered
 # The scope that all clients without credentials share. Their requests run once, but no response is recorded.
 ANONYMOUS: Final = "anonymous"
@@ -203,8 +202,7 @@ class IdempotencyMiddleware(Middleware):
         """Run the view and record its response in one transaction."""
         response: HttpResponse | None = None
         # SessionMiddleware must not save the changes of a view that was rolled back.
-        session = getattr(request, "session", None)
-        before = {key: copy.deepcopy(getattr(session, key)) for key in SESSION_STATE if hasattr(session, key)}
+        session_before = SessionState(getattr(request, "session", None))
         with ExitStack() as block:
             try:
                 once = block.enter_context(idempotent(name.key, scope=name.scope, request_fingerprint=fingerprint))
@@ -218,7 +216,7 @@ class IdempotencyMiddleware(Middleware):
                 # A command that the view proposes from another thread is outside the transaction, so it needs a key.
                 response = yield NumberedKeys(name.scope, name.key).in_use()
                 # Django rolls back a broken transaction, whatever the view's response says.
-                is_broken = connections[propose.limits().alias].needs_rollback
+                is_broken = transaction.get_rollback(propose.limits().alias)
                 has_raised = getattr(request, "raftlog_view_has_raised", False)
                 if is_broken or has_raised or not is_final(response):
                     once.discard()
@@ -229,10 +227,7 @@ class IdempotencyMiddleware(Middleware):
             return response
         if response is not None:  # another request committed first, and this transaction was rolled back
             response.close()
-            if hasattr(session, "_session_cache"):
-                delattr(session, "_session_cache")  # the Django session is loaded again when needed
-            for key, value in before.items():
-                setattr(session, key, value)
+            session_before.restore()
         return replayed(once.result)
 
     def _outside(self, request: HttpRequest, name: IdempotencyName, fingerprint: Any) -> Steps:
@@ -362,7 +357,7 @@ def is_atomic(request: HttpRequest) -> bool:
     except Resolver404:
         return True
     alias = propose.limits().alias
-    exempt = getattr(view, "_non_atomic_requests", ())
+    exempt = non_atomic_aliases(view)
     if alias in exempt:
         return False
     # Without `using`, the decorator names "default". That counts too, unless Django opens a transaction anyway.

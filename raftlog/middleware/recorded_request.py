@@ -6,11 +6,12 @@ import io
 import weakref
 from collections.abc import Callable
 from tempfile import SpooledTemporaryFile
-from typing import IO, Any
+from typing import IO
 
 from django.conf import settings
-from django.core.handlers.wsgi import LimitedStream
 from django.http import HttpRequest
+
+from raftlog.django_internals.http import body_stream, limit_of, set_body_stream
 
 
 class RecordedRequest:
@@ -20,9 +21,9 @@ class RecordedRequest:
         self._request = request
         self._attributes = dict(request.__dict__)
         self._dictionaries = {name: dict(value) for name, value in self._attributes.items() if type(value) is dict}
-        stream: Any = self._attributes.get("_stream") or io.BytesIO()
+        stream = body_stream(request)
         # Under WSGI, an application may also read the server's stream, of which Django's own is a view.
-        self._limit = stream.limit if isinstance(stream, LimitedStream) and "wsgi.input" in request.META else None
+        self._limit = limit_of(stream) if "wsgi.input" in request.META else None
         self._source: IO[bytes] | None = stream if self._limit is None else request.META["wsgi.input"]
         self._file: IO[bytes]
         if getattr(stream, "seekable", bool)():  # under ASGI, Django has stored the whole body
@@ -42,10 +43,10 @@ class RecordedRequest:
         for name, items in self._dictionaries.items():  # in place, because META is also the server's `environ`
             self._attributes[name].clear()
             self._attributes[name].update(items)
-        reader: Any = _Reader(self._file, self._source)
+        reader = _Reader(self._file, self._source)
         if self._limit is not None:
-            request.META["wsgi.input"], reader = reader, LimitedStream(reader, self._limit)
-        request._stream = reader
+            request.META["wsgi.input"] = reader
+        set_body_stream(request, reader, self._limit)
 
 
 class _Reader(io.IOBase):

@@ -21,6 +21,7 @@ from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.client.node_log import log_for
 from raftlog.client.propose import limits
 from raftlog.commands import schedule_table
+from raftlog.django_internals.handlers import stop_logging_queries
 from raftlog.exceptions import RaftlogError
 from raftlog.node.local_proposer import local_proposer
 from raftlog.node.one_voter import IDLE_TIME, HostProposer
@@ -73,8 +74,7 @@ def _next_time(host: HostProposer) -> float:
         return inf
     # The connection does not stay open, because a developer may drop the database while the server is running.
     with local_reads(), closing(connections[host.settings.database]) as connection:
-        # With DEBUG, polling would flood the log of queries.
-        connection.make_debug_cursor = connection.make_cursor  # type: ignore[method-assign,assignment]
+        stop_logging_queries(connection)  # with DEBUG, polling would flood that log
         return (
             schedule_table.next_time(connection.alias) if has_table(connection, ScheduledCall._meta.db_table) else inf
         )

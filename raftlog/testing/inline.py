@@ -36,6 +36,8 @@ from raftlog.commands.named import plain
 from raftlog.commands.registry import decode_result, registry
 from raftlog.commands.runner import find_command, run_call
 from raftlog.conf.platforms import require_unix
+from raftlog.django_internals.testing import is_testing
+from raftlog.django_internals.transactions import replacing_commits
 from raftlog.exceptions import CommandNotSupported, HistoryUnavailable, NotProposed, OutcomeUnknown, SessionExpired
 from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.database import TransactionConflict
@@ -48,7 +50,6 @@ from raftlog.testing.frozen_clock import FrozenClock
 from raftlog.testing.isolation import refuse_real_databases
 from raftlog.testing.worker_thread import WorkerThread
 from raftlog.utils import clock
-from raftlog.utils.testing import is_testing
 
 TERM: Final = 1
 
@@ -360,12 +361,13 @@ class CommitWatch:
 
     def __enter__(self) -> CommitWatch:
         self._connection = connection = connections[self.alias]
-        connection.commit, connection.savepoint_commit = self._commit, self._savepoint_commit  # type: ignore[method-assign]
+        self._entered = ExitStack()
+        self._entered.enter_context(replacing_commits(connection, self._commit, self._savepoint_commit))
         connection.execute_wrappers.append(self._note)
         return self
 
     def __exit__(self, *_: object) -> None:
-        del self._connection.commit, self._connection.savepoint_commit
+        self._entered.close()
         self._connection.execute_wrappers.remove(self._note)
 
     @contextmanager

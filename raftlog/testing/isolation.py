@@ -5,15 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
-from unittest import mock
 
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
-from django.test import TransactionTestCase
 
 from raftlog.apply.port import BackendPort
 from raftlog.backends.creation import is_test_database
+from raftlog.django_internals.testing import calling_after_each_test
 from raftlog.feed.follow import stop_following
 
 
@@ -41,13 +40,6 @@ def stop_background_work() -> None:
 
 @contextmanager
 def stopping_after_each_test() -> Iterator[None]:
-    """Django sends no signal at the end of a test, but its runner and pytest-django both call _post_teardown()."""
-    post_teardown = TransactionTestCase._post_teardown  # type: ignore[attr-defined]
-
-    def stop_and_tear_down(test: Any) -> None:
-        stop_background_work()
-        post_teardown(test)
-
     stop_background_work()  # a thread that was started at import is connected to the real database
-    with mock.patch.object(TransactionTestCase, "_post_teardown", stop_and_tear_down):
+    with calling_after_each_test(stop_background_work):
         yield

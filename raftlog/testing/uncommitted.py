@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from raftlog.commands.other_databases import is_read
+from raftlog.django_internals.transactions import blocks_of_project
 from raftlog.sql.text import text_of
 
 _WRITTEN_TABLE: Final = re.compile(
@@ -54,7 +55,7 @@ class UncommittedWrites:
         return _Guard(set(self._tables)) if self._tables else None
 
     def _forget_ended_block(self) -> None:
-        block = next((block for block in self._connection.atomic_blocks if not block._from_testcase), None)
+        block = next(iter(blocks_of_project(self._connection)), None)
         if block is not self._block:
             self._block = block
             self._tables.clear()

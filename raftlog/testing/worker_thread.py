@@ -17,6 +17,7 @@ from typing import Any, TypeVar
 from django.db import connections
 from django.db.backends.signals import connection_created
 
+from raftlog.django_internals.transactions import blocks_of_test_case
 from raftlog.testing.query_cache import transaction_caches
 from raftlog.testing.uncommitted import UncommittedWrites
 
@@ -111,4 +112,4 @@ class _ConnectionWatch(UncommittedWrites):
 
 def _must_be_lent(connection: Any) -> bool:
     is_in_memory = connection.vendor == "sqlite" and connection.is_in_memory_db()
-    return is_in_memory or any(block._from_testcase for block in connection.atomic_blocks)
+    return is_in_memory or bool(blocks_of_test_case(connection))

@@ -21,6 +21,7 @@ from django.utils.deconstruct import deconstructible
 from raftlog.client import effects, freshness, propose
 from raftlog.client.in_command import in_command
 from raftlog.client.node_log import log_for
+from raftlog.django_internals.storage import allows_overwrite
 from raftlog.exceptions import InsideTransaction
 from raftlog.raft.server.table_marks import UPLOADS
 from raftlog.uploads import propose as uploads
@@ -131,7 +132,7 @@ class ReplicatedStorage(FileSystemStorage):
         directory = Path(path).parent
         if directory.is_file():
             raise FileExistsError(f"{directory} exists and is not a directory.")
-        with self._upload(_size_of(content), overwrite=self._allow_overwrite) as upload:  # type: ignore[attr-defined]
+        with self._upload(_size_of(content), overwrite=allows_overwrite(self)) as upload:
             upload.write(_as_bytes(content), path)
             refused = [name]
             while True:

@@ -68,6 +68,8 @@ INTERNAL_EXCEPTIONS = {
     "exceptions.proposals.NodeUnavailable",
     "exceptions.proposals.NotLeader",
 }
+# Not raftlog's internals but Django's: a lock ends with the transaction of a TestCase.
+LOCK_SCOPE = {"django_internals.transactions", "django_internals.transactions.blocks_of_test_case"}
 
 
 @pytest.mark.parametrize(
@@ -79,7 +81,7 @@ INTERNAL_EXCEPTIONS = {
 )
 def test_contrib_apps_use_the_public_api_only(exempt):
     allowed = PUBLIC | set(raftlog.__all__) | {"utils"}  # the package itself, for `from raftlog.utils import clock`
-    allowed |= exempt
+    allowed |= exempt | LOCK_SCOPE
     assert [
         f"{path.relative_to(PACKAGE)}: {name}"
         for path in sorted((PACKAGE / "contrib").rglob("*.py"))

@@ -43,6 +43,9 @@ from raftlog.client.node_log import log_for
 from raftlog.exceptions.apply import ApplyStopped
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.utils import staleness
+from raftlog.utils.upstream import require
+
+require(stock.DatabaseWrapper, "_close", "_configure_connection", "_savepoint_rollback")
 
 
 class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):

@@ -40,8 +40,11 @@ from raftlog.exceptions.database import DatabaseLocked, DatabaseMissing, Transac
 from raftlog.raft.log.access import make_database
 from raftlog.utils import forks
 from raftlog.utils.staleness import local_reads
+from raftlog.utils.upstream import require
 
 APPLY_BUSY_TIMEOUT_MS: Final = 5_000  # how long SQLite waits for a lock before apply reports the database unavailable
+
+require(stock.DatabaseWrapper, "_close", "_cursor", "_savepoint_commit", "_savepoint_rollback")
 
 
 class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):

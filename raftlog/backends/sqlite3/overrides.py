@@ -21,9 +21,14 @@ from raftlog.backends.creation import InlineTestDatabases
 from raftlog.backends.overrides import LockingSchemaEditor, OwnTablesHidden
 from raftlog.backends.sqlite3.execution.fast_insert import PlainInsert
 from raftlog.client import effects
+from raftlog.django_internals.transactions import open_blocks
+from raftlog.utils.upstream import require
 
 # Django looks up all five compilers in DatabaseOperations.compiler_module.
 __all__ = ["SQLAggregateCompiler", "SQLCompiler", "SQLDeleteCompiler", "SQLInsertCompiler", "SQLUpdateCompiler"]
+
+require(creation.DatabaseCreation, "_clone_test_db", "_destroy_test_db")
+require(operations.DatabaseOperations, "_quote_params_for_last_executed_query")
 
 
 class DatabaseCreation(InlineTestDatabases, creation.DatabaseCreation):
@@ -107,7 +112,7 @@ class DatabaseSchemaEditor(LockingSchemaEditor, schema.DatabaseSchemaEditor):
             super().__exit__(*exc_info)
         except BaseException as error:
             # The stock editor stays in its atomic block if its check of the foreign keys fails, as after a lost lock.
-            if self.atomic_migration and self.atomic in self.connection.atomic_blocks:
+            if self.atomic_migration and self.atomic in open_blocks(self.connection):
                 self.atomic.__exit__(type(error), error, error.__traceback__)
             raise
         finally:

@@ -6,6 +6,8 @@ from typing import ClassVar
 
 from django.db import connections
 
+from raftlog.django_internals.transactions import blocks_of_test_case
+
 
 class LeaseScope:
     """The test, or the TestCase class, that is running. Create it in the thread that has the test's connection."""
@@ -15,7 +17,7 @@ class LeaseScope:
     def __init__(self, alias: str) -> None:
         self._test_number = self.running_test
         self._connection = connections[alias]
-        blocks = [block for block in self._connection.atomic_blocks if getattr(block, "_from_testcase", False)]
+        blocks = blocks_of_test_case(self._connection)
         self._block = blocks[-1] if blocks else None
 
     @property
@@ -26,5 +28,5 @@ class LeaseScope:
     @property
     def has_ended(self) -> bool:
         if self.is_uncommitted:
-            return self._block not in self._connection.atomic_blocks
+            return self._block not in blocks_of_test_case(self._connection)
         return self._test_number != self.running_test

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from django.core.files.storage import FileSystemStorage
 
+from raftlog.django_internals.storage import own_file_mode
 from raftlog.raft.log.access import own_as_directory
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.snapshots.file import make_durable_file
@@ -40,7 +41,7 @@ def make_private_and_durable(storage: FileSystemStorage, name: str) -> None:
 
 def _group_mode(storage: FileSystemStorage) -> int:
     """The group's bits of the storage's own `file_permissions_mode`. FILE_UPLOAD_PERMISSIONS does not count."""
-    return int(getattr(storage, "_file_permissions_mode", None) or 0) & 0o060
+    return own_file_mode(storage) & 0o060
 
 
 def _restrict(path: Path, mode: int, *, is_new: bool) -> None:

@@ -12,9 +12,9 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final
 
-from daphne.server import Server  # isort: skip  (first, because this import installs the reactor)
+from raftlog.raft.transport.daphne_internals import PromptServer  # isort: skip  (first: it installs the reactor)
 from daphne.http_protocol import HTTPFactory
-from twisted.internet import defer, error, interfaces, reactor
+from twisted.internet import error, interfaces, reactor
 from zope.interface import implementer
 
 from raftlog.exceptions.transport import AddressInUse, TransportError
@@ -47,7 +47,7 @@ _INPUT: Final = "raftlog.input"  # the key under which create_application() pass
 the_reactor: Any = reactor  # Twisted's annotations do not describe the installed reactor
 
 
-class DaphneServer(Server):  # type: ignore[misc]
+class DaphneServer(PromptServer):
     """Daphne's server, extended with client certificates, backpressure, close reasons and limits for the public.
 
     Call run() once, in the main thread. Run() raises AddressInUse, TransportError or OSError if it cannot listen.
@@ -149,22 +149,7 @@ class DaphneServer(Server):  # type: ignore[misc]
             IS_OPEN_EXTENSION: source.connection.is_open,
             BODY_BYTES_EXTENSION: protocol.body_bytes if scope["type"] == "http" else 0,
         }
-        queue = super().create_application(protocol, scope)
-        self.connections[protocol]["application_instance"].add_done_callback(lambda _: self._forget_if_over(protocol))
-        return queue
-
-    def protocol_disconnected(self, protocol: Any) -> None:
-        if protocol in self.connections:
-            super().protocol_disconnected(protocol)
-            self._forget_if_over(protocol)
-
-    def _forget_if_over(self, protocol: Any) -> None:
-        """Daphne does this only once a second, in which a flood can make thousands of requests."""
-        details = self.connections.get(protocol, {})
-        task = details.get("application_instance")
-        has_succeeded = task is None or (task.done() and not task.cancelled() and task.exception() is None)
-        if "disconnected" in details and has_succeeded:
-            del self.connections[protocol]
+        return super().create_application(protocol, scope)
 
     async def handle_reply(self, protocol: Any, message: dict[str, Any]) -> None:
         kind = message["type"]
@@ -184,19 +169,6 @@ class DaphneServer(Server):  # type: ignore[misc]
             protocol.transport.registerProducer(protocol.raftlog_gate, True)
         elif kind == "websocket.send" and protocol.state == protocol.STATE_OPEN:
             await protocol.raftlog_gate.wait()
-
-    def kill_all_applications(self) -> Any:
-        """Cancel the running applications. Daphne's own method fails if one has ended before its connection."""
-        running = [
-            application
-            for details in self.connections.values()
-            if (application := details.get("application_instance")) is not None and not application.done()
-        ]
-        for application in running:
-            application.cancel()
-        ended = defer.Deferred.fromFuture(asyncio.gather(*running, return_exceptions=True))
-        ended.addErrback(lambda failure: None)
-        return ended
 
 
 class _HttpFactory(HTTPFactory):  # type: ignore[misc]

@@ -19,6 +19,7 @@ from raftlog.raft.transport.close_codes import OVERLOADED
 from raftlog.raft.transport.descriptors import affordable_connections
 from raftlog.raft.transport.public_connections import PublicConnections
 from raftlog.raft.transport.refusals import FLOOD_REMEDY
+from raftlog.raft.transport.twisted_internals import take_over_accepting
 
 MAX_NEW: Final = 256  # connections that have been accepted, but not set up
 # Heartbeats are read once in each iteration of the event loop, so the iterations must be short.
@@ -44,12 +45,12 @@ class Listener:
         self._max_new = affordable_connections(MAX_NEW)
         self._new: list[NewConnection] = []  # the oldest first
         self._is_scheduled = False
-        port.doRead = self._accept
+        self._socket = take_over_accepting(port, self._accept)
 
     def _accept(self) -> None:
         for _ in range(ACCEPTS_PER_ITERATION):
             try:
-                sock, address = self._port.socket.accept()
+                sock, address = self._socket.accept()
             except (BlockingIOError, ConnectionError):
                 return
             except OSError as error:  # the project has used up the descriptors

@@ -20,6 +20,7 @@ from twisted.protocols.policies import ProtocolWrapper, WrappingFactory
 from raftlog.raft.transport.close_codes import OVERLOADED
 from raftlog.raft.transport.descriptors import affordable_connections
 from raftlog.raft.transport.refusals import FLOOD_REMEDY, Refusals
+from raftlog.raft.transport.twisted_internals import lift_read_limit, limit_reads, write_at_once
 
 # Connections that no application is using: between two requests, or still sending one.
 MAX_IDLE: Final = 256
@@ -179,7 +180,7 @@ class PublicConnection(ProtocolWrapper):
         if self.is_limited:
             self._leave()
             self.public.members_hosts.add(self.host)
-            del self._socket.doRead, self._socket.bufferSize
+            lift_read_limit(self._socket)
             self._is_member = True
 
     def refuse(self, reason: str) -> None:
@@ -207,18 +208,19 @@ class PublicConnection(ProtocolWrapper):
         if not self._is_paused:
             self._socket.resumeProducing()
 
-    def _read_in_order(self) -> Any:
+    def _ask_to_read(self) -> bool:
+        """Return whether the connection may read now. Otherwise it pauses until grant_read()."""
         if self._has_grant or self._reads.may_read(self):
             self._has_grant = False
-            return type(self._socket).doRead(self._socket)
+            return True
         self._socket.pauseProducing()
-        return None
+        return False
 
     # Twisted calls these
 
     def makeConnection(self, transport: Any) -> None:
         self._socket = transport
-        transport.doRead, transport.bufferSize = self._read_in_order, READ_BYTES
+        limit_reads(transport, self._ask_to_read, READ_BYTES)
         super().makeConnection(transport)  # type: ignore[no-untyped-call]
         self.public.add_idle(self)
 
@@ -230,13 +232,10 @@ class PublicConnection(ProtocolWrapper):
             self.on_read(len(data))
 
     def write(self, data: bytes) -> None:
-        """Twisted would first ask whether the socket is writable, which takes another iteration of the event loop."""
-        socket = self._socket
-        if self._is_member and socket.connected and not (socket.dataBuffer or socket._tempDataBuffer):
-            sent = socket.writeSomeData(data)
-            if isinstance(sent, int):  # otherwise the reactor meets the same error, and handles it
-                data = data[sent:]
-        socket.write(data)
+        if self._is_member:
+            write_at_once(self._socket, data)
+        else:
+            self._socket.write(data)
 
     def pauseProducing(self) -> None:
         self._is_paused = True
@@ -253,7 +252,7 @@ class PublicConnection(ProtocolWrapper):
         self._leave()
         self._reads.discard(self)
         self.can_write.set()
-        vars(self._socket).pop("doRead", None)
+        lift_read_limit(self._socket)
         super().connectionLost(reason)  # type: ignore[no-untyped-call]
         if self.on_end is not None:
             self.on_end()

@@ -12,7 +12,9 @@ from typing import Any, Final
 
 from daphne.http_protocol import WebRequest
 
+from raftlog.raft.transport.autobahn_internals import discard_input, is_inside_message
 from raftlog.raft.transport.consumers import Receive
+from raftlog.raft.transport.daphne_internals import count_queued_events
 from raftlog.raft.transport.public_connections import READ_BYTES, PublicConnection
 
 MAX_HEADERS: Final = 100  # as in gunicorn
@@ -110,13 +112,12 @@ class WebSocketInput:
         if not self.connection.is_limited:
             return
         protocol, buffers = self._protocol, self.connection.public.buffers
-        before, self._queued = self._queued, protocol.application_queue.qsize()
-        is_inside_message = protocol.data or getattr(protocol, "inside_message", False)
-        if self._queued or self._handling or is_inside_message or not self.connection.can_write.is_set():
+        before, self._queued = self._queued, count_queued_events(protocol)
+        if self._queued or self._handling or is_inside_message(protocol) or not self.connection.can_write.is_set():
             buffers.add(self.connection, size + (self._queued - before) * MESSAGE_OVERHEAD)
         else:
             buffers.release(self.connection)
 
     def _on_end(self) -> None:
         """Timers and reference cycles keep the protocol for a while, and would keep an unfinished message too."""
-        self._protocol.data, self._protocol.message_data, self._protocol.frame_data = b"", [], []
+        discard_input(self._protocol)

@@ -31,6 +31,8 @@ from raftlog.client.propose import limits, proposing_to
 from raftlog.commands.hooks import hook_threads
 from raftlog.conf import Settings, absorb_environment, load_settings
 from raftlog.conf.platforms import require_unix
+from raftlog.django_internals.testing import is_testing
+from raftlog.django_internals.transactions import blocks_of_test_case
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.inspection.logged_calls import log_directory_replaced
 from raftlog.testing.cluster.databases import NodeDatabases, temporary_directory
@@ -38,7 +40,6 @@ from raftlog.testing.cluster.network import MemoryNetwork
 from raftlog.testing.cluster.node import ClusterNode
 from raftlog.testing.isolation import refuse_real_databases, stop_background_work
 from raftlog.utils import clock
-from raftlog.utils.testing import is_testing
 
 START_TIMEOUT = 30.0  # seconds: the machine may be busy
 HOOKS_TIMEOUT = 30.0  # seconds for the hooks that are still running at the end
@@ -114,7 +115,7 @@ class Cluster:
         if others and is_testing():
             refuse_real_databases(self.alias)
         for connection in others:
-            if any(block._from_testcase for block in connection.atomic_blocks):
+            if blocks_of_test_case(connection):
                 raise ImproperlyConfigured(
                     f"DATABASES[{connection.alias!r}] is inside a TestCase's transaction, which would not roll back "
                     "what the cluster's threads write. Use RaftClusterTestCase"

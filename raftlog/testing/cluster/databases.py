@@ -10,18 +10,18 @@ import re
 import tempfile
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from functools import cache
 from pathlib import Path
 from typing import Any, Final
 
-from asgiref.local import Local
 from django.apps import apps
 from django.core.management import call_command
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import load_backend
 
+from raftlog.django_internals.handlers import replacing_connections
 from raftlog.testing import query_cache
 
 STOCK: Final = "django.db.backends.sqlite3"
@@ -44,28 +44,6 @@ class _OfThread(threading.local):
         self.depth = 0  # the number of on() blocks that the thread is in
 
 
-class _ConnectionStorage:
-    """Replaces Django's storage of each thread's connections, and keeps those of one alias apart.
-
-    A thread that outlives the cluster, such as that of sync_to_async(), would otherwise stay with its first database.
-    """
-
-    def __init__(self, alias: str, original: Any) -> None:
-        vars(self).update(_alias=alias, _original=original, _own=Local(thread_critical=True))
-
-    def _storage_of(self, alias: str) -> Any:
-        return self._own if alias == self._alias else self._original
-
-    def __getattr__(self, alias: str) -> Any:
-        return getattr(self._storage_of(alias), alias)
-
-    def __setattr__(self, alias: str, connection: Any) -> None:
-        setattr(self._storage_of(alias), alias, connection)
-
-    def __delattr__(self, alias: str) -> None:
-        delattr(self._storage_of(alias), alias)
-
-
 class NodeDatabases:
     """Redirects `alias` between open() and close(). Any thread may call the other methods, which take no lock."""
 
@@ -77,24 +55,20 @@ class NodeDatabases:
         self._here = _OfThread()
         # Connections of threads that belong to no node. Each such thread appends its own, and close() closes them.
         self._made: list[BaseDatabaseWrapper] = []
+        self._replaced = ExitStack()
 
     def open(self, directory: Path) -> None:
         self.paths = {node: directory / f"{node}.sqlite3" for node in self._nodes}
         for path in self.paths.values():
             path.write_bytes(migrated(self.alias))
-        # close() restores these two.
-        self._storage = connections._connections  # type: ignore[attr-defined]
-        self._create = connections.create_connection
-        connections._connections = _ConnectionStorage(self.alias, self._storage)  # type: ignore[attr-defined]
-        connections.create_connection = self._create_connection  # type: ignore[method-assign]
+        self._replaced.enter_context(replacing_connections(self.alias, self._create_connection))
         clear_caches(self.alias)
 
     def close(self) -> None:
-        connections.create_connection = self._create  # type: ignore[method-assign]
         for wrapper in self._made:
             wrapper.inc_thread_sharing()  # so that this thread may close the connection of another
             wrapper.close()
-        connections._connections = self._storage  # type: ignore[attr-defined]
+        self._replaced.close()
         clear_caches(self.alias)
 
     def node_here(self) -> str:
@@ -131,9 +105,7 @@ class NodeDatabases:
         if not self._here.depth and self.node_here() == node:
             self._switch_to(to)
 
-    def _create_connection(self, alias: str) -> BaseDatabaseWrapper:
-        if alias != self.alias:
-            return self._create(alias)
+    def _create_connection(self) -> BaseDatabaseWrapper:
         found = _NODE_THREAD.match(threading.current_thread().name)
         return self._wrapper(found[1]) if found and found[1] in self.paths else self._connect(self.default)
 

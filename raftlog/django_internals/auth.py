@@ -1,0 +1,35 @@
+"""The user that AuthenticationMiddleware loads lazily."""
+
+from __future__ import annotations
+
+import functools
+from typing import Any
+
+from django.apps import apps
+from django.http import HttpRequest
+from django.utils.functional import LazyObject, empty
+
+from raftlog.utils.upstream import require
+
+require(LazyObject, "_wrapped")
+
+
+@functools.cache
+def _require_user_cache() -> None:
+    """This cannot be done on import, because Django's middleware imports models."""
+    if apps.is_installed("django.contrib.auth"):
+        from django.contrib.auth import middleware
+
+        require(middleware, "_acached_user")
+
+
+def loaded_user(request: HttpRequest) -> Any:
+    """Return the user, who may be anonymous, or None if nothing has loaded one yet. Runs no query."""
+    _require_user_cache()
+    attributes = vars(request)
+    user: Any = attributes.get("user")
+    while issubclass(type(user), LazyObject):  # isinstance() would load the user
+        user = user._wrapped
+    if user is not None and user is not empty:
+        return user
+    return attributes.get("_acached_user")  # request.auser() leaves request.user lazy

@@ -1,0 +1,78 @@
+"""Management commands. Django has no hook around their checks, and sends no signal when `runserver` starts."""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from typing import Any, TextIO
+
+from django.core.management.base import BaseCommand, OutputWrapper
+from django.db.migrations.loader import MigrationLoader
+
+from raftlog.utils.upstream import require, require_use
+
+require(BaseCommand, "check", "check_migrations")
+require(MigrationLoader, "check_consistent_history")
+require(OutputWrapper, "_out")
+
+MakeBlock = Callable[[], AbstractContextManager[Any]]
+
+
+def raw_stream(stream: Any) -> TextIO:
+    """Return the stream inside a command's `stdout`, which would add newlines of its own."""
+    raw: TextIO = stream._out if isinstance(stream, OutputWrapper) else stream
+    return raw
+
+
+def wrap_checks(block: MakeBlock) -> None:
+    """Run the system checks, the check for unapplied migrations, and that of their history inside `block()`."""
+    _wrap(BaseCommand, "check", block)
+    _wrap(BaseCommand, "check_migrations", block)
+    wrap_history_check(block)
+
+
+def wrap_history_check(block: MakeBlock) -> None:
+    _wrap(MigrationLoader, "check_consistent_history", block)
+
+
+def _wrap(owner: type, name: str, block: MakeBlock) -> None:
+    method = getattr(owner, name)
+
+    @functools.wraps(method)
+    def wrapper(*args: Any, **kwargs: Any) -> Any:
+        with block():
+            return method(*args, **kwargs)
+
+    setattr(owner, name, wrapper)
+
+
+@functools.cache
+def call_before_serving(function: Callable[[], None]) -> None:
+    """Call the function in the process of `runserver` that is about to serve.
+
+    staticfiles, Daphne and others replace that command, but each of them checks the migrations in that process.
+    """
+    if sys.argv[1:2] == ["runserver"]:  # no other command needs this import
+        from django.core.management.commands import runserver
+
+        require_use(runserver.Command, "check_migrations")
+    check_migrations = BaseCommand.check_migrations
+
+    @functools.wraps(check_migrations)
+    def check_and_call(command: BaseCommand) -> None:
+        check_migrations(command)
+        if _is_about_to_serve(command):
+            function()
+
+    BaseCommand.check_migrations = check_and_call  # type: ignore[method-assign,assignment]
+
+
+def _is_about_to_serve(command: BaseCommand) -> bool:
+    """`runserver_plus` also checks the migrations in the reloader's parent, whose code is never reloaded."""
+    names = {base.__module__.rpartition(".")[2] for base in type(command).__mro__}
+    if "runserver_plus" in names:
+        return os.environ.get("WERKZEUG_RUN_MAIN") == "true" or "--noreload" in sys.argv
+    return any(name.startswith("runserver") for name in names)

@@ -1,0 +1,51 @@
+"""The migrations that `migrate` is about to run. Django has no hook around one migration or one operation."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+from django.db.migrations import Migration, RunPython
+from django.db.migrations.state import ProjectState
+
+from raftlog.utils.upstream import require
+
+require(Migration, "apply", "unapply")
+require(RunPython, "database_forwards", "database_backwards")
+require(BaseDatabaseSchemaEditor, "deferred_sql")
+
+AfterMigration = Callable[[Migration, BaseDatabaseSchemaEditor], None]
+
+
+def call_after(migration: Migration, *, applied: AfterMigration, unapplied: AfterMigration) -> None:
+    """Call one of the functions after the migration's operations, while its schema editor is still open."""
+    migration.apply = partial(_run_and_call, migration, type(migration).apply, applied)  # type: ignore[method-assign]
+    migration.unapply = partial(_run_and_call, migration, type(migration).unapply, unapplied)  # type: ignore[method-assign]
+
+
+def _run_and_call(
+    migration: Migration,
+    method: Callable[..., ProjectState],
+    after: AfterMigration,
+    state: ProjectState,
+    editor: BaseDatabaseSchemaEditor,
+    **options: Any,
+) -> ProjectState:
+    state = method(migration, state, editor, **options)
+    after(migration, editor)
+    return state
+
+
+def run_deferred_sql(editor: BaseDatabaseSchemaEditor) -> None:
+    """Run now what the editor would run when it is closed, such as the index of a new foreign key."""
+    for sql in editor.deferred_sql:
+        editor.execute(sql, None)
+    editor.deferred_sql.clear()
+
+
+def wrap_operation(operation: RunPython, wrapper: Callable[..., None]) -> None:
+    """Call `wrapper(method, app_label, editor, from_state, to_state)` instead of the method of either direction."""
+    for name in ("database_forwards", "database_backwards"):
+        setattr(operation, name, partial(wrapper, getattr(operation, name)))

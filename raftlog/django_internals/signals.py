@@ -1,0 +1,14 @@
+"""The receivers of a signal."""
+
+from __future__ import annotations
+
+from django.dispatch import Signal
+
+from raftlog.utils.upstream import require
+
+require(Signal, "receivers")
+
+
+def has_any_receiver(signal: Signal) -> bool:
+    """`Signal.has_listeners()` ignores receivers that name a sender."""
+    return bool(signal.receivers)

@@ -1,0 +1,20 @@
+"""The options with which a FileSystemStorage was created."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from django.core.files.storage import FileSystemStorage
+
+from raftlog.utils.upstream import require
+
+require(FileSystemStorage, "_allow_overwrite", "_file_permissions_mode")
+
+
+def allows_overwrite(storage: Any) -> bool:
+    return bool(storage._allow_overwrite)
+
+
+def own_file_mode(storage: Any) -> int:
+    """Return the storage's own `file_permissions_mode`, or 0. The public attribute has a setting as its default."""
+    return int(storage._file_permissions_mode or 0)

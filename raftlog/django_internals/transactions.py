@@ -1,0 +1,86 @@
+"""A connection's atomic() blocks and on_commit() hooks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from django.db import transaction
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from raftlog.utils.upstream import require
+
+require(BaseDatabaseWrapper, "atomic_blocks", "run_on_commit", "needs_rollback", "closed_in_transaction")
+require(BaseDatabaseWrapper, "on_commit", "commit", "savepoint_commit")
+require(transaction.Atomic, "_from_testcase")
+require(transaction, "_non_atomic_requests")
+
+
+def open_blocks(connection: Any) -> list[transaction.Atomic]:
+    """Return the atomic() blocks that are open, the outermost first."""
+    return list(connection.atomic_blocks)
+
+
+def blocks_of_test_case(connection: Any) -> list[transaction.Atomic]:
+    """Like open_blocks(), but only those that TestCase wraps around a class and around each test."""
+    return [block for block in connection.atomic_blocks if block._from_testcase]
+
+
+def blocks_of_project(connection: Any) -> list[transaction.Atomic]:
+    """Like open_blocks(), but without those of TestCase."""
+    return [block for block in connection.atomic_blocks if not block._from_testcase]
+
+
+def commit_hooks(connection: Any, start: int = 0) -> list[Callable[[], object]]:
+    """Return the functions that wait for the commit, from position `start` on."""
+    return [hook for _, hook, _ in connection.run_on_commit[start:]]
+
+
+def count_commit_hooks(connection: Any) -> int:
+    return len(connection.run_on_commit)
+
+
+def discard_commit_hooks(connection: Any, start: int) -> None:
+    del connection.run_on_commit[start:]
+
+
+def non_atomic_aliases(view: Callable[..., Any]) -> Collection[str]:
+    """Return the aliases for which the view is decorated with non_atomic_requests()."""
+    return getattr(view, "_non_atomic_requests", ())
+
+
+@contextmanager
+def preserving_rollback_flag(connection: Any) -> Iterator[None]:
+    """Unlike get_rollback() and set_rollback(), this also works outside a transaction."""
+    needs_rollback = connection.needs_rollback
+    try:
+        yield
+    finally:
+        connection.needs_rollback = needs_rollback
+
+
+def is_on_commit_replaced(connection: Any) -> bool:
+    return "on_commit" in vars(connection)
+
+
+@contextmanager
+def replacing_on_commit(connection: Any, on_commit: Callable[..., None]) -> Iterator[None]:
+    """Make transaction.on_commit() call this function. `type(connection).on_commit` remains Django's."""
+    connection.on_commit = on_commit
+    try:
+        yield
+    finally:
+        del connection.on_commit
+
+
+@contextmanager
+def replacing_commits(
+    connection: Any, commit: Callable[[], None], savepoint_commit: Callable[[str], None]
+) -> Iterator[None]:
+    """Make atomic() end its blocks with these functions. The methods of `type(connection)` remain Django's."""
+    connection.commit, connection.savepoint_commit = commit, savepoint_commit
+    try:
+        yield
+    finally:
+        del connection.commit, connection.savepoint_commit
