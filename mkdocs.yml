@@ -1,11 +1,10 @@
-# Preview the documentation with `mkdocs serve`. CI runs `mkdocs build --strict`.
+# Preview the documentation with `zensical serve`. CI runs `zensical build --strict`.
 site_name: raftlog
 site_description: A Raft-replicated command log for Django
 docs_dir: docs
 exclude_docs: pypi.md
 strict: true
 theme:
-  name: material
   font: false  # use the system's fonts instead of loading Google's
   features:
     - content.code.copy
