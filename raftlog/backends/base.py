@@ -24,7 +24,7 @@ from raftlog.exceptions.database import NotReplicable, ReadNotConfirmed
 from raftlog.utils import forks, staleness
 from raftlog.utils.upstream import require
 
-require(BaseDatabaseWrapper, "_prepare_cursor")
+require(BaseDatabaseWrapper, "_prepare_cursor", "close_if_health_check_failed", "close_if_unusable_or_obsolete")
 
 
 class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):

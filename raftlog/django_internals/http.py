@@ -33,7 +33,7 @@ def limit_of(stream: Any) -> int | None:
     return stream.limit if isinstance(stream, LimitedStream) else None
 
 
-def set_body_stream(request: HttpRequest, stream: Any, limit: int | None) -> None:
+def set_body_stream(request: Any, stream: Any, limit: int | None) -> None:
     request._stream = stream if limit is None else LimitedStream(stream, limit)
 
 

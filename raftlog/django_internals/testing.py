@@ -21,7 +21,7 @@ def _test_state() -> Any:
     from django.test import utils  # this waits if another thread is still importing the module
 
     require(utils, "_TestState", "saved_data")
-    return utils._TestState  # type: ignore[attr-defined]
+    return utils._TestState
 
 
 @contextmanager

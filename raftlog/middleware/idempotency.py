@@ -216,7 +216,7 @@ class IdempotencyMiddleware(Middleware):
                 # A command that the view proposes from another thread is outside the transaction, so it needs a key.
                 response = yield NumberedKeys(name.scope, name.key).in_use()
                 # Django rolls back a broken transaction, whatever the view's response says.
-                is_broken = transaction.get_rollback(propose.limits().alias)
+                is_broken = connections[propose.limits().alias].needs_rollback
                 has_raised = getattr(request, "raftlog_view_has_raised", False)
                 if is_broken or has_raised or not is_final(response):
                     once.discard()

@@ -31,14 +31,17 @@ CHILDREN: Final = (
 )
 
 
+def children() -> list[logging.Logger]:
+    return [logging.getLogger(f"{ROOT}.{name}") for name in CHILDREN]
+
+
 def keep_enabled() -> None:
     """Exempt raftlog's loggers from `disable_existing_loggers`, which is on unless LOGGING turns it off.
 
     Enabling them once would not last, because each call of get_asgi_application() or get_wsgi_application() applies
     LOGGING again, as may any library. Levels, filters and handlers work as usual.
     """
-    for name in CHILDREN:
-        logger = logging.getLogger(f"{ROOT}.{name}")
+    for logger in children():
         logger.__class__ = _always_enabled(type(logger))
 
 

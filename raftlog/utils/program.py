@@ -62,8 +62,8 @@ def reword_exceptions_and_logs() -> None:
     if name() == DEFAULT or RaftlogError.reword is reword:
         return
     RaftlogError.reword = reword
-    for child in loggers.CHILDREN:  # a logger's filter does not see the records of its children
-        logging.getLogger(f"{loggers.ROOT}.{child}").addFilter(_reword_record)
+    for logger in loggers.children():  # a logger's filter does not see the records of its children
+        logger.addFilter(_reword_record)
 
 
 def _reword_record(record: logging.LogRecord) -> bool:

@@ -6,35 +6,31 @@ and an attribute that is set only at times appears never to be set. docs/referen
 
 from __future__ import annotations
 
-import inspect
+import re
 import sys
-from types import FunctionType, ModuleType
+from pathlib import Path
+from types import ModuleType
 
 
 def require(owner: type | ModuleType, *names: str) -> None:
-    """Raise RuntimeError unless each name is an attribute of `owner`, or one that the functions of `owner` use."""
+    """Raise RuntimeError unless each name is an attribute of `owner`, or one that the module of `owner` uses."""
     for name in names:
         if not hasattr(owner, name):
             require_use(owner, name)
 
 
 def require_use(owner: type | ModuleType, name: str) -> None:
-    """Raise RuntimeError unless one of the functions that `owner` itself defines uses this attribute."""
-    if name not in _names_in_functions(owner):
-        path = f"{owner.__module__}.{owner.__name__}" if isinstance(owner, type) else owner.__name__
-        package = path.partition(".")[0]
+    """Raise RuntimeError unless the module of `owner` uses this attribute, for example by setting it on an instance.
+
+    This reads the module's file, because another package may have replaced the loaded functions, as New Relic does. An
+    installation without source files is not checked.
+    """
+    module = sys.modules[owner.__module__] if isinstance(owner, type) else owner
+    source = Path(module.__file__ or "")
+    if source.suffix == ".py" and source.is_file() and not re.search(rf"\.{name}\b".encode(), source.read_bytes()):
+        package = module.__name__.partition(".")[0]
         raise RuntimeError(
-            f"raftlog relies on {name!r}, which {path} lacks in {package} {sys.modules[package].__version__}. "
-            f"Upgrade raftlog, or install a release of {package} that was tested with this release of raftlog"
+            f"raftlog relies on {name!r}, which {module.__name__} lacks in {package} "
+            f"{sys.modules[package].__version__}. Upgrade raftlog, or install a release of {package} that was tested "
+            "with this release of raftlog"
         )
-
-
-def _names_in_functions(owner: type | ModuleType) -> set[str]:
-    """The attributes of an instance appear only here, because methods assign them."""
-    names: set[str] = set()
-    for member in list(vars(owner).values()):
-        if type(member) is FunctionType:  # isinstance() would evaluate a lazy object
-            names.update(member.__code__.co_names)
-            if type(original := inspect.unwrap(member)) is FunctionType:  # a tracing library may have wrapped it
-                names.update(original.__code__.co_names)
-    return names

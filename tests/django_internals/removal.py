@@ -7,11 +7,13 @@ import ast
 import importlib
 import inspect
 import json
+import re
 import runpy
+import tempfile
 import warnings
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from types import FunctionType
+from pathlib import Path
 from typing import NamedTuple
 from unittest import mock
 
@@ -62,17 +64,16 @@ def owner_of(required: Required) -> object:
 
 @contextmanager
 def removed(owner: object, name: str) -> Iterator[None]:
-    """Delete the attribute wherever `owner` would find it, and rename it in the functions of `owner`."""
+    """Delete the attribute wherever `owner` would find it, and give its module a source file that lacks the name."""
+    module = inspect.getmodule(owner)
     with ExitStack() as stack:
         for holder in getattr(owner, "__mro__", [owner]):
             if name in vars(holder):
                 stack.callback(setattr, holder, name, vars(holder)[name])
                 delattr(holder, name)
-        for function in [member for member in vars(owner).values() if type(member) is FunctionType]:
-            for each in {function, inspect.unwrap(function)}:
-                stack.callback(setattr, each, "__code__", each.__code__)
-                names = tuple("renamed" if used == name else used for used in each.__code__.co_names)
-                each.__code__ = each.__code__.replace(co_names=names)
+        source = Path(stack.enter_context(tempfile.TemporaryDirectory()), "module.py")
+        source.write_text(re.sub(rf"\b{name}\b", f"{name}_renamed", inspect.getsource(module)))
+        stack.enter_context(mock.patch.object(module, "__file__", str(source)))
         yield
 
 

@@ -9,6 +9,7 @@ import subprocess
 import sys
 
 import pytest
+from asgiref.sync import SyncToAsync
 
 from raftlog.utils.upstream import require
 from tests.architecture.source import PACKAGE, ROOT
@@ -31,16 +32,12 @@ def test_raftlog_fails_without_a_name(errors, required):
     assert errors[str(required)].startswith(f"raftlog relies on {required.name!r}, which ")
 
 
-def test_a_method_that_a_tracing_library_has_wrapped_still_counts():
-    def traced(method):
-        return functools.wraps(method)(lambda self: method(self))
-
-    class Request:
-        @traced
-        def __init__(self):
-            self._body = b""
-
-    require(Request, "_body")
+def test_a_name_still_counts_after_another_package_has_replaced_the_only_method_that_uses_it(monkeypatch):
+    """New Relic 14.1 wraps this method."""
+    monkeypatch.setattr(SyncToAsync, "thread_handler", functools.partialmethod(SyncToAsync.thread_handler))
+    require(SyncToAsync, "main_event_loop")
+    with pytest.raises(RuntimeError, match=r"'main_loop', which asgiref.sync lacks in asgiref \d"):
+        require(SyncToAsync, "main_loop")
 
 
 @pytest.mark.slow

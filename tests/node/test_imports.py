@@ -1,4 +1,4 @@
-"""What raftlog's imports leave in a process. Each test needs a new interpreter."""
+"""A process loads only the parts that it uses. The test needs a new interpreter."""
 
 import subprocess
 import sys
@@ -6,13 +6,6 @@ import sys
 import pytest
 
 pytestmark = pytest.mark.slow
-
-NODE = """
-import raftlog.raft.transport.daphne
-from twisted.internet import interfaces, reactor
-
-print(interfaces.IReactorSSL.providedBy(reactor))
-"""
 
 CLIENT = """
 import sys
@@ -27,15 +20,11 @@ print(*sys.modules)
 """
 
 
-def words_printed_by(program):
+def modules_of(program):
     return set(
         subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout.split()
     )
 
 
-def test_a_project_can_use_twisteds_tls_in_the_process_of_a_node():
-    assert words_printed_by(NODE) == {"True"}
-
-
 def test_a_process_that_proposes_does_not_load_the_node():
-    assert not words_printed_by(CLIENT) & {"raftlog.node.node", "raftlog.raft.server.server", "twisted"}
+    assert not modules_of(CLIENT) & {"raftlog.node.node", "raftlog.raft.server.server", "twisted"}

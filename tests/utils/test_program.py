@@ -66,8 +66,8 @@ def test_the_advice_to_migrate_names_an_alias_other_than_default():
 def test_rewording_leaves_the_factory_of_log_records_alone(monkeypatch, caplog):
     monkeypatch.setenv("RAFTLOG_PROGRAM", "ara-manage")
     monkeypatch.setattr(RaftlogError, "reword", RaftlogError.reword)
-    for child in loggers.CHILDREN:
-        monkeypatch.setattr(logging.getLogger(f"raftlog.{child}"), "filters", [])
+    for logger in loggers.children():
+        monkeypatch.setattr(logger, "filters", [])
     factory = logging.getLogRecordFactory()
     program.reword_exceptions_and_logs()
     for name in ("raftlog.node", "shop"):

@@ -45,7 +45,8 @@ from raftlog.exceptions.database import TransactionConflict
 from raftlog.utils import staleness
 from raftlog.utils.upstream import require
 
-require(stock.DatabaseWrapper, "_close", "_configure_connection", "_savepoint_rollback")
+require(stock.DatabaseWrapper, "_close", "_configure_connection", "_prepare_cursor", "_savepoint_rollback")
+require(stock.DatabaseWrapper, "close_pool", "pg_version", "pool")
 
 
 class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):

@@ -104,7 +104,7 @@ def close_database_connections() -> None:
     """Two processes must not share one, and a pool's threads would not survive the fork."""
     for connection in connections.all(initialized_only=True):
         connection.close()
-        if connection.vendor == "postgresql" and connection.settings_dict["OPTIONS"].get("pool"):
+        if connection.settings_dict["OPTIONS"].get("pool"):
             connection.close_pool()  # type: ignore[attr-defined]
 
 

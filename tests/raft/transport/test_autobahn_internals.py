@@ -1,7 +1,7 @@
 """autobahn keeps an unfinished message in the buffers that raftlog reads and clears."""
 
 import pytest
-from autobahn.twisted.websocket import WebSocketServerFactory
+from autobahn.twisted.websocket import WebSocketServerFactory, WebSocketServerProtocol
 from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 
@@ -22,6 +22,7 @@ def frame(*, is_final):
 @pytest.fixture
 def protocol():
     factory = WebSocketServerFactory(reactor=Clock())
+    factory.protocol = WebSocketServerProtocol
     factory.setProtocolOptions(openHandshakeTimeout=0)  # that timer would install the reactor
     protocol = factory.buildProtocol(None)
     protocol.makeConnection(StringTransport())
