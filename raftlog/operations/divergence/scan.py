@@ -48,7 +48,7 @@ REST_AFTER_CHANGE: Final = 1.0
 REST_ROUTINE: Final = 9.0
 MAX_REST: Final = 0.5  # seconds
 UNREADABLE: Final = (
-    "the tables are not checked for edits, because the database is damaged or has text that is not UTF-8. "
+    "the tables are not checked for edits, because the database is damaged or has a key that is not UTF-8. "
     "See the event scan_failed in the node's log, and run `manage.py raft check-integrity --database`"
 )
 INTERRUPTED: Final = (

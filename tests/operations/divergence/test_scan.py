@@ -182,17 +182,28 @@ def test_a_snapshot_is_scanned_although_it_arrived_before_the_first_check_of_app
     assert a.open_reader.call_count == 1
 
 
-def test_an_unreadable_row_is_reported_and_the_scan_is_not_repeated_at_once(hosts):
+def test_text_that_is_not_utf8_is_checked_like_any_other_value(hosts):
+    a = hosts[0]
+    a.scanner._comparison.driver_error = sqlite3.Error
+    a.apply_unhashed("INSERT INTO t VALUES (404, CAST(x'e9' AS text))")
+    assert a.scanner.scan(rest=0.0)
+    assert a.edits == []
+    a.raw.execute("UPDATE t SET v = CAST(x'e8' AS text) WHERE id = 404")
+    assert a.scanner.scan(rest=0.0)
+    assert a.edits == ["t"]
+
+
+def test_an_unreadable_key_is_reported_and_the_scan_is_not_repeated_at_once(hosts):
     a = hosts[0]
     a.scanner._comparison.driver_error = sqlite3.Error
     a.scanner._comparison.log_unreadable = Mock()
-    a.raw.execute("INSERT INTO t VALUES (404, CAST(x'e9' AS text))")
+    a.raw.execute("INSERT INTO pair VALUES (404, CAST(x'e9' AS text), NULL)")
     a.watch.changed_elsewhere(1, is_certain=False)
     run_main(a, lambda: None)
     assert a.open_reader.call_count == 1
     assert "not UTF-8" in a.scanner.status()["warnings"][0]
 
-    a.raw.execute("DELETE FROM t WHERE rowid = 404")
+    a.raw.execute("DELETE FROM pair WHERE x = 404")
     a.scanner.stopping.clear()
     assert a.scanner.scan(rest=0.0)
     assert a.scanner.status()["warnings"] == []

@@ -8,9 +8,11 @@ from __future__ import annotations
 import contextlib
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from raftlog.apply.failures import is_invalid_text
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.versions import NO_VERSIONS, TableVersions
 from raftlog.backends.reading import BaseSnapshot, Bound
@@ -121,8 +123,23 @@ class Snapshot(BaseSnapshot):
         conditions = [f"({key}) {bound.operator} ({', '.join('?' * len(bound.key))})" for bound in bounds]
         where = f"WHERE {' AND '.join(conditions)}" if conditions else ""
         selected = ", ".join(f"+{value}" for value in [*map(quoted, table_schema.columns), *computed])
-        sql = f"SELECT {selected} FROM main.{quoted(table_schema.name)} {where} ORDER BY {key} LIMIT {limit}"
-        return self._connection.execute(sql, [value for bound in bounds for value in bound.key]).fetchall()
+        clauses = f"FROM main.{quoted(table_schema.name)} {where} ORDER BY {key} LIMIT {limit}"
+        parameters = [value for bound in bounds for value in bound.key]
+        try:
+            return self._connection.execute(f"SELECT {selected} {clauses}", parameters).fetchall()
+        except sqlite3.OperationalError as error:
+            if not is_invalid_text(error):
+                raise
+        # An adopted table may have such text. In a key it still raises, because the next chunk could not start there.
+        self._connection.execute(f"SELECT {key} {clauses}", parameters).fetchall()
+        return self._fetch_escaping_invalid_text(f"SELECT {selected} {clauses}", parameters)
+
+    def _fetch_escaping_invalid_text(self, sql: str, parameters: list[Any]) -> list[Any]:
+        self._connection.text_factory = partial(bytes.decode, errors="backslashreplace")
+        try:
+            return self._connection.execute(sql, parameters).fetchall()
+        finally:
+            self._connection.text_factory = str
 
     def _image(self, table_schema: SQLiteTable, key: list[Any]) -> list[Any] | None:
         found = self._connection.execute(table_schema.select_by_key(), key).fetchall()
