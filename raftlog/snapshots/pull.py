@@ -331,10 +331,12 @@ class Puller:
             return False
         self._reported_at = now
         snapshots.report(self._state, transfer)
-        if self._step and transfer.total_bytes and now - self._logged_at >= LOG_INTERVAL:
+        if not self._step:  # so that a short wait is not logged
+            self._logged_at = now
+        elif transfer.total_bytes and now - self._logged_at >= LOG_INTERVAL:
             self._logged_at = now
             fields = log_fields("snapshot_progress", node=self._node_id, peer=self._source)
-            logger.info("%s: %s", self._node_id, self.describe(), extra=fields)
+            logger.warning("%s: %s", self._node_id, self.describe(), extra=fields)  # by default, INFO is not shown
         return True
 
     def _install(self, header: SnapshotHeader) -> None:

@@ -492,7 +492,7 @@ def test_the_part_of_a_snapshot_that_is_no_longer_needed_is_removed(cluster, mon
 
 def test_a_waiting_node_logs_its_progress(cluster, monkeypatch, caplog):
     monkeypatch.setattr(pulling, "LOG_INTERVAL", 0.0)
-    caplog.set_level("INFO", "raftlog.snapshots")
+    caplog.set_level("WARNING", "raftlog.snapshots")  # Python's default
     follower = next(node_id for node_id in cluster.servers if node_id != cluster.leader())
     lose_database(cluster, follower)
     wait_healed(cluster, follower)
