@@ -121,6 +121,7 @@ def resume_install(alias: str, base_index: int) -> None:
     """Complete an installation that had already moved its snapshot. Raises SnapshotError, OSError."""
     name = str(connections[alias].settings_dict["NAME"])
     received = Path(name + RECEIVED)
+    remove_database(Path(f"{name}-staged"))  # a killed installation may have left this copy
     if not received.exists():
         return
     try:
@@ -133,10 +134,15 @@ def resume_install(alias: str, base_index: int) -> None:
 
 
 def _refuse_damaged(alias: str, received: Path) -> None:
-    """The snapshot's digest no longer applies, because prepare() may have changed the file."""
-    with _as_snapshot_errors(f"{received} cannot be read"), contextlib.closing(connect(alias, received, "rw")) as raw:
-        if damage := _damage(raw, "quick_check"):
-            raise SnapshotError(f"{received} is damaged: {damage}. Check this host's disk")
+    """The snapshot's digest no longer applies, because prepare() may have changed the file.
+
+    This compares the indexes with the rows, and the node's first scan then compares the rows with their checksums.
+    """
+    with _as_snapshot_errors(f"{received} cannot be read"):
+        prepare(alias, received)  # or a computed index from another release could look damaged
+        with contextlib.closing(connect(alias, received, "rw")) as raw:
+            if damage := _damage(raw, "integrity_check"):
+                raise SnapshotError(f"{received} is damaged: {damage}. Check this host's disk")
 
 
 def _install_received(alias: str, on_progress: Progress) -> Position:

@@ -21,7 +21,7 @@ from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.log.access import make_database
 from raftlog.raft.log.filesystem import RealFileSystem
-from raftlog.raft.log.large_files import flush_file, open_flushed, remove_in_steps, truncate_in_steps
+from raftlog.raft.log.large_files import flush_file, free_in_steps, open_flushed, remove_in_steps, truncate_in_steps
 from raftlog.raft.server.background_flush import flushing_in_background
 from raftlog.snapshots.file import BLOCK_BYTES, Progress, rename_durably
 from raftlog.snapshots.space import require_space
@@ -71,21 +71,21 @@ def move_snapshot(path: Path, staged: Path, database: str) -> bool:
 
 
 def rename_over(staged: Path, database: Path) -> None:
-    """Durably replace a database that has left WAL mode. The old file stays locked until this process ends.
+    """Durably replace a database that has left WAL mode. The old file stays locked, though empty, until the exit.
 
     SQLite cannot report a connection that has not read yet. That connection would combine the old file with the new
     file's WAL, and closing it would drop this process's locks on that WAL.
     """
-    old = sqlite3.Connection(database, isolation_level=None, check_same_thread=False)
-    try:
+    with contextlib.ExitStack() as stack:
+        old_file = stack.enter_context(database.open("r+b"))  # closing it would drop the lock too
+        old = sqlite3.Connection(database, isolation_level=None, check_same_thread=False)
+        stack.callback(old.close)
         old.executescript("PRAGMA journal_mode = OFF; PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; COMMIT")
         # An old journal that reappeared after a power failure would be applied to the new file.
         RealFileSystem().sync_directory(str(database.parent))
         rename_durably(staged, database)
-    except BaseException:
-        old.close()
-        raise
-    atexit.register(old.close)
+        atexit.register(stack.pop_all().close)
+    free_in_steps(old_file.fileno())
 
 
 def prepare(alias: str, staged: Path) -> None:

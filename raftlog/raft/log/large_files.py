@@ -66,7 +66,7 @@ def temporary_file(directory: Path) -> Iterator[BinaryIO]:
             with open_flushed(os.dup(original.fileno()), "r+b") as file:
                 yield file
         finally:
-            _free_in_steps(original.fileno())
+            free_in_steps(original.fileno())
 
 
 def remove_in_steps(path: Path) -> None:
@@ -74,7 +74,7 @@ def remove_in_steps(path: Path) -> None:
     with contextlib.ExitStack() as stack:
         with contextlib.suppress(OSError):  # a file that cannot be opened may still be removable
             file = stack.enter_context(path.open("r+b", buffering=0))
-            stack.callback(_free_in_steps, file.fileno())
+            stack.callback(free_in_steps, file.fileno())
         path.unlink(missing_ok=True)
 
 
@@ -86,7 +86,7 @@ def truncate_in_steps(descriptor: int, size: int) -> None:
     os.ftruncate(descriptor, size)
 
 
-def _free_in_steps(descriptor: int) -> None:
+def free_in_steps(descriptor: int) -> None:
     """Shrink a file unless it still has a name. After an error, closing it frees the rest."""
     with contextlib.suppress(OSError):
         if os.fstat(descriptor).st_nlink == 0:

@@ -260,6 +260,19 @@ def test_the_snapshot_itself_becomes_the_database_of_a_host_without_data(replica
     assert_installed(replicated, tmp_path)
 
 
+def test_the_replaced_file_keeps_no_disk_space(replicated, filling, tmp_path):
+    with (tmp_path / "db.sqlite3").open("rb") as old:
+        snapshots.install_snapshot(ALIAS, tmp_path / "snapshot", may_move=True)
+        assert os.fstat(old.fileno()).st_size == 0
+    assert_installed(replicated, tmp_path)
+
+
+def test_a_starting_node_removes_the_copy_that_a_killed_installation_has_left(replicated, tmp_path):
+    (tmp_path / "db.sqlite3-staged").write_bytes(b"a copy")
+    snapshots.resume_install(ALIAS, 7)
+    assert not (tmp_path / "db.sqlite3-staged").exists()
+
+
 def test_a_snapshot_on_another_file_system_is_copied(replicated, filling, tmp_path, monkeypatch):
     def rename(old, new):
         if old == tmp_path / "snapshot":
@@ -337,7 +350,7 @@ def test_the_old_journals_are_durably_removed_before_the_rename(filling, tmp_pat
     assert headers[-1][18] == 1
 
 
-@pytest.mark.parametrize("change", ["another database", "no log", "damage"])
+@pytest.mark.parametrize("change", ["another database", "no log", "damage", "damaged index entry"])
 def test_a_moved_snapshot_is_discarded_after_a_change_while_the_node_was_down(replicated, filling, tmp_path, change):
     received = (tmp_path / "snapshot").rename(tmp_path / "db.sqlite3-received")
     with closing(sqlite3.connect(tmp_path / "db.sqlite3")) as raw, raw:
@@ -347,6 +360,11 @@ def test_a_moved_snapshot_is_discarded_after_a_change_while_the_node_was_down(re
     if change == "damage":
         with received.open("r+b") as file:
             os.pwrite(file.fileno(), bytes(4096), (page - 1) * 4096)
+    if change == "damaged index entry":
+        with closing(sqlite3.connect(f"file:{received}?mode=ro", uri=True)) as raw:
+            [(page,)] = raw.execute("SELECT rootpage FROM sqlite_master WHERE name = 'sqlite_autoindex_parent_1'")
+        with received.open("r+b") as file:
+            os.pwrite(file.fileno(), b"other", file.read().index(b"first", (page - 1) * 4096))
     snapshots.resume_install(ALIAS, 0 if change == "no log" else filling.index)
     (tmp_path / "db.sqlite3-filling").unlink()
     assert names(replicated) == ["old"]
