@@ -1,7 +1,5 @@
 """The history is the same on every host, also on one that has only a snapshot and the archive."""
 
-import shutil
-
 import pytest
 
 from raftlog.exceptions import RaftlogError
@@ -68,6 +66,6 @@ def test_a_rebuilt_host_reads_the_history_from_the_archive_without_a_rejected_gr
         cluster.wait_all_applied(60)
         assert [host.shell(HISTORY) for host in (follower, cluster.leader)] == ["('one', '7') ('two', '7')"] * 2
 
-        shutil.rmtree(tmp_path / "backups")
+        (tmp_path / "backups").rename(tmp_path / "lost")  # in one step, because the leader may be archiving
         with pytest.raises(RaftlogError, match="entry 2 is no longer kept"):
             follower.shell(HISTORY)
