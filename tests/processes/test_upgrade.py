@@ -140,5 +140,5 @@ def test_five_releases_lose_nothing_and_the_first_backup_restores_every_row(clus
         install(a, last, has_commands=has_commands)
         confirmed(a, ["raft", "restore", "--storage", "backups", "--cluster-id", cluster_id, "--replace", "--noinput"])
         a.start()
-        cluster.wait_for_leader(TIMEOUT)
+        cluster.wait_all_applied(TIMEOUT)  # replaying the archive can take longer than a read waits
         assert rows(a) == live
