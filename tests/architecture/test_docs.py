@@ -26,10 +26,18 @@ def test_the_reference_shows_the_current_docstrings(page, caplog):
     assert caplog.messages == []  # griffe warns of a line that it cannot parse, and leaves that line out
 
 
+def all_pages():
+    return {page.relative_to(DOCS).as_posix() for page in DOCS.rglob("*.md")}
+
+
 def test_the_index_links_every_page():
     linked = set(re.findall(r"\]\(([\w/-]+\.md)", (DOCS / "index.md").read_text()))
-    pages = {page.relative_to(DOCS).as_posix() for page in DOCS.rglob("*.md")}
-    assert pages - linked == {"index.md", "pypi.md"}
+    assert all_pages() - linked == {"index.md", "pypi.md"}
+
+
+def test_the_sidebar_lists_every_page():
+    navigation = (ROOT / "mkdocs.yml").read_text().partition("\nnav:\n")[2]
+    assert all_pages() - set(re.findall(r"[\w/-]+\.md", navigation)) == {"pypi.md"}
 
 
 def test_each_subcommand_is_in_the_reference():
