@@ -29,6 +29,7 @@ from raftlog.commands.registry import CommandFunction, Registry, registry
 from raftlog.commands.request_cycle import closing_old_connections
 from raftlog.commands.runner import Ended, UnbalancedAtomic, failed, find_command, run_call
 from raftlog.conf import query_caches
+from raftlog.django_internals.transactions import is_closed_in_transaction, needs_rollback
 from raftlog.exceptions import CommandNotSupported, RaftlogError
 from raftlog.exceptions.commands import CommandBlocked
 from raftlog.exceptions.database import TransactionConflict
@@ -236,7 +237,7 @@ class Group:
                 raise
             is_consequence = isinstance(ended.error, transaction.TransactionManagementError)
             raise _RollBack(fatal_error if is_consequence else ended.error) from None
-        if self._connection.needs_rollback or self._connection.closed_in_transaction:
+        if needs_rollback(self._connection) or is_closed_in_transaction(self._connection):
             raise _RollBack(ended.error)
         if port.blocker:
             return

@@ -29,7 +29,14 @@ from raftlog.commands.named import Mismatch
 from raftlog.commands.other_databases import other_databases_read_only
 from raftlog.commands.registry import CommandFunction, Registry
 from raftlog.commands.request_cycle import run_like_request
-from raftlog.django_internals.transactions import commit_hooks, count_commit_hooks, discard_commit_hooks, open_blocks
+from raftlog.django_internals.transactions import (
+    commit_hooks,
+    count_commit_hooks,
+    discard_commit_hooks,
+    is_closed_in_transaction,
+    needs_rollback,
+    open_blocks,
+)
 from raftlog.exceptions import CommandNotSupported
 from raftlog.exceptions.commands import NotMigrated
 from raftlog.raft.server.calls import Call
@@ -100,7 +107,7 @@ def run_call(
         with _atomic_call(alias, call):
             with _own_blocks_only(connection), _closing_cursors(connection):
                 result, is_repeat = run_like_request(_call, alias, command, body, context)
-            if connection.closed_in_transaction:
+            if is_closed_in_transaction(connection):
                 raise transaction.TransactionManagementError(_CLOSED)
             if is_rolled_back := _must_roll_back(alias):
                 transaction.set_rollback(True, alias)
@@ -134,7 +141,7 @@ def _atomic_call(alias: str, call: Call) -> Iterator[None]:
 def _must_roll_back(alias: str) -> bool:
     """Whether the function has called set_rollback(), or caught a database error outside an atomic() of its own."""
     connection = connections[alias]
-    return connection.needs_rollback or (isinstance(connection, BackendPort) and connection.has_failed_statement())
+    return needs_rollback(connection) or (isinstance(connection, BackendPort) and connection.has_failed_statement())
 
 
 def failed(command: CommandFunction, error: BaseException, *, is_scheduled: bool = False) -> Ended:

@@ -50,14 +50,23 @@ def non_atomic_aliases(view: Callable[..., Any]) -> Collection[str]:
     return getattr(view, "_non_atomic_requests", ())
 
 
+def needs_rollback(connection: Any) -> bool:
+    """Unlike get_rollback(), this also works outside a transaction."""
+    return bool(connection.needs_rollback)
+
+
+def is_closed_in_transaction(connection: Any) -> bool:
+    return bool(connection.closed_in_transaction)
+
+
 @contextmanager
 def preserving_rollback_flag(connection: Any) -> Iterator[None]:
     """Unlike get_rollback() and set_rollback(), this also works outside a transaction."""
-    needs_rollback = connection.needs_rollback
+    flag = connection.needs_rollback
     try:
         yield
     finally:
-        connection.needs_rollback = needs_rollback
+        connection.needs_rollback = flag
 
 
 def is_on_commit_replaced(connection: Any) -> bool:

@@ -31,7 +31,7 @@ from raftlog.commands.idempotent_transaction import idempotent, look_up
 from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.commands.numbered_keys import NumberedKeys
 from raftlog.django_internals.sessions import SessionState
-from raftlog.django_internals.transactions import non_atomic_aliases
+from raftlog.django_internals.transactions import needs_rollback, non_atomic_aliases
 from raftlog.exceptions import (
     IdempotencyKeyReused,
     InvalidArguments,
@@ -216,7 +216,7 @@ class IdempotencyMiddleware(Middleware):
                 # A command that the view proposes from another thread is outside the transaction, so it needs a key.
                 response = yield NumberedKeys(name.scope, name.key).in_use()
                 # Django rolls back a broken transaction, whatever the view's response says.
-                is_broken = connections[propose.limits().alias].needs_rollback
+                is_broken = needs_rollback(connections[propose.limits().alias])
                 has_raised = getattr(request, "raftlog_view_has_raised", False)
                 if is_broken or has_raised or not is_final(response):
                     once.discard()
