@@ -111,7 +111,7 @@ class Puller:
             "index": index,
             "bytes": received,
             "total": total,
-            "percent": round(100 * received / total, 1) if total else 0.0,
+            "percent": round(100 * received / total, 1) if total else None,
             "bytes_per_second": round(self._speed),
             "problem": self._problem,
         }
@@ -120,12 +120,12 @@ class Puller:
         """Describe the current step for `raft status`, or return "" if there is none."""
         if not self._step:
             return ""
-        index, received, total, _ = self._transfer
-        percent = f"{100 * received / total:.0f} % of {total / 1e6:.1f} MB, " if total else ""
-        problem = f" ({self._problem})" if self._problem else ""
-        rate = f"{self._speed / 1e6:.1f} MB/s"
+        index, received, total, is_busy = self._transfer
         entry = f", at entry {index}" if index else ""
-        return f"{self._step} {self._source}{entry}: {percent}{rate}{problem}"
+        percent = f": {100 * received / total:.0f} % of {total / 1e6:.1f} MB" if total else ""
+        rate = f", {self._speed / 1e6:.1f} MB/s" if total and not is_busy else ""
+        problem = f" ({self._problem})" if self._problem else ""
+        return f"{self._step} {self._source}{entry}{percent}{rate}{problem}"
 
     @request("snapshot_fits")
     def check_space(self, arguments: dict[str, Any]) -> None:
@@ -333,7 +333,7 @@ class Puller:
         snapshots.report(self._state, transfer)
         if not self._step:  # so that a short wait is not logged
             self._logged_at = now
-        elif transfer.total_bytes and now - self._logged_at >= LOG_INTERVAL:
+        elif (transfer.total_bytes or transfer.is_busy) and now - self._logged_at >= LOG_INTERVAL:
             self._logged_at = now
             fields = log_fields("snapshot_progress", node=self._node_id, peer=self._source)
             logger.warning("%s: %s", self._node_id, self.describe(), extra=fields)  # by default, INFO is not shown

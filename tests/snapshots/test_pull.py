@@ -10,6 +10,7 @@ from raftlog.exceptions.proposals import NodeUnavailable, NotLeader
 from raftlog.exceptions.transport import TransportError
 from raftlog.snapshots import pull as pulling
 from raftlog.snapshots import serve as serving
+from raftlog.snapshots.file import read_header
 from raftlog.snapshots.incoming import About, Incoming
 from tests.snapshots.cluster import SnapshotCluster
 
@@ -497,3 +498,20 @@ def test_a_waiting_node_logs_its_progress(cluster, monkeypatch, caplog):
     lose_database(cluster, follower)
     wait_healed(cluster, follower)
     assert len(set(re.findall(r"pulling a snapshot from .*: (\d+) % of", caplog.text))) > 1
+
+
+def test_a_step_without_a_size_is_logged_without_a_percentage(cluster, monkeypatch, caplog):
+    """An installation by rename copies no bytes, but may take long to rebuild indexes."""
+    monkeypatch.setattr(pulling, "LOG_INTERVAL", 0.0)
+    follower = cluster.followers()[0]
+    statuses = []
+
+    def slow_read_header(path):
+        cluster.wait(lambda: re.search(r"installing the snapshot of \w+, at entry \d+\n", caplog.text), "it is logged")
+        statuses.append(cluster.pullers[follower].status())
+        return read_header(path)
+
+    monkeypatch.setattr("tests.snapshots.cluster.read_header", slow_read_header)
+    lose_database(cluster, follower)
+    wait_healed(cluster, follower)
+    assert [(status["step"], status["percent"]) for status in statuses] == [("installing the snapshot of", None)]
