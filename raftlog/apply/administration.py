@@ -91,10 +91,10 @@ class Administration(ABC):
         """
 
     @abstractmethod
-    def preserve(self, data_dir: Path, stamp: str) -> list[str]:
+    def preserve(self, data_dir: Path, stamp: str, on_progress: Callable[[int, int], object]) -> list[str]:
         """Like move_aside(), for a database that a snapshot is about to replace.
 
-        The database need not be empty afterwards.
+        The database need not be empty afterwards. If it has to be copied, `on_progress` gets the bytes: done, total.
         """
 
 

@@ -20,7 +20,7 @@ from raftlog.backends.postgresql.schema.roles import problems_of_this_host
 from raftlog.backends.postgresql.snapshot import extension_tables, privileges
 from raftlog.backends.postgresql.snapshot.database import dump
 from raftlog.backends.postgresql.sql.rewriting import restore_definitions
-from raftlog.snapshots.file import rename_durably
+from raftlog.snapshots.file import Progress, ignore_progress, rename_durably
 from raftlog.sql.files import load_sql
 
 _SQL: Final = load_sql(__name__, own_table_names=OWN_TABLES_SQL, is_unlogged=IS_UNLOGGED)
@@ -149,19 +149,19 @@ class DatabaseAdministration(Administration):
         dropped = f"{len(found)} tables and views of DATABASES[{self.alias!r}]"
         return [f"{dropped} are now in {target} (restore them with pg_restore)"]
 
-    def preserve(self, data_dir: Path, stamp: str) -> list[str]:
+    def preserve(self, data_dir: Path, stamp: str, on_progress: Progress) -> list[str]:
         with self.querying() as query:
             if not self.project_tables(query):
                 return []
-        target = self._dump(data_dir, stamp)
+        target = self._dump(data_dir, stamp, on_progress)
         return [f"a copy of DATABASES[{self.alias!r}] is now in {target} (restore it with pg_restore)"]
 
-    def _dump(self, data_dir: Path, stamp: str) -> Path:
+    def _dump(self, data_dir: Path, stamp: str, on_progress: Progress = ignore_progress) -> Path:
         """Dump the database into a file beside the data directory, and return the file's path."""
         name = Path(str(self.connection.settings_dict["NAME"])).name
         target = data_dir.absolute().with_name(f"{name}.before-{stamp}.dump")
         target.parent.mkdir(parents=True, exist_ok=True)
         part = target.with_suffix(".part")  # an interrupted dump must not look like a complete one
-        dump(self.alias, part)
+        dump(self.alias, part, on_progress)
         rename_durably(part, target)
         return target

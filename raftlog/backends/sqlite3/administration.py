@@ -16,6 +16,7 @@ from raftlog.backends.sqlite3.connection.file import remove_journals
 from raftlog.backends.sqlite3.connection.side import connect
 from raftlog.operations.backup.empty import path_aside, rename_aside
 from raftlog.raft.log.access import adopt_database
+from raftlog.snapshots.file import Progress
 from raftlog.sql.files import load_sql
 
 MAX_PROBLEMS: Final = 20  # that each integrity check reports
@@ -104,5 +105,5 @@ class DatabaseAdministration(Administration):
             new_path.chmod(0o600)
         return [f"{path} is now {new_path}"] if exists else []
 
-    def preserve(self, data_dir: Path, stamp: str) -> list[str]:
+    def preserve(self, data_dir: Path, stamp: str, on_progress: Progress) -> list[str]:
         return self.move_aside(data_dir, stamp)

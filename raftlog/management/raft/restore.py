@@ -130,6 +130,7 @@ def run(options: dict[str, Any], output: Output) -> None:
                 replace=options["replace"],
                 replaced_incarnations=replaced,
                 drill=options["drill"],
+                on_saving=lambda done, total: on_progress(done, total, "save the old database"),
             )
     show_result(settings, made, output)
 

@@ -19,6 +19,7 @@ from raftlog.apply.administration import administration_of
 from raftlog.conf import Settings
 from raftlog.raft.log.data_directory import LOCK
 from raftlog.raft.log.filesystem import RealFileSystem
+from raftlog.snapshots.file import Progress
 from raftlog.utils import clock
 
 
@@ -59,9 +60,9 @@ def empty_database(settings: Settings, stamp: str) -> list[str]:
     return administration_of(connections[settings.database]).move_aside(settings.data_dir, stamp)
 
 
-def keep_database(settings: Settings, stamp: str) -> list[str]:
+def keep_database(settings: Settings, stamp: str, on_progress: Progress) -> list[str]:
     """Preserve a database that a snapshot is about to replace: see install_snapshot(). Returns a line for each step."""
-    return administration_of(connections[settings.database]).preserve(settings.data_dir, stamp)
+    return administration_of(connections[settings.database]).preserve(settings.data_dir, stamp, on_progress)
 
 
 def rename_aside(path: Path, kept: Path) -> None:

@@ -31,7 +31,7 @@ from raftlog.raft.consensus.entries import FEATURE_VERSION, EntryBatch
 from raftlog.raft.log.data_directory import LOCK, METADATA
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.raft_log import load_raft_log
-from raftlog.snapshots.file import Progress, SnapshotHeader, read_header, verify_snapshot
+from raftlog.snapshots.file import Progress, SnapshotHeader, ignore_progress, read_header, verify_snapshot
 from raftlog.snapshots.make import check_installable, install_snapshot
 from raftlog.snapshots.unreplicated import inspect_database
 from raftlog.uploads.catalog import has_catalog
@@ -90,12 +90,14 @@ def restore(
     replace: bool = False,
     replaced_incarnations: tuple[str, ...] = (),
     drill: bool = False,
+    on_saving: Progress = ignore_progress,
 ) -> Restored:
     """Create this host's data directory and database from the snapshot at `path` and the entries after that snapshot.
 
-    With `replace`, the old ones are moved aside once the new database is complete, and `note` is called for each. The
-    caller must have run check_signature() and refuse_unusable(). Raises BackupError, WrongSignature,
-    SnapshotError, StorageError, OSError, DirectoryInUse.
+    With `replace`, the old ones are moved aside once the new database is complete, and `note` is called for each.
+    `on_saving` gets the progress of copying the old database, which on PostgreSQL takes as long as a backup. The caller
+    must have run check_signature() and refuse_unusable(). Raises BackupError, WrongSignature, SnapshotError,
+    StorageError, OSError, DirectoryInUse.
     """
     stamp, had_files = now_stamp(), has_catalog(settings.data_dir)
     header = read_header(path)
@@ -104,9 +106,7 @@ def restore(
         on_progress(header.database_bytes + done, header.content_bytes)
 
     def move_aside() -> None:
-        if replace:
-            note("Saving the old database")  # on PostgreSQL, this takes as long as a backup
-        for text in keep_database(settings, stamp):
+        for text in keep_database(settings, stamp, on_saving):
             note(text)
 
     with ExitStack() as stack:

@@ -164,6 +164,24 @@ def test_a_restored_database_that_was_edited_is_not_a_leftover(backup, settings)
             call_command(*arguments, "--replace")
 
 
+def test_copying_the_old_database_reports_its_progress(backup, settings):
+    reports = []
+    connection.close()
+    restore(
+        settings,
+        backup[0],
+        lambda: iter(()),
+        lambda done, total: None,
+        replace=True,
+        on_saving=lambda done, total: reports.append((done, total)),
+    )
+    if connection.vendor == "sqlite":  # its file is only renamed
+        assert reports == []
+    else:
+        done, total = reports[-1]
+        assert 0 < done <= total
+
+
 def test_a_host_that_has_data_is_refused(backup, settings):
     with pytest.raises(BackupError, match=r"this host has tables in DATABASES\['default'\]: pass --replace"):
         refuse_data(settings)

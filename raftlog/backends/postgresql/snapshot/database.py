@@ -188,14 +188,19 @@ def make_durable(alias: str) -> int:
         return position.index
 
 
-def dump(alias: str, target: Path) -> None:
+def dump(alias: str, target: Path, on_progress: Progress) -> None:
     """Write the whole database to a file for pg_restore. The file is not a snapshot. Raises SnapshotError, OSError."""
     create_private(target)
     with (
         snapshot_session(alias, f"DATABASES[{alias!r}] could not be dumped") as connection,
         flushing_in_background(partial(flush_file, target)),
     ):
-        run_pg_dump(connection, alias, "--format=custom", "--compress=1", f"--file={target}")
+        size = fetch_value(connection, _SIZE)
+
+        def report() -> None:
+            on_progress(min(target.stat().st_size, size), size)
+
+        run_pg_dump(connection, alias, "--format=custom", "--compress=1", f"--file={target}", meanwhile=report)
 
 
 def estimated_size(alias: str) -> Size:
