@@ -43,7 +43,7 @@ from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.log.access import create_private
 from raftlog.raft.log.large_files import flush_file
 from raftlog.raft.server.background_flush import flushing_in_background
-from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, read_position
+from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, ignore_progress, read_position
 from raftlog.snapshots.space import Need, Size
 from raftlog.sql.files import load_sql
 
@@ -188,7 +188,7 @@ def make_durable(alias: str) -> int:
         return position.index
 
 
-def dump(alias: str, target: Path, on_progress: Progress) -> None:
+def dump(alias: str, target: Path, on_progress: Progress = ignore_progress) -> None:
     """Write the whole database to a file for pg_restore. The file is not a snapshot. Raises SnapshotError, OSError."""
     create_private(target)
     with (
