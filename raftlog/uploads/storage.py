@@ -233,6 +233,17 @@ def _size_of(content: Any) -> int:
 
 
 def _as_bytes(content: Any) -> Iterator[bytes]:
+    """Yield what FileSystemStorage would store.
+
+    That class moves a temporary upload by its path. If an image tool has edited the file there, the open file object
+    still has the original, or the start of the original in its buffer.
+    """
+    if hasattr(content, "temporary_file_path") and os.path.isfile(path := content.temporary_file_path()):
+        if not getattr(content, "closed", True):
+            content.flush()
+        with open(path, "rb") as file:
+            yield from iter(partial(file.read, CHUNK_BYTES), b"")
+        return
     for chunk in content.chunks():
         yield chunk.encode(locale.getpreferredencoding(False)) if isinstance(chunk, str) else chunk
 

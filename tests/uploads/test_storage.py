@@ -4,7 +4,9 @@ import errno
 import io
 import os
 import tracemalloc
+from collections import Counter
 from contextvars import Context
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -128,6 +130,38 @@ def test_results_errors_and_files_are_those_of_the_stock_storage(log, tmp_path, 
         assert (host.root / "under/large").stat().st_mtime == NOW / 1e6
         host.purge(len(log.entries))
         assert tree(host.media.contents) == {}
+
+
+def rewrite(path, data):
+    """As Pillow does in `image.save(path)`."""
+    Path(path).write_bytes(data)
+
+
+def rename_over(path, data):
+    """As exiftool and jpegoptim do."""
+    rewrite(f"{path}.new", data)
+    os.replace(f"{path}.new", path)
+
+
+@pytest.mark.parametrize("edit", [rewrite, rename_over])
+def test_an_upload_that_was_edited_by_its_temporary_path_is_saved_as_edited(log, storage, tmp_path, edit):
+    original, edited = b"o" * 500_000, b"e" * 400_000
+    for each in (FileSystemStorage(tmp_path / "stock"), storage):
+        with TemporaryUploadedFile("photo", "image/jpeg", len(original), None) as upload:
+            upload.write(original)
+            upload.seek(0)
+            upload.read(16)  # to recognize the format, which fills the file object's buffer
+            edit(upload.temporary_file_path(), edited)
+            each.save("photo", upload)
+    for root in (tmp_path / "stock", *(host.root for host in log.hosts)):
+        assert Counter((root / "photo").read_text()) == {"e": len(edited)}
+
+
+def test_a_temporary_upload_is_saved_with_what_its_buffer_holds(log, storage):
+    with TemporaryUploadedFile("note", "text/plain", 4, None) as upload:
+        upload.write(b"data")
+        storage.save("note", upload)
+    assert tree(log.hosts[1].root) == {"note": b"data"}
 
 
 def test_a_name_that_another_host_takes_first_is_replaced_without_sending_the_file_again(log, storage):
