@@ -25,7 +25,7 @@ from raftlog.raft.server.component import STEP_TIMEOUT, Component, request
 from raftlog.raft.server.server import RaftServer
 from raftlog.uploads.catalog import locked
 from raftlog.uploads.media import Media, is_configured
-from raftlog.uploads.snapshot import FilesSection, check_root, describe_loss, unpack_files
+from raftlog.uploads.snapshot import FilesSection, check_root, note_loss, unpack_files
 from raftlog.uploads.state_machine import MISSING, FileMachine
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
@@ -62,7 +62,7 @@ class Files(Component):
             compacted = min(state.raft.log.base.index, database_index)
             state.files.index = max(self._machine.applied, compacted) if self._machine.exists else database_index
             self._own_root().close()  # the thread holds it, but this gives a plain error
-            self._loss = describe_loss(self._machine.media)
+            self._loss = note_loss(self._machine.media, state.files.index)
         except (OSError, sqlite3.Error, SnapshotError) as error:
             raise StorageError(f"uploaded files cannot be replicated to this host: {error}") from error
         finally:
@@ -142,7 +142,8 @@ class Files(Component):
         with self._lock:
             self._machine.close()
             unpack_files(self._machine.media, path, section, on_progress, had_files=self._machine.exists)
-            self.problem = self._loss = ""
+            self.problem = ""
+            self._loss = self._loss and note_loss(self._machine.media, section.log_index)
             with self._state.monitor:
                 self._state.files.index = section.log_index
             self._state.files_applied(section.log_index, [])
@@ -202,7 +203,7 @@ class Files(Component):
     def _tidy(self) -> None:
         state = self._state
         self._machine.passed(state.files.index)
-        self._loss = self._loss and describe_loss(self._machine.media)
+        self._loss = self._loss and note_loss(self._machine.media, state.files.index)
         if self._purge_at < inf:
             self._purge_at = state.monitor.monotonic() + PURGE_INTERVAL
             if self._machine.purge(state.raft.last_applied):

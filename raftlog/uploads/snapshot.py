@@ -26,6 +26,7 @@ import msgspec
 from django.conf import settings
 
 from raftlog.exceptions.storage import SnapshotError
+from raftlog.raft.log.data_directory import replace_file
 from raftlog.raft.log.filesystem import RealFileSystem, sync_file
 from raftlog.raft.log.large_files import FLUSH_BYTES
 from raftlog.uploads.catalog import has_catalog, locked, open_catalog
@@ -39,6 +40,7 @@ if sys.platform != "win32":  # see conf/platforms.py
 logger = logging.getLogger("raftlog.snapshots")
 
 MIN_LOST_FILES: Final = 3
+LOSS_MARKER: Final = "loss"  # a file beside the catalog, with the index at which the node has noticed a loss
 BATCH_FILES: Final = 64  # that are unpacked before any of them is synced
 SYNC_THREADS: Final = 8
 # The last column is the name under which an unfinished upload has been saved since.
@@ -75,15 +77,18 @@ def total_bytes(data_dir: Path) -> int:
 def describe_loss(media: Media) -> str:
     """Return a sentence if this host has lost its MEDIA_ROOT, or else "". Raises SnapshotError, OSError.
 
-    A few missing files do not count, because applications remove some by their paths.
+    A few missing files do not count, because applications remove some by their paths. Placeholders and the files that
+    were saved after note_loss() prove nothing, because even an empty directory gets them.
     """
     if not has_catalog(media.directory.parent):
         return ""
+    try:
+        noticed_at = int((media.directory / LOSS_MARKER).read_bytes())
+    except FileNotFoundError:
+        noticed_at = sys.maxsize
     with _catalog_of(media) as catalog:
-        oldest = (
-            "SELECT name FROM files WHERE content AND name IS NOT NULL AND removed IS NULL ORDER BY content LIMIT 100"
-        )
-        names = [name for (name,) in catalog.execute(oldest)]
+        oldest = "SELECT name FROM files WHERE content AND placed <= ? AND removed IS NULL ORDER BY content LIMIT 100"
+        names = [name for (name,) in catalog.execute(oldest, [noticed_at]) if not is_placeholder(name)]
     if len(names) < MIN_LOST_FILES or any(map(media.mode_of, names)):
         return ""
     return (
@@ -91,6 +96,17 @@ def describe_loss(media: Media) -> str:
         "the node, and put that directory back or run `manage.py raft repair --database --from-peers`. If they were "
         "removed on purpose, delete them through the storage"
     )
+
+
+def note_loss(media: Media, index: int) -> str:
+    """Like describe_loss(), but record when a loss begins and ends. The node has applied the files up to `index`."""
+    loss, marker, file_system = describe_loss(media), media.directory / LOSS_MARKER, RealFileSystem()
+    if not loss:
+        marker.unlink(missing_ok=True)
+    elif not marker.exists():
+        replace_file(file_system, str(marker), str(index).encode())
+        file_system.sync_directory(str(media.directory))
+    return loss
 
 
 class FilesSection(NamedTuple):

@@ -1,11 +1,78 @@
-"""A node that stops lets its database pass the files that it has acknowledged (rule: files)."""
+"""What a node does about its files when it starts and stops (rule: files)."""
 
+import io
+import shutil
+from contextlib import closing
 from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
 
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.uploads import component as files
+from raftlog.uploads.snapshot import pack_files
+from tests.uploads.hosts import Host, Log
+
+
+@pytest.fixture
+def host(tmp_path, settings):
+    with closing(Host(tmp_path)) as made:
+        settings.MEDIA_ROOT = made.root
+        settings.STORAGES = {"default": {"BACKEND": "raftlog.files.ReplicatedStorage"}}
+        yield made
+
+
+@pytest.fixture
+def log(host):
+    """A log whose host has three files."""
+    made = Log(host)
+    for name in (b"a", b"b", b"c"):
+        made.do("save", name)
+    return made
+
+
+def start(host):
+    """Return the component of a node that starts on `host`, without its threads."""
+    service = MagicMock()
+    service.state.raft.log.base.index = 0
+    return files.Files(SimpleNamespace(node_id="a", data_dir=host.data_dir), service, 0)
+
+
+def has_lost_its_files(component):
+    return "lacks all of the cluster's" in " ".join(component.status()["problems"])
+
+
+def test_later_uploads_do_not_hide_that_a_host_has_lost_its_files(log, host, tmp_path):
+    host.root.rename(tmp_path / "volume")
+    running = start(host)
+    assert has_lost_its_files(running)
+    log.do("save", b"later")
+    with closing(running._machine):
+        running._tidy()
+    assert has_lost_its_files(running)
+    assert has_lost_its_files(start(host))
+    with pytest.raises(SnapshotError, match="lacks all of the cluster's 3 oldest files"):
+        pack_files(host.media, len(log.entries), io.BytesIO())
+    shutil.copytree(tmp_path / "volume", host.root, dirs_exist_ok=True)
+    assert not has_lost_its_files(start(host))
+
+
+def test_a_loss_ends_when_its_files_are_deleted_and_the_next_one_is_noticed(log, host):
+    shutil.rmtree(host.root)
+    assert has_lost_its_files(start(host))
+    for name in (b"a", b"b", b"c"):
+        log.do("delete", name)
+        log.do("save", b"new/" + name)
+    assert not has_lost_its_files(start(host))
+    shutil.rmtree(host.root)
+    assert has_lost_its_files(start(host))
+
+
+def test_a_placeholder_that_comes_with_the_code_does_not_hide_a_loss(log, host):
+    log.do("save", b".gitkeep")
+    for name in "abc":
+        (host.root / name).unlink()
+    assert has_lost_its_files(start(host))
 
 
 @pytest.mark.parametrize("entries_per_pause", [1, 0], ids=["it catches up", "a transaction blocks it"])
