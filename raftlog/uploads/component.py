@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import logging
 import sqlite3
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from itertools import chain, islice
@@ -23,15 +22,11 @@ from raftlog.raft.consensus.entries import FILE
 from raftlog.raft.server.apply import MAX_APPLY_BYTES
 from raftlog.raft.server.component import STEP_TIMEOUT, Component, request
 from raftlog.raft.server.server import RaftServer
-from raftlog.uploads.catalog import locked
 from raftlog.uploads.media import Media, is_configured
-from raftlog.uploads.snapshot import FilesSection, check_root, note_loss, unpack_files
+from raftlog.uploads.snapshot import FilesSection, lock_root, note_loss, unpack_files
 from raftlog.uploads.state_machine import MISSING, FileMachine
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
-
-if sys.platform != "win32":  # see conf/platforms.py
-    import fcntl
 
 logger = logging.getLogger("raftlog.apply")
 
@@ -75,15 +70,7 @@ class Files(Component):
             self.add_thread("media-check", self._check_main)
 
     def _own_root(self) -> contextlib.ExitStack:
-        """Lock MEDIA_ROOT, because a second node would apply old entries over this one's files. Raises OSError."""
-        stack, media = contextlib.ExitStack(), self._machine.media
-        if self._is_configured:
-            check_root(media)
-            try:
-                stack.enter_context(locked(media.root, fcntl.LOCK_EX | fcntl.LOCK_NB))
-            except BlockingIOError:
-                raise OSError(f"another node uses {media.root}: give each node a MEDIA_ROOT of its own") from None
-        return stack
+        return lock_root(self._machine.media) if self._is_configured else contextlib.ExitStack()
 
     def ask_to_stop(self) -> None:
         """A backup of a stopped node is as of its database's index, and should have the files that were just saved."""

@@ -296,6 +296,20 @@ def check_root(media: Media) -> None:
             )
 
 
+def lock_root(media: Media) -> contextlib.ExitStack:
+    """Check MEDIA_ROOT, and lock it until the result is closed. Raises OSError.
+
+    A second node, or a restore, would put older files in the place of those of the node that has the lock.
+    """
+    check_root(media)
+    stack = contextlib.ExitStack()
+    try:
+        stack.enter_context(locked(media.root, fcntl.LOCK_EX | fcntl.LOCK_NB))
+    except BlockingIOError:
+        raise OSError(f"another node uses {media.root}: give each node a MEDIA_ROOT of its own") from None
+    return stack
+
+
 # Adopting
 
 

@@ -36,7 +36,7 @@ from raftlog.snapshots.make import check_installable, install_snapshot
 from raftlog.snapshots.unreplicated import inspect_database
 from raftlog.uploads.catalog import has_catalog
 from raftlog.uploads.media import Media
-from raftlog.uploads.snapshot import check_root, unpack_files
+from raftlog.uploads.snapshot import lock_root, unpack_files
 
 Entries = Callable[[], Iterator[EntryBatch]]  # reads the entries after a snapshot
 
@@ -71,8 +71,8 @@ def refuse_unusable(settings: Settings, path: Path, entries: Entries, on_progres
             "set it to the backup's name"
         )
     check_installable(settings.database, path, header)
-    if header.files.size:
-        check_root(Media(settings.data_dir, django_settings.MEDIA_ROOT))
+    if header.files.size or has_catalog(settings.data_dir):  # otherwise the restore leaves MEDIA_ROOT alone
+        lock_root(Media(settings.data_dir, django_settings.MEDIA_ROOT)).close()
     for batch in entries():
         for index, payload in enumerate(batch.payloads, batch.first_index):
             version = features.decode(payload) if payload[0] == FEATURE_VERSION else 0
