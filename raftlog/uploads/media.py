@@ -19,8 +19,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
+from django.apps import apps
 from django.conf import settings
 from django.core.files.storage import FileSystemStorage, storages
+from django.db.models import FileField
 from django.utils.module_loading import import_string
 
 from raftlog.raft.log.access import own_as_directory
@@ -46,8 +48,11 @@ def local_storages() -> Iterator[Any]:
 
 
 def is_configured() -> bool:
-    """Return whether one of STORAGES is a ReplicatedStorage."""
-    return any(hasattr(storage, "is_replicated") for storage in local_storages())
+    """Return whether one of STORAGES, or the storage of a model's field, is a ReplicatedStorage."""
+    models = apps.get_models() if apps.models_ready else []  # a write can start a node while models are imported
+    of_fields = [field.storage for model in models for field in model._meta.fields if isinstance(field, FileField)]
+    # The class is asked, because asking a lazy storage would create it.
+    return any(hasattr(type(storage), "is_replicated") for storage in (*local_storages(), *of_fields))
 
 
 def is_placeholder(name: bytes) -> bool:

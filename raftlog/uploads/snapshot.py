@@ -292,7 +292,8 @@ def check_root(media: Media) -> None:
         if Path(path).resolve().is_relative_to(root):
             raise OSError(
                 f"MEDIA_ROOT, {root}, contains {path}, which belongs to DATA_DIR, DATABASES or another of STORAGES. "
-                "Move that elsewhere, so that MEDIA_ROOT holds only uploaded files that are replicated"
+                "Move that elsewhere or, if it is a storage, make it a ReplicatedStorage, so that MEDIA_ROOT holds "
+                "only uploaded files that are replicated"
             )
 
 

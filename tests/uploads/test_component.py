@@ -7,8 +7,13 @@ from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
+from django.apps import apps
+from django.db import models
+from django.test.utils import isolate_apps
 
-from raftlog.exceptions.storage import SnapshotError
+from raftlog.exceptions.storage import SnapshotError, StorageError
+from raftlog.files import ReplicatedStorage
+from raftlog.operations.backup.adopt import count_files
 from raftlog.uploads import component as files
 from raftlog.uploads.snapshot import pack_files
 from tests.uploads.hosts import Host, Log
@@ -40,6 +45,36 @@ def start(host):
 
 def has_lost_its_files(component):
     return "lacks all of the cluster's" in " ".join(component.status()["problems"])
+
+
+@pytest.fixture
+def replicated_field(host, monkeypatch):
+    with isolate_apps("tests"):
+
+        class Profile(models.Model):  # noqa: DJ008 (never shown)
+            avatar = models.FileField(storage=ReplicatedStorage(host.root / "avatars"))
+            contract = models.FileField()
+
+            class Meta:
+                app_label = "surface"
+
+    monkeypatch.setattr(apps, "get_models", lambda: [Profile])
+
+
+@pytest.mark.usefixtures("replicated_field")
+def test_a_replicated_field_cannot_share_media_root_with_a_local_default_storage(host, settings):
+    """A snapshot would move the default storage's files aside."""
+    settings.STORAGES = {"default": {"BACKEND": "django.core.files.storage.FileSystemStorage"}}
+    with pytest.raises(StorageError, match="holds only uploaded files that are replicated"):
+        start(host)
+
+
+@pytest.mark.usefixtures("replicated_field")
+def test_the_files_of_a_replicated_field_are_adopted_if_the_default_storage_is_elsewhere(host, settings):
+    settings.STORAGES = {"default": {"BACKEND": "django.core.files.storage.InMemoryStorage"}}
+    (host.root / "avatars").mkdir(parents=True)
+    (host.root / "avatars/old.png").touch()
+    assert count_files(SimpleNamespace(data_dir=host.data_dir)) == 1
 
 
 def test_later_uploads_do_not_hide_that_a_host_has_lost_its_files(log, host, tmp_path):
