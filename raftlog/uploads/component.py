@@ -85,8 +85,9 @@ class Files(Component):
             return {"problems": problems}
         remedy = "Run `manage.py raft check-replicas` to list them" if self._is_configured else "Use ReplicatedStorage"
         warning = (
-            f"files in MEDIA_ROOT did not come through the log, so other hosts differ ({changed['count']:,}; for "
-            f"example, {' '.join(changed['first'][0])}). {remedy}, and write files only through the storage"
+            "files in MEDIA_ROOT did not come through the log, so other hosts and backups differ "
+            f"({changed['count']:,}; for example, {' '.join(changed['first'][0])}). {remedy}, and write files only "
+            "through the storage"
         )
         return {"problems": problems, "warnings": [warning]}
 
@@ -121,7 +122,8 @@ class Files(Component):
             began_at = clock.monotonic()
             with contextlib.suppress(OSError, sqlite3.Error):  # a snapshot may be replacing the catalog
                 has_peers = len(self._state.raft.configuration.all_servers) > 1
-                self._changed = self._changed_files({}) if has_peers else None
+                # Even without peers, a project that replicates its files expects them in its backups.
+                self._changed = self._changed_files({}) if has_peers or self._is_configured else None
             pause = min(max(CHECK_INTERVAL, CHECK_REST * (clock.monotonic() - began_at)), STEP_TIMEOUT / 2)
 
     def install(self, path: Path, section: FilesSection, on_progress: Callable[[int, int], object]) -> None:

@@ -125,3 +125,12 @@ def test_stopping_waits_for_the_database_but_not_for_ever(tmp_path, monkeypatch,
     component.ask_to_stop()
     assert component.stopping.is_set()
     assert (raft.last_applied, now[0] >= files.STOP_DELAY) == ((7, False) if entries_per_pause else (3, True))
+
+
+def test_a_single_host_warns_about_a_file_that_its_backups_will_lack(log, host):
+    (host.root / "by path").touch()
+    component = start(host)
+    component._state.raft.configuration.all_servers = {"a": None}
+    component.stopping = MagicMock(wait=MagicMock(side_effect=[False, True]), is_set=lambda: False)  # one comparison
+    component._check_main(lambda text: None)
+    assert "by path was not saved through the storage" in " ".join(component.status().get("warnings", []))
