@@ -80,13 +80,13 @@ class ReplicatedStorage(FileSystemStorage):
         return super().get_modified_time(name)
 
     def _open(self, name: str, mode: str = "rb") -> File[Any]:
-        _wait_until_fresh()
         path = self.path(name)
         if _is_test():
             return super()._open(name, mode)  # type: ignore[misc, no-any-return]
         return _StoredFile(partial(self._open_file, path), mode)
 
     def _open_file(self, path: str, mode: str, buffering: int = -1, *arguments: Any, **options: Any) -> IO[Any]:
+        _wait_until_fresh()
         if not set(mode) & set("wxa+"):
             return open(path, mode, buffering, *arguments, **options)
         if not set(mode) & set("wx"):
@@ -116,6 +116,7 @@ class ReplicatedStorage(FileSystemStorage):
         return stored
 
     def _holds(self, name: str, content: IO[Any]) -> bool:
+        _wait_until_fresh()  # the work that won the conflict may have overwritten or deleted the file
         if not (getattr(content, "seekable", bool)() and os.path.isfile(self.path(name))):
             return False
         with open(self.path(name), "rb") as file:

@@ -213,6 +213,33 @@ def test_a_read_waits_for_what_other_hosts_have_saved(log, storage, read):
     getattr(found, "close", bool)()
 
 
+def test_a_file_that_is_opened_again_waits_for_what_other_hosts_have_saved(log, storage):
+    """FieldFile.open() does this from its second call on."""
+    (file := storage.open(save(storage, "a", b"old"))).close()
+    log.before_read = lambda: log.do("save", b"a", data=b"new", overwrite=True)
+    with file.open():
+        assert file.read() == b"new"
+
+
+def test_a_retry_saves_its_file_again_if_another_host_has_overwritten_it(log):
+    storage, attempts = ReplicatedStorage(allow_overwrite=True), []
+
+    def catch_up():
+        log.before_read = lambda: None
+        log.do("save", b"a", data=b"theirs", overwrite=True)
+
+    @retry_on_conflict
+    def work():
+        attempts.append(save(storage, "a", b"ours"))
+        if len(attempts) == 1:
+            log.before_read = catch_up  # the winner's file is committed, but this host has not applied it yet
+            raise TransactionConflict("conflict")
+
+    work()
+    with storage.open("a") as file:
+        assert file.read() == b"ours"
+
+
 def test_a_large_file_takes_little_memory(log, storage, tmp_path):
     log.before_entry = lambda: log.entries.__setitem__(slice(None), [None] * len(log.entries))  # free the payloads
     with (tmp_path / "source").open("w+b") as source:
