@@ -14,7 +14,6 @@ from raftlog.django_internals.signals import has_any_receiver
 from raftlog.exceptions.apply import ChangeFeedOff
 from raftlog.feed.changes import RETRY, Change, ChangeFeed, FeedReset, changes
 from raftlog.utils import clock, forks
-from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.feed")
 
@@ -74,28 +73,32 @@ def has_receivers() -> bool:
 
 def _send_all(feed: ChangeFeed) -> None:
     try:
-        if feed.index is None:
-            # The feed was unreadable, so the feed begins later than follow_changes() has returned, and may miss
-            # changes.
-            while feed.index is None:
-                if feed.is_stopped:
-                    return
+        while not feed.is_stopped:
+            try:
+                _send_values(feed)
+                return
+            except ChangeFeedOff:
+                # The feed has logged this. It can return at any time, for example when a node that was killed while
+                # installing a snapshot starts again, and nothing would then start another thread.
                 clock.sleep(RETRY)
-                feed.begin()
-            _send_reset(None, feed.index)
-        for value in feed:
-            if isinstance(value, FeedReset):
-                _send_reset(None, value.index)
-            elif isinstance(value, Change):
-                send_signals(value)
-    except ChangeFeedOff as error:
-        logger.error(
-            "stopped sending change signals in this process: %s",
-            error,
-            extra=log_fields("feed_ended", reason=str(error)),
-        )
     finally:
         connections[feed.settings.database].close()
+
+
+def _send_values(feed: ChangeFeed) -> None:
+    if feed.index is None:
+        # The feed was unreadable, so the feed begins later than follow_changes() has returned, and may miss changes.
+        while feed.index is None:
+            if feed.is_stopped:
+                return
+            clock.sleep(RETRY)
+            feed.begin()
+        _send_reset(None, feed.index)
+    for value in feed:
+        if isinstance(value, FeedReset):
+            _send_reset(None, value.index)
+        elif isinstance(value, Change):
+            send_signals(value)
 
 
 def _send_reset(model: type[Model] | None, index: int) -> None:

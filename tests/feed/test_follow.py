@@ -174,6 +174,28 @@ def test_a_follower_that_begins_late_sends_changes_reset(node, received, monkeyp
     assert received == [("reset", node.machine.last_applied)]
 
 
+def test_a_follower_continues_after_a_long_time_without_the_feed(node, received, monkeypatch):
+    """An installed snapshot has no feed until the node begins one, and the node may be down meanwhile."""
+    monkeypatch.setattr(following, "changes", raftlog.changes)
+    monkeypatch.setattr(reading, "FEED_TIMEOUT", -1)
+    read, is_missed = reading.read_feed, threading.Event()
+
+    def without_feed(*arguments):
+        is_missed.set()
+        return read(*arguments)._replace(began_after=None, entries=[])
+
+    follow_changes()
+    try:
+        with monkeypatch.context() as patched:
+            patched.setattr(reading, "read_feed", without_feed)
+            assert is_missed.wait(10)
+        article = Article.objects.create(title="ale")
+        wait_until(lambda: received, timeout=5)
+    finally:
+        following.stop_following()
+    assert [arguments["keys"] for _, arguments in received] == [[article.pk]]
+
+
 @pytest.mark.parametrize("signal", [signals.rows_changed, signals.changes_reset])
 def test_the_node_notices_a_receiver_that_names_its_sender(signal):
     def receive(**arguments):
