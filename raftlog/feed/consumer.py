@@ -199,13 +199,9 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         queue: asyncio.Queue[Value | None] = asyncio.Queue(self.queue_limit)
         try:
             await broadcast.join(queue)
+            index = await self._start_subscription(since, models)
             # The feed supplies the changes from before join(). One that is also in the queue is sent only once.
-            before = changes(since, tables=models, timeout=0)
-            if since is not None:
-                await self._confirm_subscription(since, models)
-            index = await self._catch_up(before, models)
-            if since is None:
-                await self._confirm_subscription(index, models)
+            index = await self._catch_up(changes(index, tables=models, timeout=0), models)
             while (broadcast.has(queue) or not queue.empty()) and (value := await queue.get()) is not None:
                 if isinstance(value, FeedReset) and value.index < index:
                     index = value.index - 1  # the log was rewound, so the following changes are new
@@ -233,13 +229,21 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
                 return before.index
             await asyncio.sleep(RETRY)
 
-    async def _confirm_subscription(self, index: int, models: Mapping[str, type[Model]]) -> None:
-        """Announce that changes after `index` follow.
+    async def _start_subscription(self, since: int | None, models: Mapping[str, type[Model]]) -> int:
+        """Announce the index after which changes follow, and return it.
 
         The browser uses that index as `since` if a reconnect comes first.
         """
+        newest = await self._catch_up(changes(tables=models, timeout=0), models)
+        index = newest if since is None else since
         labels = sorted({model._meta.label_lower for model in models.values()})
         await self._send_json({"type": "subscribed", "index": index, "models": labels})
+        if index <= newest:
+            return index
+        # A restore may have undone what the browser shows, and the new log uses the same indexes again. If this host is
+        # only behind the browser's previous one, the reset is needless but harmless.
+        await self._send_json(_message(FeedReset(newest), models))
+        return newest
 
     async def _send_json(self, message: dict[str, Any]) -> None:
         await self.send(text_data=json.dumps(message, cls=_Encoder))

@@ -341,12 +341,26 @@ def test_a_browser_gets_a_reset_when_the_log_goes_back(node):
     """After `raft restore` or `raft recover`, a browser may have seen higher indexes than the log has."""
 
     async def main():
-        browser, _ = await subscribed(since=1_000)
+        browser, index = await subscribed()
+        assert index > 2
         (queue,) = channels._broadcasts[asyncio.get_running_loop()]._queues
-        queue.put_nowait(FeedReset(500))
-        assert await browser.receive_json_from(5) == {"type": "reset", "index": 500}
-        queue.put_nowait(Change(501, (ChangedRow(Article._meta.db_table, "insert", (7,)),), entry_index=501))
-        assert (await browser.receive_json_from(5))["index"] == 501
+        queue.put_nowait(FeedReset(1))
+        assert await browser.receive_json_from(5) == {"type": "reset", "index": 1}
+        queue.put_nowait(Change(2, (ChangedRow(Article._meta.db_table, "insert", (7,)),), entry_index=2))
+        assert (await browser.receive_json_from(5))["index"] == 2
+        await browser.disconnect()
+
+    async_to_sync(main)()
+
+
+def test_a_browser_that_returns_after_a_restore_gets_a_reset_and_the_new_changes(node):
+    """The site's processes have been restarted, so only the browser remembers the longer log."""
+
+    async def main():
+        browser, _ = await subscribed(since=1_000)
+        assert await browser.receive_json_from(5) == {"type": "reset", "index": node.machine.last_applied}
+        article = await create(title="ale")
+        assert (await browser.receive_json_from(5))["rows"][0]["pk"] == article.pk
         await browser.disconnect()
 
     async_to_sync(main)()
