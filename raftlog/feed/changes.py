@@ -10,6 +10,7 @@ import asyncio
 import functools
 import itertools
 import logging
+import re
 from collections import deque
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import suppress
@@ -42,6 +43,8 @@ RETRY: Final = 0.2  # seconds between attempts to read an unavailable database
 # The polling interval in seconds. The interval grows from the first value to the second while nothing changes.
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.01, 0.1
 _NEWEST: Final = 2**62  # an index beyond every entry, used to find the end of the feed
+_QUOTED_NAME: Final = re.compile(r'"((?:[^"]|"")*)"')
+_POSTGRESQL_NAME_BYTES: Final = 63  # PostgreSQL truncates a longer name
 
 
 @dataclass(frozen=True, slots=True)
@@ -337,15 +340,24 @@ def _is_async() -> bool:
 
 
 def names_in_feed(model: type[models.Model]) -> list[str]:
-    """Return the names that a model's table may have. On PostgreSQL, the feed quotes one that contains a dot."""
+    """Return the names that a model's table has in the feed on SQLite and on PostgreSQL."""
     table = model._meta.db_table
-    return [table, quoted(table)] if "." in table else [table]
+    # Django adds quotes only if they are missing, so '"sales"."order"' and 'sales"."order' both include a schema.
+    in_sql = table if table.startswith('"') and table.endswith('"') else f'"{table}"'
+    parts = [part.replace('""', '"') for part in _QUOTED_NAME.findall(in_sql)]
+    shortened = [part.encode()[:_POSTGRESQL_NAME_BYTES].decode(errors="ignore") for part in parts]
+    on_postgresql = [quoted(part) if "." in part or '"' in part else part for part in shortened]
+    names = [".".join(parts), ".".join(on_postgresql)]
+    if len(parts) == 2 and parts[0] == "public":  # the feed leaves out the project's own schema
+        names.append(on_postgresql[1])
+    return list(dict.fromkeys(names))
 
 
 @functools.cache
 def models_by_table() -> dict[str, type[models.Model]]:
     """Return the models by table name. Call this only once the app registry is ready."""
-    found = apps.get_models(include_auto_created=True)
+    # If an unmanaged model shares a table with the model that owns it, the owner comes last and so takes the name.
+    found = sorted(apps.get_models(include_auto_created=True), key=lambda model: model._meta.managed)
     return {name: model for model in found if not model._meta.proxy for name in names_in_feed(model)}
 
 
