@@ -12,18 +12,18 @@ import itertools
 import logging
 import re
 from collections import deque
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
 from django.apps import apps
-from django.core.exceptions import ValidationError
 from django.db import connections, models
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.utils import Error as DjangoDatabaseError
 
-from raftlog.apply.metadata.changes import NAMES, Group, Stretch, read_feed
+from raftlog.apply.metadata.changes import NAMES, TABLE, Group, Stretch, read_feed
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.client.propose import current_session
 from raftlog.client.session import is_own_session
@@ -32,6 +32,7 @@ from raftlog.conf import load_settings
 from raftlog.exceptions import InsideTransaction
 from raftlog.exceptions.apply import ChangeFeedOff
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.feed.keys import as_python
 from raftlog.utils import clock, staleness
 from raftlog.utils.log_fields import log_fields
 
@@ -54,8 +55,8 @@ class ChangedRow:
     Attributes:
         table: The name of the database table.
         operation: `"insert"`, `"update"` or `"delete"` for a single row. `"table"` if the rows are not listed, because
-            the entry changed too many or the table has no primary key. `"schema"` if the table was created, altered,
-            dropped or renamed; a rename is reported under both names.
+            the entry changed too many or the table lacks its model's primary key. `"schema"` if the table was created,
+            altered, dropped or renamed; a rename is reported under both names.
         key: The primary key values, converted by the model's fields, or as stored if there is no model.
         columns: The names of the columns that an update changed.
     """
@@ -269,7 +270,8 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         if self.index < began_after or before not in ("", self._cluster_id):
             self._unread.append(FeedReset(stretch.applied_index))
             return True
-        found = [(entry, rows) for entry in stretch.entries if (rows := rows_of(entry.groups, self._tables))]
+        connection = connections[self.settings.database]
+        found = [(each, rows) for each in stretch.entries if (rows := rows_of(each.groups, self._tables, connection))]
         for (entry, rows), following in itertools.zip_longest(found, found[1:]):
             # A reader that resumes after the entry would miss the entry's later calls.
             resume_after = entry.index - (following is not None and following[0].index == entry.index)
@@ -361,29 +363,19 @@ def models_by_table() -> dict[str, type[models.Model]]:
     return {name: model for model in found if not model._meta.proxy for name in names_in_feed(model)}
 
 
-def rows_of(groups: Iterable[Group], tables: frozenset[str]) -> tuple[ChangedRow, ...]:
+def rows_of(groups: Iterable[Group], tables: frozenset[str], connection: BaseDatabaseWrapper) -> tuple[ChangedRow, ...]:
     """Return the changed rows of `tables`, or of all tables if it is empty."""
-    rows: list[ChangedRow] = []
-    for group in groups:
-        if tables and group.table not in tables:
-            continue
-        operation, columns = NAMES[group.operation], tuple(group.columns)
-        if not group.keys:
-            rows.append(ChangedRow(group.table, operation))
-        rows += [ChangedRow(group.table, operation, _as_python(group.table, key), columns) for key in group.keys]
-    return tuple(rows)
+    wanted = (group for group in groups if not tables or group.table in tables)
+    return tuple(row for group in wanted for row in _rows_of_group(group, connection))
 
 
-def _as_python(table: str, key: Sequence[Any]) -> tuple[Any, ...]:
-    model = models_by_table().get(table)
-    fields = [] if model is None else model._meta.pk_fields
-    if len(fields) != len(key):
-        return tuple(key)
-    return tuple(_value(field, stored) for field, stored in zip(fields, key, strict=True))
-
-
-def _value(field: models.Field[Any, Any], stored: Any) -> Any:
-    try:
-        return field.to_python(stored)
-    except (ValidationError, ValueError, TypeError):  # the stored value does not fit the model's field
-        return stored
+def _rows_of_group(group: Group, connection: BaseDatabaseWrapper) -> list[ChangedRow]:
+    table, operation, keys = group.table, NAMES[group.operation], group.keys
+    if not keys:
+        return [ChangedRow(table, operation)]
+    if (model := models_by_table().get(table)) is not None:
+        fields = model._meta.pk_fields
+        if len(fields) != len(keys[0]):  # the ORM could not look the rows up by the table's key
+            return [ChangedRow(table, NAMES[TABLE])]
+        keys = [tuple(map(as_python, fields, key, itertools.repeat(connection))) for key in keys]
+    return [ChangedRow(table, operation, tuple(key), tuple(group.columns)) for key in keys]

@@ -1,9 +1,13 @@
 """The feed finds the model of a changed row, and gives the row's key as the ORM does."""
 
+from dataclasses import dataclass
+from datetime import timedelta
+from decimal import Decimal
 from types import SimpleNamespace
 
 import pytest
 from django.db import connection, models
+from django.utils import timezone
 
 import raftlog
 from raftlog.feed import changes as reading
@@ -69,3 +73,46 @@ def test_a_model_is_found_however_it_spells_its_table(any_node, install):
 def test_an_unmanaged_model_does_not_take_the_changes_of_the_tables_owner(node, install):
     install(Article, Headline)
     assert rows_from(Article.objects.create, Article) == [(Article, "insert", 1)]
+
+
+@dataclass(frozen=True)
+class Ticket:
+    number: int
+
+
+class TicketField(models.IntegerField):
+    """Like the fields of packages for opaque IDs, this stores a number and returns an object."""
+
+    def from_db_value(self, value, expression, connection):
+        return Ticket(value)
+
+    def get_prep_value(self, value):
+        return value.number
+
+
+KEY_FIELDS = {
+    "at": models.DateTimeField(),
+    "length": models.DurationField(),
+    "price": models.DecimalField(max_digits=6, decimal_places=2),
+    "digest": models.BinaryField(),
+    "ticket": TicketField(),
+}
+Reading = define("Reading", {"pk": models.CompositePrimaryKey(*KEY_FIELDS), **KEY_FIELDS})
+Line = define("Line", db_table="line")
+
+
+@pytest.mark.parametrize("use_tz", [True, False])
+def test_a_key_is_the_same_as_in_a_query(any_node, install, settings, use_tz):
+    settings.USE_TZ, settings.TIME_ZONE = use_tz, "Europe/Berlin"
+    install(Reading)
+    create_table(Reading)
+    key = (timezone.now(), timedelta(days=1, seconds=5), Decimal("1.10"), b"\x00\xff", Ticket(7))
+    [(_, _, found)] = rows_from(lambda: Reading.objects.bulk_create([Reading(pk=key)]), Reading)
+    assert found == Reading.objects.get().pk
+    assert str(found[2]) == "1.10"  # a cache key is made from the text
+
+
+def test_rows_are_not_listed_by_a_key_that_is_not_their_models(node, install):
+    install(Line)
+    sql("CREATE TABLE line (id integer NOT NULL, part integer NOT NULL, PRIMARY KEY (id, part))")
+    assert rows_from(lambda: sql("INSERT INTO line VALUES (1, 2)"), Line) == [(Line, "table", None)]
