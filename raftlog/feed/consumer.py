@@ -22,6 +22,7 @@ import contextlib
 import json
 import logging
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Annotated, Any, ClassVar, Final, cast
 from weakref import WeakKeyDictionary
 
@@ -31,7 +32,6 @@ from channels.db import database_sync_to_async
 from channels.generic.websocket import AsyncWebsocketConsumer
 from django.apps import apps
 from django.contrib.auth import get_permission_codename
-from django.core.serializers.json import DjangoJSONEncoder
 from django.db.models import Model
 
 from raftlog.exceptions.apply import ChangeFeedOff
@@ -50,6 +50,7 @@ NO_FEED: Final = 4503
 
 MAX_MESSAGE: Final = 16 << 10  # characters that a browser may send
 MAX_MODELS: Final = 100  # per subscription
+MAX_SAFE_INTEGER: Final = 2**53 - 1  # JavaScript rounds a larger number
 
 Value = Change | FeedReset | FeedProgress
 
@@ -246,7 +247,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         return newest
 
     async def _send_json(self, message: dict[str, Any]) -> None:
-        await self.send(text_data=json.dumps(message, cls=_Encoder))
+        await self.send(text_data=json.dumps(message))
 
 
 class _Subscription(msgspec.Struct):
@@ -259,9 +260,17 @@ class _Subscription(msgspec.Struct):
 _decoder = msgspec.json.Decoder(_Subscription)
 
 
-class _Encoder(DjangoJSONEncoder):
-    def default(self, o: Any) -> Any:
-        return o.hex() if isinstance(o, bytes) else super().default(o)
+def _for_browser(key: Any) -> Any:
+    """Return a key of any field as a JSON value from which a browser gets all of it."""
+    if isinstance(key, tuple):
+        return [_for_browser(value) for value in key]
+    if isinstance(key, bytes):
+        return key.hex()
+    if isinstance(key, datetime):
+        return key.isoformat()
+    if key is None or (isinstance(key, int | float) and abs(key) <= MAX_SAFE_INTEGER):
+        return key
+    return str(key)
 
 
 def _parse(text: str | None) -> tuple[dict[str, type[Model]], int | None]:
@@ -286,7 +295,12 @@ def _message(value: Value, models: Mapping[str, type[Model]]) -> dict[str, Any]:
     if not isinstance(value, Change):
         return {"type": "reset", "index": value.index}
     rows = [
-        {"model": models[row.table]._meta.label_lower, "operation": row.operation, "pk": row.pk, "columns": row.columns}
+        {
+            "model": models[row.table]._meta.label_lower,
+            "operation": row.operation,
+            "pk": _for_browser(row.pk),
+            "columns": row.columns,
+        }
         for row in value.rows
         if row.table in models
     ]

@@ -2,6 +2,8 @@
 
 import asyncio
 import json
+from datetime import UTC, datetime
+from ipaddress import IPv4Address
 from types import SimpleNamespace
 
 import pytest
@@ -361,6 +363,25 @@ def test_a_browser_that_returns_after_a_restore_gets_a_reset_and_the_new_changes
         assert await browser.receive_json_from(5) == {"type": "reset", "index": node.machine.last_applied}
         article = await create(title="ale")
         assert (await browser.receive_json_from(5))["rows"][0]["pk"] == article.pk
+        await browser.disconnect()
+
+    async_to_sync(main)()
+
+
+@pytest.mark.parametrize(
+    ("key", "sent"),
+    [
+        ((IPv4Address("10.0.0.1"),), "10.0.0.1"),  # a custom field may return any type
+        ((2**53 + 1,), "9007199254740993"),
+        ((7, b"\xff", datetime(2026, 3, 1, 0, 0, 0, 1, UTC)), [7, "ff", "2026-03-01T00:00:00.000001+00:00"]),
+    ],
+)
+def test_a_browser_gets_the_whole_key_of_any_field(node, key, sent):
+    async def main():
+        browser, index = await subscribed()
+        (queue,) = channels._broadcasts[asyncio.get_running_loop()]._queues
+        queue.put_nowait(Change(index + 1, (ChangedRow(Article._meta.db_table, "insert", key),), entry_index=index + 1))
+        assert (await browser.receive_json_from(5))["rows"][0]["pk"] == sent
         await browser.disconnect()
 
     async_to_sync(main)()
