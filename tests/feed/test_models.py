@@ -12,7 +12,9 @@ from django.utils import timezone
 import raftlog
 from raftlog.feed import changes as reading
 from raftlog.feed.changes import models_by_table
+from raftlog.sql import large_statements
 from tests.feed.models import Article
+from tests.marks import LONG_POSTGRESQL
 
 
 @pytest.fixture
@@ -116,3 +118,40 @@ def test_rows_are_not_listed_by_a_key_that_is_not_their_models(node, install):
     install(Line)
     sql("CREATE TABLE line (id integer NOT NULL, part integer NOT NULL, PRIMARY KEY (id, part))")
     assert rows_from(lambda: sql("INSERT INTO line VALUES (1, 2)"), Line) == [(Line, "table", None)]
+
+
+Event = define(
+    "Event", {"pk": models.CompositePrimaryKey("id", "day"), "id": models.IntegerField(), "day": models.IntegerField()}
+)
+EVENT = Event._meta.db_table
+
+
+@pytest.mark.parametrize("any_node", [LONG_POSTGRESQL], indirect=True)
+def test_the_changes_of_partitions_are_those_of_their_partitioned_table(any_node, install, monkeypatch):
+    install(Event)
+    sql(
+        f"CREATE TABLE {EVENT} (id integer, day integer, PRIMARY KEY (id, day)) PARTITION BY RANGE (day)",
+        f"CREATE TABLE early PARTITION OF {EVENT} FOR VALUES FROM (0) TO (10)",
+        f"CREATE TABLE later PARTITION OF {EVENT} FOR VALUES FROM (10) TO (20) PARTITION BY RANGE (day)",
+        "CREATE TABLE latest PARTITION OF later DEFAULT",
+    )
+
+    def after(statement):
+        return [row[1:] for row in rows_from(lambda: sql(statement), Event)]
+
+    assert rows_from(lambda: Event.objects.create(id=1, day=2), Event) == [(Event, "insert", (1, 2))]
+    assert after(f"UPDATE {EVENT} SET day = 12") == [("delete", (1, 2)), ("insert", (1, 12))]
+    sql(f"INSERT INTO {EVENT} SELECT generate_series(1, 20), 3")
+    with monkeypatch.context() as patched:
+        patched.setattr(large_statements, "LARGE_ROWS", 5)
+        assert after("DELETE FROM early WHERE id > 1") == [("table", None)]
+    assert after("ALTER TABLE tests_feed_page ADD COLUMN note text") == []
+    assert after("CREATE SCHEMA unrelated") == []
+    for statement in (
+        f"ALTER TABLE {EVENT} DETACH PARTITION early",
+        f"ALTER TABLE {EVENT} ATTACH PARTITION early FOR VALUES FROM (0) TO (10)",
+        f"ALTER TABLE {EVENT} ADD COLUMN note text DEFAULT 'none'",
+        "DROP TABLE latest",
+        f"ALTER TABLE {EVENT} RENAME TO former",
+    ):
+        assert after(statement) == [("schema", None)], statement

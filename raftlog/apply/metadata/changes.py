@@ -92,8 +92,9 @@ class ChangeCollector:
     def add(
         self, operation: int, table_schema: TableSchema, keys: list[tuple[Any, ...]], columns: Sequence[int] = ()
     ) -> None:
+        table = table_schema.name_in_feed
         if self.rows > MAX_ROWS:  # finish() will list only the tables
-            self.add_table(table_schema.name, len(keys))
+            self.add_table(table, len(keys))
             return
         if table_schema.hidden_key:  # readers can't look up a row by this key
             operation, keys, columns = TABLE, [], ()
@@ -101,10 +102,10 @@ class ChangeCollector:
         self.rows += len(keys)
         if self.groups:  # most entries change one row
             last = self.groups[-1]
-            if last.operation == operation and last.table == table_schema.name and last.columns == names:
+            if last.operation == operation and last.table == table and last.columns == names:
                 last.keys += keys
                 return
-        self.groups.append(Group(operation, table_schema.name, names, keys))
+        self.groups.append(Group(operation, table, names, keys))
 
     def add_table(self, table: str, rows: int) -> None:
         """Add a change of rows whose keys are not listed."""

@@ -136,6 +136,11 @@ class TableSchema:
         object.__setattr__(self, "lookups", tuple(filter(None, found.values())))
         object.__setattr__(self, "unique_lookups", unique if all(unique) else ())
 
+    @property
+    def name_in_feed(self) -> str:
+        """The table under which the change feed reports this one's rows, because models query that table."""
+        return self.name
+
     def key_of(self, image: Sequence[object]) -> tuple[object, ...]:
         key = self.key
         return (image[key[0]],) if len(key) == 1 else tuple(image[position] for position in key)

@@ -93,6 +93,12 @@ class PostgreSQLTable(TableSchema):
     is_view: bool
     # The columns that may hold names of database objects (regclass, regconfig), whose text depends on the search_path.
     naming_objects: tuple[int, ...]
+    # The topmost partitioned table above this one, or "" if this is not a partition.
+    partition_root: str
+
+    @property
+    def name_in_feed(self) -> str:
+        return self.partition_root or self.name
 
     def captured_images(self, records: str) -> list[Image]:
         """Convert the text of whole rows, as capture reports them, to their images."""
@@ -230,6 +236,10 @@ class Schema:
         """The tables that another program has created, sorted."""
         return sorted(self.name(*row) for row in query(self._cursor, _SQL["unreplicated_table_names"]))
 
+    def partition_roots(self) -> dict[int, str]:
+        """The topmost partitioned table above each partition, by the partition's OID."""
+        return {oid: self.name(*root) for oid, root in query(self._cursor, _SQL["partition_roots"]) if root}
+
     def other_relations(self) -> frozenset[str]:
         """The unqualified names of views, system catalogs and other relations that are not replicated tables."""
         return self._names(_SQL["other_relations"])
@@ -291,7 +301,7 @@ class Schema:
         found = query(self._cursor, sql, *parameters)
         if not found:
             raise KeyError(parameters[-1])
-        oid, schema, table, is_opaque, is_view = found[0]
+        oid, schema, table, is_opaque, is_view, root = found[0]
         name = self.name(schema, table)
 
         # A column's number is PostgreSQL's attnum. The column's position is its place in a row image.
@@ -333,6 +343,7 @@ class Schema:
             is_opaque=is_opaque,
             is_view=is_view,
             naming_objects=tuple(at for at, each in enumerate(stored) if not _BUILT_IN_VALUE.match(each.type.name)),
+            partition_root=self.name(*root) if root else "",
         )
         table_schema = self._catalog.by_oid.setdefault(oid, table_schema)
         self._catalog.by_name[name] = table_schema

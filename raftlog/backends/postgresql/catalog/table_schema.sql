@@ -1,5 +1,20 @@
+-- name: partition_root
+-- The schema and name of the topmost partitioned table above pg_class c as an array, or NULL if c is not a partition.
+CASE WHEN c.relispartition THEN (
+    SELECT ARRAY[root_schema.nspname::text, root.relname::text]
+    FROM pg_class root
+    JOIN pg_namespace root_schema ON root_schema.oid = root.relnamespace
+    WHERE root.oid = pg_catalog.pg_partition_root(c.oid)::oid
+) END
+
+-- name: partition_roots
+-- The OID and the partition_root of each partition that stores rows.
+SELECT c.oid::bigint, {{ partition_root }}
+FROM pg_class c
+WHERE c.relispartition AND c.relkind = 'r';
+
 -- name: tables
--- The OID, schema and name of each table, and PostgreSQLTable.is_opaque and is_view.
+-- The OID, schema and name of each table, PostgreSQLTable.is_opaque and is_view, and its partition_root.
 SELECT
     c.oid,
     n.nspname,
@@ -13,7 +28,8 @@ SELECT
                 AND t.tgname NOT LIKE 'raftlog\_%%'
         )
         OR EXISTS (SELECT 1 FROM pg_rewrite r WHERE r.ev_class = c.oid),
-    c.relkind = 'm'
+    c.relkind = 'm',
+    {{ partition_root }}
 FROM pg_class c
 JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relkind IN ('r', 'm')

@@ -83,8 +83,14 @@ class Altering:
         self._changed: set[int] = set()
         # The dates and times that the text of the transaction's statements has given (clock_constants.py).
         self.given_moments: set[str] = set()
+        # The partitioned tables to which each partition has belonged, before or after any statement.
+        self._partition_roots: dict[int, set[str]] = {}
 
     def states(self, scope: Scope) -> TableStates:
+        """Read the tables before or after a statement, and note the partitions among them."""
+        if scope.is_whole:  # a smaller scope has no partitions
+            for oid, root in self._schema.partition_roots().items():
+                self._partition_roots.setdefault(oid, set()).add(root)
         return table_states.read(self._cursor, scope.relations, scope.locks)
 
     # One statement
@@ -227,6 +233,11 @@ class Altering:
             else:
                 altered.append(Altered(name, None))
         return altered
+
+    def partitioned_tables(self) -> set[str]:
+        """Return the partitioned tables that were renamed, or have an altered, attached or removed partition."""
+        altered = [roots for oid, roots in self._partition_roots.items() if oid in self._old_names or len(roots) > 1]
+        return {root for roots in altered for root in roots}
 
     def _dropped_or_renamed(self, altered: TableStates) -> set[str]:
         """Return the old names that no table has any longer."""

@@ -22,6 +22,7 @@ from raftlog.apply.transactions.write_set import (
     WriteSet,
 )
 from raftlog.backends.postgresql.capture.net_changes import NetStepBuilder
+from raftlog.backends.postgresql.catalog.table_schema import Schema
 from raftlog.backends.postgresql.transaction.current import CurrentTransaction
 from raftlog.sql.files import load_sql
 
@@ -51,7 +52,7 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
     schema = current.session.schema
     changes, table_schemas = current.session.capture.parse(final.counts)
     builder = NetStepBuilder(table_schemas, schema.default_path)
-    summary = _Summary(table_schemas)
+    summary = _Summary(schema, table_schemas)
     builder.add_all(summary.add_each(changes))
     if final.sequences:
         positions = msgspec.json.decode(final.sequences, type=list[tuple[str, int, bool]])
@@ -64,12 +65,13 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
     if altered:  # the transaction may have written to a table, and then renamed or dropped that table
         differences = {name: difference for name, difference in differences.items() if schema.find(name)}
     altered_tables = [each.table for each in altered]
+    partitioned_tables = current.altering.partitioned_tables() if current.altering else set()
     origin = Origin(
         epoch=current.begun.epoch,
         gid=gid,
         differences=differences,
         replayed=summary.replayed,
-        changes=msgspec.msgpack.encode(summary.feed.finish(altered_tables)),
+        changes=msgspec.msgpack.encode(summary.feed.finish(partitioned_tables.union(altered_tables))),
     )
 
     return WriteSet(
@@ -90,7 +92,8 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
 class _Summary:
     """What every host records about a transaction: its large statements, and its part of the change feed."""
 
-    def __init__(self, table_schemas: dict[int, TableSchema]) -> None:
+    def __init__(self, schema: Schema, table_schemas: dict[int, TableSchema]) -> None:
+        self._schema = schema
         self._table_schemas = table_schemas
         self.replayed: list[str] = []  # the tables of the large statements that are replicated as SQL
         self.feed = ChangeCollector()
@@ -100,7 +103,8 @@ class _Summary:
         for change in changes:
             if isinstance(change, Replay):
                 self.replayed.append(change.table)
-                self.feed.add_table(change.table, change.count)
+                table = self._schema.find(change.table)  # None if the transaction has since renamed or dropped it
+                self.feed.add_table(table.name_in_feed if table else change.table, change.count)
             elif isinstance(change, EndOfCall):
                 self.feed.end_call(change.position)
             elif isinstance(change, RowChanges):
