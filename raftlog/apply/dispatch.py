@@ -186,6 +186,7 @@ class Dispatcher:
             effects.feed_begins(entry.index)
         elif configuration.is_adopted:
             record_former_cluster(effects.cursor, "", 0, entry.index, entry.log_time)
+            effects.feed_begins(entry.index)  # no change describes the adopted rows
         effects.applied = msgspec.structs.replace(effects.applied, cluster_id=new)
 
     def _raise_feature_version(self, entry: Entry) -> None:

@@ -9,6 +9,7 @@ from django.db.migrations.recorder import MigrationRecorder
 from django.test import override_settings
 
 from raftlog import conf
+from raftlog.apply.metadata.changes import read_feed
 from raftlog.apply.metadata.position import check_position
 from raftlog.client.node_log import log_replaced
 from raftlog.client.transaction_log import InlineLog
@@ -100,6 +101,16 @@ def test_an_adopted_database_is_the_state_at_entry_one(databases, settings):
     with default_database(ours):
         assert adopt(settings).cluster_id != configuration.cluster_id
         assert "raftlog_idempotencykey" in [table for _, table in inspect_database("default").tables]
+        connection.close()
+
+
+def test_the_change_feed_does_not_claim_to_have_the_adopted_rows(databases, settings):
+    """A reader that starts with `since=0` must get a reset, or its search index would lack these rows."""
+    _, ours = databases
+    with default_database(ours):
+        adopt(settings)
+        with local_reads():  # no node runs
+            assert read_feed(connection, after=0, limit=1).began_after == 1
         connection.close()
 
 
