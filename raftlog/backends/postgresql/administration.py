@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from django.db import DatabaseError, transaction
+from psycopg.errors import InsufficientPrivilege
 
 from raftlog.apply.administration import Administration, Query
 from raftlog.apply.port import port_of
@@ -132,7 +133,7 @@ class DatabaseAdministration(Administration):
                 raw.execute("; ".join(statements).encode())
 
     def move_aside(self, data_dir: Path, stamp: str) -> list[str]:
-        """Dump the database, and then atomically drop every table and view, along with raftlog's schema."""
+        """Dump the database, and then atomically drop raftlog's schema and whatever the log will create again."""
         self.connection.close()
         with self.connection.wrap_database_errors, connected(self.alias) as raw:
             found = raw.execute(_SQL["tables_and_views"].encode()).fetchall()
@@ -140,9 +141,14 @@ class DatabaseAdministration(Administration):
                 return []
             port_of(self.connection).end_transactions(raw)  # a prepared one would keep its locks forever
             target = self._dump(data_dir, stamp)
+            others = raw.execute(_SQL["objects_from_entries"].encode()).fetchall()
             with raw.transaction():
                 for kind, name in found:
                     raw.execute(f"DROP {kind} IF EXISTS {name} CASCADE".encode())
+                for kind, name in others:
+                    # The node may drop everything that an entry has created.
+                    with suppress(InsufficientPrivilege), raw.transaction():
+                        raw.execute(f"DROP {kind.removesuffix(' object')} IF EXISTS {name} CASCADE".encode())
                 raw.execute("DROP SCHEMA IF EXISTS raftlog CASCADE")
                 extension_tables.reset(raw)
                 privileges.reset_default_privileges(raw)

@@ -23,6 +23,30 @@ FROM pg_class c
 JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE {{ is_project_relation }} AND c.relkind IN ('r', 'p', 'v', 'm');
 
+-- name: objects_from_entries
+-- The type and the name of each function, type, sequence, schema and so on that the log may create again.
+-- What is older than raftlog's schema, by its OID, was prepared by hand, and the log may depend on it. An extension
+-- may have been added by hand at any time, so it stays, and so does its schema.
+SELECT object.type, object.identity
+FROM pg_depend d
+JOIN pg_namespace n ON (d.refclassid, d.refobjid, d.deptype) = ('pg_namespace'::regclass, n.oid, 'n'),
+    pg_identify_object(d.classid, d.objid, 0) AS object
+WHERE n.nspname !~ '^(pg_|information_schema$|raftlog$)'
+    AND d.objid > coalesce(to_regnamespace('raftlog')::oid, 0)
+    AND d.classid <> 'pg_extension'::regclass
+    AND NOT EXISTS (
+        SELECT FROM pg_depend part
+        WHERE (part.classid, part.objid, part.objsubid) = (d.classid, d.objid, 0) AND part.deptype IN ('e', 'i')
+    )
+UNION ALL
+SELECT 'schema', quote_ident(n.nspname)
+FROM pg_namespace n
+WHERE n.oid > to_regnamespace('raftlog')::oid
+    AND n.nspname !~ '^(pg_|information_schema$|public$)'
+    AND NOT EXISTS (SELECT FROM pg_class WHERE relnamespace = n.oid AND relname = 'raftlog_appliedindex')
+    AND NOT EXISTS (SELECT FROM pg_extension WHERE extnamespace = n.oid)
+    AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_namespace'::regclass, n.oid, 'e'));
+
 -- name: unlogged_relations
 SELECT c.oid::regclass::text
 FROM pg_class c

@@ -1,6 +1,6 @@
 """Clears a host's data directory and database so that its node can join a cluster. The old contents are preserved.
 
-A directory or SQLite file is renamed. PostgreSQL tables are dumped to a file with pg_dump and then dropped.
+A directory or SQLite file is renamed. A PostgreSQL database is dumped to a file with pg_dump and then emptied.
 
 This code runs on a subcommand's main thread.
 """
