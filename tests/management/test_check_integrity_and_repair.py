@@ -204,6 +204,23 @@ def test_repair_goes_by_the_members_that_the_log_names(tmp_path, settings):
     assert raft("repair", "--timeout", "0.1")[0] == 1
 
 
+@pytest.mark.parametrize(("voters", "learners"), [("ab", ""), ("ab", "c"), ("a", "bc")])
+def test_repair_is_refused_if_the_others_cannot_elect_a_leader(directory, voters, learners):
+    """A repaired node does not vote until a leader has sent it the lost entries."""
+    servers = {node_id: Server(MEMBERS[node_id], node_id * 32) for node_id in voters + learners}
+    payload = encode_configuration(Configuration("c" * 32, servers, tuple(voters), learners=tuple(learners)))
+    storage = opened(directory, node_id="a")
+    storage.log.append(EntryBatch(201, [Run(count=1, term=3, log_time=1000)], [payload]))
+    storage.log.sync()
+    storage.close()
+    flip(directory / names(directory)[1], IN_FIRST_BATCH)
+    code, output = raft("repair", "--execute", "--noinput", "--json")
+    report = json.loads(output)
+    assert (code, report["done"]) == (2, False)
+    assert "cannot elect a leader without a" in report["impossible"]
+    assert raft("check-integrity")[0] == 1
+
+
 def test_repair_refuses_a_directory_in_use(directory):
     storage = opened(directory, node_id="a")
     with pytest.raises(CommandError, match="Stop it first"):

@@ -7,7 +7,8 @@ is a dry run that shows what is damaged, which entries are lost and what would b
 files are saved in DATA_DIR/damaged-… and the log is truncated before the first damaged entry. Then start the node as
 usual. Because it may have acknowledged the lost entries, it neither votes nor counts toward the majority until
 they have been fetched again, which requires the other nodes to elect a leader. Meanwhile, `raft status` shows the node
-as repairing. A log cannot be repaired if a majority of the nodes, or the only node, has lost part of that log.
+as repairing. A log cannot be repaired unless the voters whose logs are intact form a majority, so it cannot in a
+cluster of one or two voters.
 
 The database has diverged if `raft status` or `raft check-replicas` says so. Stop the application on this host as well.
 When the node starts, it rebuilds the database from its own log, which is verified first, or from a healthy peer's
@@ -46,8 +47,10 @@ from raftlog.management.raft.check_integrity import finding_as_data, verify_data
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.backup.empty import empty_database, now_stamp
 from raftlog.operations.backup.losses import rows_that_no_log_holds
+from raftlog.operations.backup.recover import can_elect
 from raftlog.operations.backup.replacement import fetch_replacement
 from raftlog.operations.backup.survivors import other_members, read_directory
+from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.log import Storage, open_storage
 from raftlog.raft.log.data_directory import LOCK
 from raftlog.raft.log.filesystem import RealFileSystem
@@ -59,6 +62,10 @@ DONE, DAMAGED, IMPOSSIBLE = 0, 1, 2
 NO_OTHER_COPY: Final = (
     "No other node has the lost entries. The database has everything that was applied, so either continue with it "
     "(`manage.py raft leave`, then `raft init --adopt`) or restore the latest backup (`manage.py raft restore`)."
+)
+NO_LEADER_WITHOUT: Final = (
+    "The other members cannot elect a leader without {node_id}, which could therefore never fetch the lost entries. "
+    "Stop all nodes, and create a new cluster from another member's log with `manage.py raft recover` on its host."
 )
 REPLACE_TEMPORARY_LEARNER: Final = (
     "The remaining data cannot be repaired. Delete this temporary learner's DATA_DIR and database, then start it again "
@@ -113,16 +120,18 @@ def repair_log(
             output.line("The node is still missing entries that its disk lost. It will fetch them when you start it.")
         return DONE
     show(plan, output)
-    others = addresses_of_others(plan, settings)
-    if not others and not plan.impossible:
-        plan.impossible = report["impossible"] = NO_OTHER_COPY
+    configuration = last_configuration(plan, settings)
+    others = {node_id: each.address for node_id, each in configuration.servers.items() if node_id != settings.node_id}
+    if not plan.impossible and not (others and can_elect(configuration, set(others))):
+        reason = NO_LEADER_WITHOUT.format(node_id=settings.node_id) if others else NO_OTHER_COPY
+        plan.impossible = report["impossible"] = reason
     if plan.impossible:
         output.result({**report, "done": False})
         output.line(plan.impossible, style="red")
         return IMPOSSIBLE
     if not options["execute"]:
         output.result({**report, "done": False})
-        output.line(describe_leader(settings, others, options["timeout"]))
+        output.line(describe_leader(settings, list(others.values()), options["timeout"]))
         output.line("Nothing was changed. To repair the log, run: manage.py raft repair --execute")
         return DAMAGED
     confirm(output, f"Repair {plan.directory} as shown?", options)
@@ -137,10 +146,12 @@ def repair_log(
     return DONE
 
 
-def addresses_of_others(plan: RepairPlan, settings: Settings) -> list[str]:
-    """Return the other members' addresses from the log's latest configuration, or from MEMBERS if it is unreadable."""
-    members = {node_id: server.address for node_id, server in plan.configuration.servers.items()} or settings.members
-    return [address for node_id, address in members.items() if node_id != settings.node_id]
+def last_configuration(plan: RepairPlan, settings: Settings) -> Configuration:
+    """Return the log's latest configuration or, if none is readable, one in which all of MEMBERS vote."""
+    if plan.configuration.servers:
+        return plan.configuration
+    servers = {node_id: Server(address) for node_id, address in settings.members.items()}
+    return Configuration("", servers, tuple(sorted(servers)))
 
 
 def as_data(plan: RepairPlan) -> dict[str, Any]:
