@@ -271,13 +271,16 @@ def find_source(settings: Settings, storage: Storage, output: Output, *, from_pe
 def healthy_peers(settings: Settings) -> tuple[list[str], list[str]]:
     """Return the peers that respond and report no problem, and the reason why each of the others was excluded."""
     healthy, reasons = [], []
+    cluster_id = read_directory(settings.data_dir).cluster_id
     for node_id, address in other_members(settings).items():
         try:
             status = fetch_status(settings, address)
         except (RaftlogError, OSError) as error:
             reasons.append(f"{node_id}: {error}")
             continue
-        if status.healthy:
+        if status.cluster_id not in ("", cluster_id):  # the node would discard its snapshot
+            reasons.append(f"{node_id}: it belongs to another cluster, which `raft recover --rejoin` lets you join")
+        elif status.healthy:
             healthy.append(node_id)
         else:
             reasons.append(f"{node_id}: {'; '.join(status.problems)}")

@@ -132,6 +132,15 @@ def test_a_compacted_log_needs_a_healthy_peer(settings, database, peers, monkeyp
     assert database.exists()
 
 
+def test_a_peer_in_another_cluster_is_not_a_source(settings, database, peers, monkeypatch):
+    """The peers have been recovered or restored without this host."""
+    monkeypatch.setattr(module, "applied_index", lambda alias: 20)
+    peers |= dict.fromkeys(MEMBERS.values(), HEALTHY | {"cluster_id": "d" * 32})
+    with pytest.raises(CommandError, match=r"b: it belongs to another cluster, .*--rejoin"):
+        repair(settings, from_peers=True)
+    assert database.exists()
+
+
 def test_nothing_is_touched_while_the_node_runs_or_its_log_is_damaged(settings, database):
     storage = reopened(settings)
     with pytest.raises(DirectoryInUse, match="is locked by process"):
