@@ -78,9 +78,10 @@ def make_plan(local: Survivor, others: Sequence[Survivor]) -> Plan:
         best,
         tuple(others),
         lost,
-        # If the others could not elect a leader, every majority includes a survivor with an intact log, so the most
-        # up-to-date one has all committed entries (§5.4.1).
-        may_lose=can_elect(configuration, configuration.servers.keys() - whole),
+        # If the others have no majority, every majority includes a survivor with an intact log, so the most up-to-date
+        # one has all committed entries (§5.4.1). During a change of members, one majority is enough for the others:
+        # they may never have received the joint configuration, or may already have left it.
+        may_lose=any(_majorities(configuration, configuration.servers.keys() - whole)),
         later_term=later if later > best.last_term else 0,
     )
 
@@ -97,11 +98,16 @@ def _check_belongs(local: Survivor, survivor: Survivor) -> None:
 
 def can_elect(configuration: Configuration, names: set[str]) -> bool:
     """Whether the nodes `names` could elect a leader alone."""
-    return all(
+    return all(_majorities(configuration, names))
+
+
+def _majorities(configuration: Configuration, names: set[str]) -> list[bool]:
+    """For the voters, and for any outgoing voters, whether `names` include a majority of them."""
+    return [
         len(names & set(voters)) >= majority_of(len(voters))
         for voters in (configuration.voters, configuration.outgoing)
         if voters
-    )
+    ]
 
 
 def execute_plan(plan: Plan, settings: Settings) -> Configuration:

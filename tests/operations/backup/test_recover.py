@@ -60,8 +60,16 @@ def test_while_two_configurations_overlap_each_has_its_majority():
     with pytest.raises(SurvivorError, match="nothing to recover"):
         make_plan(*_split([survivor(name, configuration=joint) for name in "bcd"]))
     plan = make_plan(*_split([survivor(name, configuration=joint) for name in "ab"]))
-    assert not plan.may_lose  # d and e commit nothing without a majority of a, b, c
+    assert plan.may_lose  # d and e may have elected a leader that never received the joint configuration
     assert make_plan(survivor("a", configuration=joint), []).may_lose
+
+
+@pytest.mark.parametrize(
+    ("outgoing", "voters", "may_lose"), [("abc", "ab", True), ("ab", "abc", True), ("a", "ab", False)]
+)
+def test_the_lost_members_may_have_committed_before_or_after_a_joint_configuration(outgoing, voters, may_lose):
+    joint = members(voters, outgoing=outgoing)
+    assert make_plan(survivor("a", configuration=joint), []).may_lose is may_lose
 
 
 def test_only_the_most_up_to_date_survivor_can_begin_the_new_cluster():
