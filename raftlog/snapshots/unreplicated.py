@@ -22,7 +22,7 @@ from raftlog.exceptions.storage import StorageError
 from raftlog.raft.log import open_for_reading
 from raftlog.snapshots.file import Progress, ignore_progress
 
-_POSITION: Final = "SELECT cluster_id, applied_index, applied_term FROM {}.raftlog_appliedindex"
+_POSITION: Final = "SELECT cluster_id, applied_index, applied_term, diverged FROM {}.raftlog_appliedindex"
 
 
 class Found(NamedTuple):
@@ -32,6 +32,7 @@ class Found(NamedTuple):
     cluster_id: str = ""
     applied_index: int = 0
     applied_term: int = 0
+    diverged: str = ""  # how the database differs from the majority's, if that is known
 
     def position(self) -> tuple[str, int, int]:
         """Return the same tuple as DatabaseStateMachine.position()."""

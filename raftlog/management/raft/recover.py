@@ -21,6 +21,7 @@ examples:
 
 from __future__ import annotations
 
+from contextlib import closing
 from typing import Any
 
 import msgspec
@@ -45,6 +46,8 @@ from raftlog.operations.backup.recover import Plan, execute_plan, make_plan
 from raftlog.operations.backup.survivors import Survivor, SurvivorError, encode_report, read, read_directory
 from raftlog.operations.status.conditions import raft_step, steps_for_temporary_learner
 from raftlog.operations.status.reach import SILENCE, cause_of
+from raftlog.raft.log import open_for_reading
+from raftlog.snapshots.unreplicated import inspect_database
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -93,6 +96,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         return
     plan = make_plan(local, others)
     refuse_if_alive(plan, settings, options["timeout"])
+    refuse_unusable_database(settings)
     show(plan, output)
     answer = as_data(plan) | {"done": False}
     if not options["execute"]:
@@ -164,6 +168,24 @@ def refuse_if_alive(plan: Plan, settings: Settings, timeout: float) -> None:
                 f"{node_id} is not gone: it responds at {address}. Start this node too and check `raft status`. "
                 f"Otherwise, stop {node_id} permanently or pass it as a --survivor."
             )
+
+
+def refuse_unusable_database(settings: Settings) -> None:
+    """Raise SurvivorError if the database cannot serve, because the new cluster has no peer to copy another from."""
+    found = inspect_database(settings.database)
+    with closing(open_for_reading(settings.data_dir)) as log:
+        base_index = log.base.index
+    elsewhere = "recover on another survivor without naming this one, or restore a backup with `raft restore`"
+    if found.applied_index < base_index:
+        raise SurvivorError(
+            f"the database of {settings.node_id} has applied entry {found.applied_index}, but its log begins after "
+            f"entry {base_index}. If its node was installing a snapshot, let it finish. Otherwise, {elsewhere}"
+        )
+    if found.diverged:
+        remedy = "Rebuild it from the log with `raft repair --database` first"
+        if base_index:
+            remedy = f"Either accept its rows as they are with `raft init --adopt`, {elsewhere}"
+        raise SurvivorError(f"the database of {settings.node_id} has diverged ({found.diverged}). {remedy}")
 
 
 def show(plan: Plan, output: Output) -> None:
