@@ -4,9 +4,9 @@ Your tables are left unchanged. The command drops raftlog's own tables (and its 
 PostgreSQL) and moves the data directory aside. If the command is interrupted, run it again.
 
 First stop the site on every host, then this host's node. Leave the other nodes running, because the command asks them
-whether this database has every acknowledged write. The command refuses if they have later writes, or if too few of them
-respond. Use --force to continue anyway, for example if they are permanently gone, or if the cluster carries on without
-this host (run `raft remove` first in that case).
+whether this database has every acknowledged write. The command refuses if they have later writes, if too few of them
+respond, or if the database is empty or has diverged. Use --force to continue anyway, for example if they are
+permanently gone, or if the cluster carries on without this host (run `raft remove` first in that case).
 
 examples:
   manage.py raft leave

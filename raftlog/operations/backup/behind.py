@@ -14,7 +14,7 @@ from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.backup.losses import count_writes_after
 from raftlog.operations.backup.recover import can_elect
-from raftlog.operations.backup.survivors import Survivor, SurvivorError, read_directory
+from raftlog.operations.backup.survivors import Survivor, SurvivorError, other_members, read_directory
 from raftlog.operations.inspection.read_log import NodeSource
 from raftlog.raft.consensus.configuration import Configuration, Server, configuration_from_data
 from raftlog.snapshots.unreplicated import Found, inspect_database
@@ -23,8 +23,14 @@ from raftlog.snapshots.unreplicated import Found, inspect_database
 def reasons_to_be_behind(settings: Settings) -> list[str]:
     """Return the reasons why the database is, or may be, behind the cluster. This host's node must be stopped."""
     found = inspect_database(settings.database)
-    if not found.applied_index:
-        return []
+    if not found.applied_index:  # if it has tables, an earlier run has removed raftlog from it
+        return ["it is empty"] if not found.tables and other_members(settings) else []
+    if found.diverged:
+        return [f"it has diverged, and needs `raft repair --database` ({found.diverged})"]
+    return _ask_members(settings, found)
+
+
+def _ask_members(settings: Settings, found: Found) -> list[str]:
     own = _own_log(settings, found)
     servers = {node_id: Server(address) for node_id, address in settings.members.items()}
     configuration = own.configuration if own else Configuration(found.cluster_id, servers, tuple(servers))

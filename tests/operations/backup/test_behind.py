@@ -6,12 +6,14 @@ from contextlib import closing
 
 import pytest
 from django.core.management import CommandError, call_command
+from django.db import connection
 
+from raftlog.apply.metadata.tables import write_diverged
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.conf import load_settings
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.backup import behind
-from raftlog.operations.backup.empty import move_directory
+from raftlog.operations.backup.empty import empty_database, move_directory
 from raftlog.operations.inspection.read_log import DirectorySource
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, configuration_as_data, encode_configuration
@@ -98,3 +100,22 @@ def test_one_other_member_of_three_is_enough_and_an_election_is_not_a_write(memb
     member("b", [NO_OP_PAYLOAD])
     assert leave()["behind"] == []
     assert inspect_database("default").applied_index == 0
+
+
+@pytest.mark.slow
+def test_a_database_that_has_diverged_is_handed_back_only_by_force(member):
+    member("b")
+    with connection.applying():
+        write_diverged(connection, "a row is missing")
+    with pytest.raises(CommandError, match=r"it has diverged.*a row is missing.* Nothing was changed"):
+        leave()
+    assert leave("--force")["done"]
+
+
+@pytest.mark.slow
+def test_a_database_that_was_not_rebuilt_yet_is_not_handed_back(member, tmp_path):
+    member("b", [WRITE])
+    empty_database(load_settings(), "noon")
+    with pytest.raises(CommandError, match=r"it is empty\. Nothing was changed"):
+        leave()
+    assert (tmp_path / "a").exists()
