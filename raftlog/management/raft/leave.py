@@ -1,7 +1,8 @@
 """Remove raftlog from this host's database, so that you can return to Django's stock ENGINE.
 
 Your tables are left unchanged. The command drops raftlog's own tables (and its functions and triggers on
-PostgreSQL) and moves the data directory aside. If the command is interrupted, run it again.
+PostgreSQL) and moves the data directory aside. Scheduled calls that have not run yet are deleted, so you must confirm
+their number. If the command is interrupted, run it again.
 
 First stop the site on every host, then this host's node. Leave the other nodes running, because the command asks them
 whether this database has every acknowledged write. The command refuses if they have later writes, if too few of them
@@ -30,7 +31,7 @@ from raftlog.management.output import Output
 from raftlog.operations.backup.adopt import leave
 from raftlog.operations.backup.behind import reasons_to_be_behind
 from raftlog.operations.backup.empty import now_stamp
-from raftlog.operations.backup.losses import entries_not_applied
+from raftlog.operations.backup.losses import lost_by_leaving
 from raftlog.uploads.media import is_configured
 
 
@@ -53,7 +54,7 @@ def run(options: dict[str, Any], output: Output) -> None:
             )
         output.line(warning, style="yellow")
     question = f"Remove raftlog from {name}? The database will no longer be replicated."
-    confirm_loss(output, question, entries_not_applied(settings), options)
+    confirm_loss(output, question, lost_by_leaving(settings), options)
     done = leave(settings, now_stamp())
     for line in done:
         output.line(line)

@@ -61,7 +61,7 @@ from raftlog.snapshots.unreplicated import inspect_database
 DONE, DAMAGED, IMPOSSIBLE = 0, 1, 2
 NO_OTHER_COPY: Final = (
     "No other node has the lost entries. The database has everything that was applied, so either continue with it "
-    "(`manage.py raft leave`, then `raft init --adopt`) or restore the latest backup (`manage.py raft restore`)."
+    "(`manage.py raft init --adopt`) or restore the latest backup (`manage.py raft restore`)."
 )
 NO_LEADER_WITHOUT: Final = (
     "The other members cannot elect a leader without {node_id}, which could therefore never fetch the lost entries. "

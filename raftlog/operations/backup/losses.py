@@ -16,6 +16,7 @@ from django.db.migrations.recorder import MigrationRecorder
 
 from raftlog.apply.failures import is_damage
 from raftlog.apply.metadata.position import check_position
+from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import IdentityMismatch, StorageError
@@ -162,6 +163,17 @@ def entries_not_applied(settings: Settings) -> Loss:
         count = count_writes_after(log, applied)
         text = f"{count:,} write{'s' * (count != 1)} in the log, after entry {applied}, not applied to the database"
         return Loss(count, text) if count else Loss()
+
+
+def lost_by_leaving(settings: Settings) -> Loss:
+    """Count the unapplied writes, and the scheduled calls, whose table `raft leave` drops. Raises DatabaseError."""
+    alias, unapplied = settings.database, entries_not_applied(settings)
+    tables = [(schema, name) for schema, name in inspect_database(alias).tables if name == ScheduledCall._meta.db_table]
+    calls = count_rows(alias, tables)
+    if not calls:
+        return unapplied
+    text = f"{calls:,} scheduled call{'s' * (calls != 1)}, which will be deleted and never run"
+    return Loss(unapplied.count + calls, f"{unapplied.description}, and {text}" if unapplied.count else text)
 
 
 def count_writes_after(log: LogSource, index: int) -> int:

@@ -47,7 +47,7 @@ def make_plan(local: Survivor, others: Sequence[Survivor]) -> Plan:
     if local.is_recovering:
         raise SurvivorError(
             f"the disk of {local.node_id} has lost part of its log, which has not been repaired: use another survivor. "
-            "If there is none, start from this host's database with `raft leave --force` and `raft init --adopt`"
+            "If there is none, start from this host's database with `raft init --adopt`"
         )
     best = max(everybody, key=lambda survivor: (not survivor.is_recovering, survivor.rank, survivor is local))
     configuration = best.configuration

@@ -4,6 +4,7 @@ import sqlite3
 from contextlib import closing
 
 import pytest
+from django.core.management import CommandError, call_command
 from django.db import connection
 from django.db.migrations.recorder import MigrationRecorder
 from django.test import override_settings
@@ -16,6 +17,7 @@ from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.exceptions.storage import IdentityMismatch
 from raftlog.management.raft import init
+from raftlog.models import ScheduledCall
 from raftlog.node.node import Node
 from raftlog.operations.backup import adopt as adopting
 from raftlog.operations.backup.adopt import adopt, earlier_log, leave
@@ -31,6 +33,7 @@ from tests.apply.log import batch, opened
 from tests.apply.machines import new_machine
 from tests.apply.warehouse.models import Item
 from tests.backends import postgresql
+from tests.management.running import raft
 from tests.marks import ENGINES
 
 
@@ -112,6 +115,41 @@ def test_the_change_feed_does_not_claim_to_have_the_adopted_rows(databases, sett
         with local_reads():  # no node runs
             assert read_feed(connection, after=0, limit=1).began_after == 1
         connection.close()
+
+
+@pytest.fixture
+def with_a_scheduled_call(databases, settings):
+    """This host is the only member of a cluster, in which a call waits for its time."""
+    stock, ours = databases
+    with default_database(stock):
+        call_command("migrate", "raftlog", verbosity=0, skip_checks=True)
+        ScheduledCall.objects.create(command="shop.remind", body=b"", run_after=2**60)
+    keys = {"CLUSTER": "shop", "NODE_ID": "a", "DATA_DIR": settings.data_dir}
+    with default_database(ours), override_settings(RAFTLOG=keys):
+        adopt(settings)
+        yield
+
+
+@pytest.mark.slow
+def test_leaving_deletes_scheduled_calls_only_with_their_number(with_a_scheduled_call):
+    with pytest.raises(CommandError, match=r"1 scheduled call, .* Nothing was changed.* --move-aside 1$"):
+        raft("leave", "--noinput")
+    assert inspect_database("default").applied_index == 1
+    raft("leave", "--move-aside", "1")
+    assert inspect_database("default").applied_index == 0
+
+
+@pytest.mark.slow
+def test_the_advice_for_the_damaged_log_of_the_only_host_keeps_scheduled_calls(with_a_scheduled_call, settings):
+    for segment in settings.data_dir.glob("*.segment"):
+        segment.unlink()
+    _, advice = raft("repair", "--json")
+    assert "raft init --adopt" in advice
+    assert "raft leave" not in advice
+    raft("init", "--adopt", "--noinput")
+    assert raft("check-integrity")[0] == 0
+    with local_reads():
+        assert ScheduledCall.objects.count() == 1
 
 
 def test_the_steps_after_adoption_collect_the_static_files_on_each_host(tmp_path, monkeypatch):

@@ -103,7 +103,7 @@ def test_a_survivor_with_a_cut_log_counts_as_lost():
     cut = msgspec.structs.replace(cut, is_recovering=True)
     assert not make_plan(whole, [survivor("b", configuration=configuration)]).may_lose
     assert make_plan(whole, [cut]).may_lose
-    with pytest.raises(SurvivorError, match=r"has lost part of its log.* `raft leave --force` and `raft init --adopt`"):
+    with pytest.raises(SurvivorError, match=r"has lost part of its log.* database with `raft init --adopt`"):
         make_plan(cut, [whole])
 
 
