@@ -13,7 +13,7 @@ from raftlog.operations.status.report import NodeStatus
 from raftlog.utils import clock
 
 POLL_INTERVAL: Final = 0.1  # seconds
-TIMEOUT: Final = 30.0  # seconds to wait for an answer, and for a node that does not catch up afterwards
+TIMEOUT: Final = 30.0  # seconds to wait for an answer, and for a node that does not catch up
 
 
 def vacuum_members(
@@ -29,23 +29,40 @@ def vacuum_members(
         address = None if node_id == settings.node_id else member.found_at or member.address
         results[node_id] = {"bytes_before": None, "bytes": None, "error": ""}
         try:
-            results[node_id] |= _vacuum(settings, address, node_id, on_progress)
+            results[node_id] |= _vacuum(settings, address, node_id, status.commit_index, on_progress)
         except (RaftlogError, OSError) as error:
             results[node_id]["error"] = str(error)
     return results
 
 
-def _vacuum(settings: Settings, address: str | None, node_id: str, on_progress: OnProgress) -> dict[str, Any]:
+def _vacuum(
+    settings: Settings, address: str | None, node_id: str, index: int, on_progress: OnProgress
+) -> dict[str, Any]:
+    """Vacuum a member once it has applied entry `index`. Before that, it may still have rows that were deleted."""
+    nodes = _wait_until_applied(settings, address, node_id, index, on_progress)
+    if nodes.behind(index):
+        return {"error": f"it has not applied entry {index}. Try again once it has caught up.{nodes.problems()}"}
     ask(settings, "vacuum", target=address, timeout=TIMEOUT)
     while not (state := (status := fetch_status(settings, address, TIMEOUT)).vacuum) or not state["is_over"]:
         if state is None or (not state["total"] and any(text.startswith("apply:") for text in status.problems)):
             return {"error": "the node has restarted, or cannot apply entries: see `manage.py raft status`"}
         on_progress(state["done"], state["total"], f"{node_id}: vacuuming")
         clock.sleep(POLL_INTERVAL)
-    nodes, index = CatchingUp(on_progress), status.commit_index
-    nodes.note(node_id, status)
-    while nodes.behind(index) and clock.monotonic() < nodes.moved_at + TIMEOUT:
+    _wait_until_applied(settings, address, node_id, status.commit_index, on_progress)
+    return {key: value for key, value in state.items() if key != "is_over"}
+
+
+def _wait_until_applied(
+    settings: Settings, address: str | None, node_id: str, index: int, on_progress: OnProgress
+) -> CatchingUp:
+    """Return once the member has applied entry `index`, or has made no progress for TIMEOUT."""
+    nodes = CatchingUp(on_progress)
+    while True:
+        status = fetch_status(settings, address, TIMEOUT)
+        nodes.note(node_id, status)
+        if status.vacuum and status.vacuum.get("total"):  # the vacuum of an interrupted command is still running
+            nodes.moved_at = clock.monotonic()
+        if not nodes.behind(index) or clock.monotonic() >= nodes.moved_at + TIMEOUT:
+            return nodes
         nodes.show(index)
         clock.sleep(POLL_INTERVAL)
-        nodes.note(node_id, fetch_status(settings, address, TIMEOUT))
-    return {key: value for key, value in state.items() if key != "is_over"}
