@@ -56,9 +56,9 @@ class Upkeep(Component):
     def _run_vacuum(self) -> None:
         self._state.prefer_other_leader("busy", VACUUMING)
         try:
-            before, after = self._engine.vacuum(self._machine.alias, self._on_progress)
+            before, after, problem = self._engine.vacuum(self._machine.alias, self._on_progress)
             self._files.vacuum()
-            result = {"bytes_before": before, "bytes": after, "error": ""}
+            result = {"bytes_before": before, "bytes": after, "error": problem}
             fields = log_fields("database_vacuumed", node=self._node_id, bytes=after)
             logger.info("%s: vacuumed the database from %d to %d bytes", self._node_id, before, after, extra=fields)
         except (SnapshotError, OSError) as error:

@@ -45,8 +45,8 @@ class SnapshotEngine(Protocol):
 
     def space_to_install(self, alias: str, size: Size) -> list[Need]: ...
 
-    def vacuum(self, alias: str, on_progress: Progress) -> tuple[int, int]:
-        """Rewrite the database compactly. Returns its size in bytes before and afterwards."""
+    def vacuum(self, alias: str, on_progress: Progress) -> tuple[int, int, str]:
+        """Rewrite the database compactly. Returns its size in bytes before and afterwards, and why old rows remain."""
 
     def run_upkeep(self, alias: str, statement: UpkeepStatement, meanwhile: Callable[[], None]) -> None:
         """PostgreSQL: run another host's ANALYZE or VACUUM. `meanwhile` is called now and then, and may raise."""

@@ -32,10 +32,12 @@ def server():
         yield found
 
 
-def cluster_of(server, path, settings_module="tests.processes.orm_postgresql_settings", **options) -> HostCluster:
+def cluster_of(
+    server, path, settings_module="tests.processes.orm_postgresql_settings", *, count=3, **options
+) -> HostCluster:
     found, prefix = server
     return HostCluster(
-        3,
+        count,
         path,
         settings_module=settings_module,
         environment={"TEST_POSTGRESQL": json.dumps(found), "TEST_POSTGRESQL_PREFIX": prefix},

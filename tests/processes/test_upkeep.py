@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pytest
 
+from raftlog.exceptions import RaftlogError
 from tests.backends.postgresql import connect
 from tests.hosts import HostCluster
 from tests.processes.postgresql_databases import cluster_of, server
@@ -77,3 +78,43 @@ def test_postgresql_hosts_get_statistics_and_shrink(tmp_path, server):
         wait_until(lambda: all(value(node, rows) == 2 for node in cluster), "every host has statistics")
         assert not any(node["error"] for node in raft(cluster["b"], "vacuum").values())
         assert all(value(node, "pg_total_relation_size('note')") < 500_000 for node in cluster)
+
+
+def test_a_sqlite_reader_that_keeps_deleted_rows_is_reported(tmp_path):
+    with HostCluster(1, tmp_path, settings_module="tests.processes.orm_settings") as cluster:
+        cluster.start()
+        cluster.wait_for_leader(BOUND)
+        host = cluster["a"]
+        shell(host, WORK)
+        raft(host, "compact")
+        with closing(sqlite3.connect(host.database)) as reader:
+            reader.execute("BEGIN")
+            reader.execute("SELECT count(*) FROM note").fetchall()
+            with pytest.raises(RaftlogError, match=r"(?s)ended with 2.*the old pages remain"):
+                raft(host, "vacuum")
+            shell(host, "from django.db import connection\nconnection.cursor().execute('VACUUM')")
+        raft(host, "vacuum")
+        assert files_with_the_secret(cluster) == set()
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_an_older_postgresql_transaction_is_cancelled_in_time_or_reported(tmp_path, server, is_cancelled):
+    """A transaction is cancelled when the vacuum reaches a table that it has read, which here is the last one."""
+    database = {**server[0], "NAME": f"{server[1]}_a"}
+    with cluster_of(server, tmp_path, count=1) as cluster, connect(database) as reader, connect(database) as observer:
+        cluster.start()
+        cluster.wait_for_leader(BOUND)
+        host = cluster["a"]
+        run = "from django.db import connection\nrun = connection.cursor().execute\n"
+        shell(host, run + "run('CREATE TABLE note AS SELECT 1 AS n')")
+        shell(host, run + "run('CREATE TABLE large AS SELECT generate_series(1, 20000) AS n')")
+        reader.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
+        reader.execute("SELECT count(*) FROM large" if is_cancelled else "SELECT 1")
+        shell(host, run + "run('DELETE FROM note')")
+        if not is_cancelled:
+            with pytest.raises(RaftlogError, match=r"(?s)ended with 2.*old rows remain in note,"):
+                raft(host, "vacuum")
+            reader.execute("ROLLBACK")
+        raft(host, "vacuum")
+        reader.close()
+        assert observer.execute("SELECT pg_relation_size('note')").fetchall() == [(0,)]

@@ -184,7 +184,7 @@ def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
         return read_position(restored, str(path), sqlite3.OperationalError)
 
 
-def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
+def vacuum(alias: str, on_progress: Progress) -> tuple[int, int, str]:
     """Install a compact copy of the database in its place. Raises SnapshotError, OSError.
 
     A plain VACUUM renumbers the rows of tables without a primary key. VACUUM INTO does not in practice, but SQLite
@@ -214,8 +214,13 @@ def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
         target.execute(f"PRAGMA busy_timeout = {BUSY_TIMEOUT_MS}")
         sync_fully(target)
         _copy(source, target, partial(_flush, name), lambda done, total: on_progress(total + done, 2 * total))
-        _checkpoint(target, name, READERS_TIMEOUT_MS)
-        return before, size_in_bytes(target)
+        problem = ""
+        if not _checkpoint(target, name, READERS_TIMEOUT_MS):
+            problem = (
+                f"the old pages remain in {name} and its WAL, because another connection kept reading for more than "
+                f"{READERS_TIMEOUT_MS / 1000:g} seconds. Try again once that query, transaction or backup has ended"
+            )
+        return before, size_in_bytes(target), problem
 
 
 def make_durable(alias: str) -> int:
@@ -267,12 +272,13 @@ def _copy(
     source.backup(target, pages=STEP_PAGES, progress=report)
 
 
-def _checkpoint(target: sqlite3.Connection, name: str, readers_timeout_ms: int) -> None:
-    """Empty the WAL, which is as large as the database after a copy, unless a reader still needs the old state."""
+def _checkpoint(target: sqlite3.Connection, name: str, readers_timeout_ms: int) -> bool:
+    """Empty the WAL, which is as large as the database after a copy. Returns False if a reader still needs it."""
     with flushing_in_background(partial(_flush, name)):  # any statement may start an automatic checkpoint
         target.execute("PRAGMA journal_mode = WAL").fetchall()
         target.execute(f"PRAGMA busy_timeout = {readers_timeout_ms}")
-        target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        [(is_blocked, _, _)] = target.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+    return not is_blocked
 
 
 def _flush(name: str) -> None:

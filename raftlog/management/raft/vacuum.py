@@ -14,7 +14,7 @@ examples:
 exit codes:
   0  all of these hosts were vacuumed
   1  refused, or no node responds
-  2  some hosts were not vacuumed; the table says why
+  2  some hosts were not vacuumed, or still have old rows; the table says why
 
 see also: raft compact
 """

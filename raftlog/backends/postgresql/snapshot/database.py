@@ -31,7 +31,7 @@ import psycopg
 from django.db import connections
 
 from raftlog.apply.port import port_of
-from raftlog.apply.transactions.table_schema import quoted
+from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL, quoted
 from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.backends.postgresql.catalog.rewrites import is_rewritten_since_snapshot
 from raftlog.backends.postgresql.connecting.side import fetch_value, snapshot_session
@@ -67,7 +67,8 @@ _DUMP_OPTIONS: Final = (
     "--no-sync",
 )
 _SIZE: Final = "SELECT pg_database_size(current_database())"
-_SQL: Final = load_sql(__name__, old_schema_prefix=OLD_SCHEMA_PREFIX)
+_DEAD_ROWS: Final = "SELECT pg_stat_get_dead_tuples(to_regclass(%s))"  # as the latest ANALYZE has counted them
+_SQL: Final = load_sql(__name__, old_schema_prefix=OLD_SCHEMA_PREFIX, own_table_names=OWN_TABLES_SQL)
 
 
 def make(alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
@@ -217,21 +218,39 @@ def space_to_install(alias: str, size: Size) -> list[Need]:
 # Upkeep
 
 
-def vacuum(alias: str, on_progress: Progress) -> tuple[int, int]:
-    """Rewrite one table at a time. Returns the database's size in bytes before and after. Raises SnapshotError.
+def vacuum(alias: str, on_progress: Progress) -> tuple[int, int, str]:
+    """Rewrite one table at a time. Raises SnapshotError.
 
-    Like the state machine, this cancels the transactions that block the vacuum.
+    Like the state machine, this cancels the transactions that block the vacuum. PostgreSQL silently copies the deleted
+    rows that an older transaction may still see. That transaction may end or be cancelled at a later table, so a table
+    with such rows gets a second attempt.
     """
     with snapshot_session(alias, f"DATABASES[{alias!r}] could not be vacuumed") as connection:
         before = fetch_value(connection, _SIZE)
         tables = connection.execute(_SQL["relation_sizes"]).fetchall()
         done = 0
-        total = sum(size for _, size in tables)
+        total = sum(size for _, size, _ in tables)
+        remaining = []
         with port_of(connections[alias]).unblocking(connection):
-            for name, size in tables:
-                _run_cancellable(connection, f"VACUUM (FULL, ANALYZE) {name}", partial(on_progress, done, total))
+            for name, size, is_own in tables:
+                if _rewrite(connection, name, partial(on_progress, done, total)) and not is_own:
+                    remaining.append(name)
                 done += size
-        return before, fetch_value(connection, _SIZE)
+            remaining = [name for name in remaining if _rewrite(connection, name, partial(on_progress, done, total))]
+        problem = ""
+        if remaining:
+            problem = (
+                f"old rows remain in {', '.join(remaining)}, because an older transaction or a replication slot on "
+                "this server may need them. Find it in pg_stat_activity or pg_replication_slots, end it, and try again"
+            )
+        return before, fetch_value(connection, _SIZE), problem
+
+
+def _rewrite(connection: psycopg.Connection[Any], table: str, meanwhile: Callable[[], object]) -> int:
+    """Rewrite a table, and return the number of deleted or overwritten rows that it still has."""
+    _run_cancellable(connection, f"VACUUM (FULL, ANALYZE) {table}", meanwhile)
+    [(dead_rows,)] = connection.execute(_DEAD_ROWS, (table,)).fetchall()
+    return int(dead_rows or 0)
 
 
 def run_upkeep(alias: str, statement: UpkeepStatement, meanwhile: Callable[[], None]) -> None:

@@ -6,8 +6,11 @@ WHERE relkind IN ('r', 'p', 'm')
     AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$|{{ old_schema_prefix }})';
 
 -- name: relation_sizes
--- Each table and materialized view with its size, beginning with the smallest.
-SELECT oid::regclass::text, pg_total_relation_size(oid)
+-- Each table and materialized view with its size, beginning with the smallest, and whether it is raftlog's own.
+SELECT
+    oid::regclass::text,
+    pg_total_relation_size(oid),
+    relnamespace::regnamespace::text = 'raftlog' OR relname IN ({{ own_table_names }})
 FROM pg_class
 WHERE relkind IN ('r', 'm')
     AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$)'

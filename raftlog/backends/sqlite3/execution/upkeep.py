@@ -187,7 +187,8 @@ def _vacuum(transaction: Transaction, alias: str) -> None:
         return
     results = transaction.lock.outside_sqlite(vacuum_members, settings, status, status.members, lambda *_: None)
     for node_id, result in results.items():
-        if result["error"] and node_id == settings.node_id:
+        # As on SQLite itself, the statement succeeds if the database was rewritten while a reader keeps the old pages.
+        if result["bytes"] is None and node_id == settings.node_id:
             raise sqlite3.OperationalError(result["error"])
         if result["error"]:
             logger.warning(
