@@ -100,6 +100,7 @@ class TransactionApplier(BaseApplier):
         self._gate: Gate | None = None
         # The last epoch in which this server has lost a transaction, and has therefore closed the epoch's gate.
         self._lost_epoch = 0
+        self._running_epoch = 0  # the last epoch of which this server is known to have run a transaction
         # The transactions whose rows this server got with a copy of the primary's, although this server has not applied
         # them.
         self.copied_commits: set[str] = set()
@@ -147,10 +148,27 @@ class TransactionApplier(BaseApplier):
         with self.gate() as gate:
             if gate.commit(origin.gid, changes_schema=changes_schema):
                 self._delete_marker(origin.gid)
+                self._running_epoch = origin.epoch
                 return True
             gate.close()  # other transactions may have taken the locks that the lost one had
         self._lost_epoch = origin.epoch
         return False
+
+    def runs_transactions_of(self, epoch: int) -> bool:
+        """Return False if this host was the primary of the epoch with another database, for example before a restore.
+
+        A transaction keeps its lock on the gate until its entry is applied. Without such a lock, the transaction counts
+        as lost, and the gate is closed so that no other one uses a sequence while the entry moves it. A marker shows
+        that this server has committed a later transaction, whose rows must not be written again.
+        """
+        if epoch not in (self._running_epoch, self._lost_epoch):
+            with self.gate() as gate:
+                if gate.is_held(epoch) or gate.markers():
+                    self._running_epoch = epoch
+                else:
+                    gate.close()
+                    self._lost_epoch = epoch
+        return epoch != self._lost_epoch
 
     def leave_copied_transactions(self) -> None:
         """Unless this is the primary, end the transactions that a base backup of the primary has brought along.
@@ -300,8 +318,11 @@ class TransactionEntry(BaseEntry):
             raise Refused(ApplyStatus.ABORTED, "the transaction was rolled back, because its commit took too long")
         self.is_certified = True
         if self._is_primary(recent.primary):
-            # Without a gid, the transaction has only notified or used sequences, and its own connection commits it.
-            has_rows = not origin.gid or applier.commit_prepared(origin, changes_schema=self.write_set.is_schema)
+            if origin.gid:
+                has_rows = applier.commit_prepared(origin, changes_schema=self.write_set.is_schema)
+            else:  # the transaction has only notified or used sequences, and its own connection commits it
+                has_sequences = any(isinstance(step, SequencePositions) for step in self.write_set.steps)
+                has_rows = not has_sequences or applier.runs_transactions_of(origin.epoch)
             applier.committed_index = self.index if has_rows else 0
             return has_rows
         return applier.has_rows or applier.take_copied_commit(origin.gid)

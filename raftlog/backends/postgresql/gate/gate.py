@@ -184,6 +184,10 @@ class Gate:
         """Return whether transactions of this epoch can begin and commit."""
         return bool(self._run(_SQL["is_open"], table_of(epoch), epoch).fetchall()[0][0])
 
+    def is_held(self, epoch: int) -> bool:
+        """Return whether this server has an open or a prepared transaction of this epoch."""
+        return bool(self._run(_SQL["is_held"], table_of(epoch)).fetchall()[0][0])
+
     def drain(self, seconds: float) -> bool:
         """Close the gate if all transactions end within this time. New ones wait. Returns whether it is closed."""
         try:

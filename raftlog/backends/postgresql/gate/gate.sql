@@ -199,6 +199,10 @@ WHERE {{ is_here }}
     AND pid IS NOT NULL
     AND relation IN (SELECT oid FROM pg_class WHERE {{ is_gate }});
 
+-- name: is_held
+-- Whether an open or a prepared transaction has locked a gate. Parameter: the name of that gate.
+SELECT EXISTS (SELECT FROM pg_locks WHERE {{ is_here }} AND granted AND relation = to_regclass(%s));
+
 -- name: advisory_lock_holders
 -- The sessions that hold one of the project's advisory locks.
 SELECT DISTINCT pid

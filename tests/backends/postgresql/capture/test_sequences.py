@@ -1,9 +1,11 @@
 """Every sequence is one sequence: two hosts give the values that two sessions of one PostgreSQL server give."""
 
+from contextlib import closing
+
 import pytest
 from django.db import models, transaction
 
-from tests.backends.postgresql import PostgreSQLBackendCluster, connect, settings
+from tests.backends.postgresql import Host, PostgreSQLBackendCluster, connect, settings
 from tests.backends.postgresql.outcomes import outcome
 
 pytestmark = pytest.mark.postgresql
@@ -169,6 +171,21 @@ def test_a_new_primary_continues_after_all_used_values_and_keeps_a_reset(cluster
     one.run("SELECT setval('s', 4)")
     cluster.elect(one)
     assert other.run(NEXT) == [(5,)]
+
+
+@pytest.mark.parametrize(
+    ("statements", "expected"),
+    [([NEXT, NEXT], 3), ([ADD, NEXT, NEXT], 3), (["SELECT setval('s', 50)", "SELECT setval('s', 7)"], 8)],
+    ids=["nextval", "after a write", "setval"],
+)
+def test_a_primary_that_replays_its_log_into_another_database_moves_the_sequences(cluster, statements, expected):
+    """It does that after a restore, and after an upgrade of its server."""
+    for sql in statements:
+        cluster.primary.run(sql)
+    with closing(Host(cluster, 2, TABLES)) as rebuilt:
+        rebuilt.replica.applier.node_id = cluster.primary.node_id
+        rebuilt.catch_up()
+        assert rebuilt.replica.connection.execute(NEXT).fetchall() == [(expected,)]
 
 
 def test_an_entry_with_an_older_position_does_not_move_a_sequence_back(cluster, monkeypatch):
