@@ -212,8 +212,8 @@ class Dispatcher:
             raise NeedsSnapshot(entry.index, f"entry {entry.index}: {cause.summary}; this node pulls a snapshot")
 
     def _primary_of(self, entry: Entry, report: ApplyReport) -> EntryPrimary | None:
-        """Return the primary that has run the entry's transaction, unless there is none or no other host."""
-        if not (report.has_origin and self._watch.has_peers()):
+        """Return the primary that has run the entry's transaction, if there is one."""
+        if not report.has_origin:
             return None
         transactions = self._database.transactions
         return EntryPrimary(transactions.primary_id(), has_committed_here=transactions.has_committed(entry.index))

@@ -1,11 +1,15 @@
 """The recipes of test_disaster.py on PostgreSQL, where each new cluster also needs a primary and its sequences."""
 
+import json
 import time
 from datetime import UTC, datetime
 
 import pytest
 
+from tests.backends.postgresql import connect
+from tests.hosts import HostCluster
 from tests.processes.postgresql_databases import assert_equal, cluster_of, node_databases
+from tests.processes.postgresql_hosts import run_sql
 from tests.processes.recipes import follow
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios"), pytest.mark.postgresql]
@@ -53,3 +57,36 @@ def test_a_lost_majority_and_a_mistaken_delete(tmp_path, monkeypatch):
         assert add(b, "four") == "one two three four"
         cluster.wait_all_applied(TIMEOUT)
         assert_equal(cluster, server)
+
+
+def test_a_restored_node_waits_at_an_archived_migration_that_its_server_refuses(tmp_path):
+    """A restore keeps the extensions of the database that it replaces, so the migration cannot create its own."""
+    module = "tests.processes.backup_postgresql_settings"
+    options = {"BACKUP_STORAGE": "backups", "ARCHIVE_INTERVAL": 3600}
+    with node_databases() as (server, prefix):
+        environment = {
+            "TEST_POSTGRESQL": json.dumps(server),
+            "TEST_POSTGRESQL_PREFIX": prefix,
+            "TEST_BACKUPS": str(tmp_path / "backups"),
+        }
+        with HostCluster(1, tmp_path, settings_module=module, options=options, environment=environment) as cluster:
+            a = cluster["a"]
+            cluster.begin("contenttypes")
+            a.manage("raft", "backup", "--storage", "backups")
+            migration = "CREATE EXTENSION citext; CREATE TABLE customer (name citext); CREATE SEQUENCE invoice"
+            run_sql(a, migration, "INSERT INTO customer VALUES ('Ada')", "SELECT nextval('invoice')")
+            written = cluster.wait_all_applied(TIMEOUT)
+            a.stop(TIMEOUT)
+            a.manage("raft", "restore", "--storage", "backups", "--replace", "--move-aside", "all")
+
+            def has_stopped_applying(found):
+                status = found["a"]
+                return status and (status["last_applied"] > written or "citext" in str(status["warnings"]))
+
+            a.start()
+            status = cluster.wait_for(has_stopped_applying, TIMEOUT, "the archive is replayed or held")["a"]
+            assert 'extension "citext" already exists' in str(status["warnings"])
+            with connect(server | {"NAME": f"{prefix}_a"}) as admin:
+                admin.execute("DROP EXTENSION citext")
+                cluster.wait_all_applied(TIMEOUT, index=written + 1)
+                assert admin.execute("SELECT name, nextval('invoice') FROM customer").fetchall() == [("Ada", 2)]

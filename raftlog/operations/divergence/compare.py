@@ -92,6 +92,8 @@ class Comparison(Component):
         self._overruled: OverruledEntry | None = None  # set by _diverged()
         self._saved: History | None = None  # of the database whose lost writes have been saved
         self._failed_index = 0  # the last entry that _note_failure() has reported
+        # The entries up to this one were in the log when the node started, so their callers have gone.
+        self._replayed_index: int = service.state.raft.log.last_index
         self._service = service
         self._machine = machine
         self._watch = machine.watch
@@ -191,10 +193,7 @@ class Comparison(Component):
         """Run one round: decide the held or unconfirmed entry if there is one, and otherwise check each peer."""
         history = self._watch.history
         if (held := self._watch.held) is not None:
-            if held.primary is None:
-                self._judge_held(history, held)
-            else:
-                self._follow_primary(history, held, held.primary)
+            self._decide_held(history, held)
             return
         if index := self._watch.unconfirmed:
             self._judge(history, index, self._ask_all(index))
@@ -219,6 +218,29 @@ class Comparison(Component):
         self.undecided = None
         if suspicious is not None:
             self._judge(history, suspicious, self._ask_all(suspicious))
+
+    def _decide_held(self, history: History, held: Held) -> None:
+        if self.is_alone() and held.index <= self._replayed_index:
+            self._judge_replayed(held)
+        elif held.primary is None or self.is_alone():
+            self._judge_held(history, held)
+        else:
+            self._follow_primary(history, held, held.primary)
+
+    def _judge_replayed(self, held: Held) -> None:
+        """Decide a held entry that a single voter may have acknowledged with another database (rule: replayed entries).
+
+        PostgreSQL's primary has run the entry's statements, so a refusal is this server's fault and can be fixed.
+        Nothing could end the wait for any other entry, which may have failed the first time too.
+        """
+        text = f"entry {held.index} fails while the log is replayed: {held.cause.summary}"
+        if held.primary is not None and held.cause.is_refusal:
+            advice = "Fix that on this host's PostgreSQL server. The node retries, and applies nothing else until then"
+            self.undecided = f"{text}. {advice}", WarningTopic.FAILED_ENTRY
+        elif self._watch.must_hold(held.index):
+            self._watch.accept(held.index)
+            with suppress(OSError):  # save_lost_writes() has logged the error, and the entry is still in the log
+                self.save_lost_writes([held.index], text)
 
     def _judge_held(self, history: History, held: Held) -> None:
         watch, voters = self._watch, self._service.state.raft.configuration.all_voters

@@ -16,9 +16,10 @@ START = 10
 class Service:
     """The service of node a. `not_serving` has the reasons for which it was to take no more part."""
 
-    def __init__(self, voters):
+    def __init__(self, voters, last_index=START):
         servers = {node: Server("") for node in voters}
-        raft = types.SimpleNamespace(node_id="a", configuration=Configuration("", servers, tuple(voters)))
+        log = types.SimpleNamespace(last_index=last_index)
+        raft = types.SimpleNamespace(node_id="a", configuration=Configuration("", servers, tuple(voters)), log=log)
         self.state = types.SimpleNamespace(raft=raft, stop_serving=self.stop_serving)
         self.not_serving = []
 
@@ -29,10 +30,10 @@ class Service:
         return None
 
 
-def made(voters, peers, value=A, monkeypatch=None):
+def made(voters, peers, value=A, monkeypatch=None, last_index=START):
     """Node a with this running hash at index 11. `peers` has the others' answers: node -> (hash at 11, other keys).
 
-    Returns the comparison, and the list of what it reports.
+    The node has started with a log that ends at `last_index`. Returns the comparison, and the list of what it reports.
     """
     history = History(START, b"0" * 16)
     history.extend([Link(11, value, b"")], 11)
@@ -47,7 +48,7 @@ def made(voters, peers, value=A, monkeypatch=None):
         at = values.get(arguments["index"])
         return {"cluster_id": "", "applied": 11, "value": there, "at": at, "differences": {}, "diverged": ""} | changes
 
-    comparison = Comparison(Service(voters), machine, ask, reported.append, lambda name, error: None)
+    comparison = Comparison(Service(voters, last_index), machine, ask, reported.append, lambda name, error: None)
     monkeypatch.setattr(comparison, "open_reader", MagicMock)
     monkeypatch.setattr(comparison, "_diagnoser", lambda reader: Comparison._diagnoser(comparison, None))  # no rows
     return comparison, reported

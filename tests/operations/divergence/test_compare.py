@@ -4,7 +4,7 @@ import types
 
 import pytest
 
-from raftlog.apply.held import Held, Watch
+from raftlog.apply.held import EntryPrimary, Held, Watch
 from raftlog.apply.metadata.running_hash import History, Link
 from raftlog.apply.transactions.results import Unexplained
 from raftlog.exceptions.apply import NeedsSnapshot
@@ -134,6 +134,29 @@ def test_a_rejected_entry_is_saved_if_a_silent_host_may_have_acknowledged_it(mon
     comparison.compare()
     assert not watch.must_hold(11)
     assert [(indexes, "c may have acknowledged" in reason) for indexes, reason in saved] == [([11], True)] * is_saved
+
+
+@pytest.mark.parametrize(
+    ("last_index", "primary", "is_refusal", "expected"),
+    [
+        (11, None, True, "saved"),
+        (11, None, False, "saved"),
+        (11, EntryPrimary("b", False), False, "saved"),
+        (11, EntryPrimary("b", False), True, "held"),
+        (10, None, True, "failed"),
+        (10, EntryPrimary("a", False), True, "failed"),
+    ],
+)
+def test_a_single_voter_never_skips_a_replayed_entry_silently(monkeypatch, last_index, primary, is_refusal, expected):
+    """An entry that has arrived since the node started has a caller, who gets the error."""
+    comparison, _ = made("a", {}, monkeypatch=monkeypatch, last_index=last_index)
+    watch, saved = holding(comparison), []
+    watch._held = Held(11, A, Unexplained("", None, "the cause", is_refusal), primary)
+    comparison.save_lost_writes = lambda indexes, reason: saved.append(indexes)
+    comparison.compare()
+    comparison.compare()
+    assert saved == ([[11]] if expected == "saved" else [])
+    assert watch.must_hold(11) == ("the cause" in str(comparison.status()["warnings"])) == (expected == "held")
 
 
 @pytest.mark.parametrize(("passed", "takes_snapshot"), [("bc", True), ("b", False)])
