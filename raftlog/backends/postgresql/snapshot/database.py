@@ -135,7 +135,8 @@ def install(
         port.end_transactions(connection)
         position, renamed = _restore(connection, alias, path, header, on_progress)
         for name in renamed:
-            connection.execute(f"DROP SCHEMA {name} CASCADE".encode())
+            # A schema that belongs to an extension, such as pg_repack's, has been dropped with that extension.
+            connection.execute(f"DROP SCHEMA IF EXISTS {name} CASCADE".encode())
         extension_tables.drop_extensions_missing_from(connection, header.rows)
         port.note_replaced(connection)
         connection.execute("COMMIT")
@@ -281,6 +282,14 @@ def _run_cancellable(connection: psycopg.Connection[Any], sql: str, meanwhile: C
 # Moving the old content aside
 
 
+def _drop_objects_without_schema(connection: psycopg.Connection[Any]) -> None:
+    """Drop the objects that do not move aside with a schema, and that the dump therefore could not create again."""
+    for kind, name in connection.execute(_SQL["objects_without_schema"]).fetchall():
+        # One that the node's role may not drop is the administrator's.
+        with contextlib.suppress(psycopg.errors.InsufficientPrivilege), connection.transaction():
+            connection.execute(f"DROP {kind} IF EXISTS {name} CASCADE".encode())
+
+
 def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
     """Rename the project's schemas, but leave extensions under the old names. Returns the new names."""
     names = [name for (name,) in connection.execute(_SQL["project_schemas"]).fetchall()]
@@ -318,6 +327,7 @@ def _restore(
     """
     connection.execute("BEGIN READ WRITE; SET LOCAL client_min_messages = warning")
     connection.execute("SET LOCAL backend_flush_after = 256")  # pages, which is the maximum (rule: large files)
+    _drop_objects_without_schema(connection)
     connection.execute(_SQL["create_placeholders"])
     try:
         with connection.transaction():

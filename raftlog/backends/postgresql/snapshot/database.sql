@@ -58,6 +58,18 @@ WHERE d.refclassid = 'pg_namespace'::regclass
             AND part.deptype IN ('e', 'i')
     );
 
+-- name: objects_without_schema
+-- The project's objects that a dump creates outside all schemas, as DROP names them. Their OIDs begin at 16384.
+SELECT replace(object.type, '-', ' '), object.identity
+FROM (
+    SELECT tableoid, oid FROM pg_event_trigger
+    UNION ALL SELECT tableoid, oid FROM pg_cast
+    UNION ALL SELECT tableoid, oid FROM pg_foreign_server
+    UNION ALL SELECT tableoid, oid FROM pg_foreign_data_wrapper
+) AS found (catalog, id), pg_identify_object(catalog, id, 0) AS object
+WHERE id >= 16384
+    AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid) = (catalog, id) AND deptype IN ('e', 'i'));
+
 -- name: create_placeholders
 -- The objects in the `raftlog` schema that a dump refers to. The backend replaces them when it first applies an entry.
 DO $$

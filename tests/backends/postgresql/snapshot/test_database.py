@@ -151,6 +151,49 @@ def test_an_extension_that_cannot_change_its_schema_is_there_after_a_snapshot(da
     assert names(database) == ["first"]
 
 
+@pytest.mark.long("variants")
+@pytest.mark.parametrize(
+    ("sql", "catalog"),
+    [
+        (
+            "CREATE EXTENSION postgres_fdw; CREATE SERVER legacy FOREIGN DATA WRAPPER postgres_fdw; "
+            "CREATE USER MAPPING FOR PUBLIC SERVER legacy; CREATE FOREIGN TABLE old (id int) SERVER legacy",
+            "pg_user_mapping",
+        ),
+        ("CREATE FOREIGN DATA WRAPPER own", "pg_foreign_data_wrapper"),
+        ("CREATE CAST (varchar AS uuid) WITH INOUT", "pg_cast"),
+        (
+            "CREATE FUNCTION seen() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END'; "
+            "CREATE EVENT TRIGGER seen ON ddl_command_end EXECUTE FUNCTION seen()",
+            "pg_event_trigger",
+        ),
+    ],
+    ids=["server", "wrapper", "cast", "event trigger"],
+)
+def test_a_snapshot_replaces_the_objects_that_belong_to_no_schema(database, tmp_path, sql, catalog):
+    set_applied_index(database, 7)
+    log_for(ALIAS).observers.clear()
+    count = f"SELECT count(*) FROM {catalog} WHERE oid >= 16384"
+    snapshot_of(tmp_path / "without")
+    database.run(sql)
+    snapshot_of(tmp_path / "with")
+    snapshots.install_snapshot(ALIAS, tmp_path / "with")
+    assert database.run(count) == [(1,)]
+    snapshots.install_snapshot(ALIAS, tmp_path / "without")
+    assert database.run(count) == [(0,)]
+
+
+def test_an_extension_may_have_a_schema_of_its_own(database, tmp_path):
+    """pg_repack is such an extension."""
+    set_applied_index(database, 7)
+    log_for(ALIAS).observers.clear()
+    database.run("CREATE EXTENSION xml2; CREATE SCHEMA own; ALTER EXTENSION xml2 ADD SCHEMA own")
+    snapshot_of(tmp_path / "snapshot")
+    database.run("DELETE FROM parent")
+    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+    assert names(database) == ["first"]
+
+
 def test_the_state_machine_continues_from_a_snapshot(database, tmp_path):
     log_for(ALIAS).observers.clear()
     connections[ALIAS].close()
