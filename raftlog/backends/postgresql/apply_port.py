@@ -19,6 +19,7 @@ from raftlog.apply.transactions.write_set import Notifications, Primary, WriteSe
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.apply.batching_cursor import MetadataCursor
 from raftlog.backends.postgresql.apply.unblocker import Unblocker
+from raftlog.backends.postgresql.connecting.connection_parameters import NO_TIME_LIMITS
 from raftlog.backends.postgresql.interceptor import ApplyingInterceptor, StatementInterceptor
 from raftlog.backends.postgresql.schema.concurrent_index import retry_without_unfinished_indexes
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
@@ -60,10 +61,7 @@ class ApplyPort(TransactionPort):
         transaction = self._transaction
         connection = transaction.connection
         connection.prepare_threshold = 2
-        transaction.execute_internally("SET statement_timeout = 0; SET lock_timeout = 0; SET jit = off")
-        transaction.execute_internally("SET idle_session_timeout = 0")
-        if connection.info.server_version >= 170000:
-            transaction.execute_internally("SET transaction_timeout = 0")
+        transaction.execute_internally(f"{NO_TIME_LIMITS}; SET jit = off")
         self.applier.node_id = load_settings().node_id
         with transaction.internal():
             self.applier.leave_copied_transactions()

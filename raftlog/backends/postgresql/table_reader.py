@@ -23,6 +23,7 @@ from raftlog.backends.postgresql.catalog.column_types import identifier
 from raftlog.backends.postgresql.catalog.computed import SEARCH_EVERY_SCHEMA, computed_values
 from raftlog.backends.postgresql.catalog.rewrites import is_rewritten_since_snapshot
 from raftlog.backends.postgresql.catalog.table_schema import PostgreSQLTable, Schema
+from raftlog.backends.postgresql.connecting.connection_parameters import NO_TIME_LIMITS
 from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.gate.gate import begin_consistent, has_interrupted_commit
 from raftlog.backends.postgresql.own_objects.setup import own_schema
@@ -47,6 +48,7 @@ class TableReader:
     def __init__(self, parameters: dict[str, Any]) -> None:
         self._connection = connect_untraced(psycopg.Connection, **parameters, row_factory=tuple_row)
         self._cursor = self._connection.cursor()
+        self._cursor.execute(NO_TIME_LIMITS)
         for name, value in CANONICAL.items():
             self._cursor.execute(f"SET {name} = '{value}'".encode())
         self._cursor.execute("SET row_security = off")  # a policy then raises an error, instead of hiding rows

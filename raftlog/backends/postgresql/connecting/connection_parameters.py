@@ -39,6 +39,12 @@ KEEP_ALIVE: Final = (
     "SET tcp_keepalives_idle = 5; SET tcp_keepalives_interval = 1; SET tcp_keepalives_count = 5; "
     "SET tcp_user_timeout = 10000"
 )
+# The project's limits are meant for its requests, whereas a snapshot takes as long as the database is large. Only
+# PostgreSQL 17 and newer have transaction_timeout.
+NO_TIME_LIMITS: Final = (
+    "SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN ('statement_timeout', 'lock_timeout', "
+    "'transaction_timeout', 'idle_session_timeout', 'idle_in_transaction_session_timeout')"
+)
 
 
 def node_parameters() -> dict[str, Any]:

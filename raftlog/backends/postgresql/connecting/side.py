@@ -11,12 +11,13 @@ from django.db import connections
 from psycopg.rows import tuple_row
 
 from raftlog.apply.port import port_of
+from raftlog.backends.postgresql.connecting.connection_parameters import NO_TIME_LIMITS
 from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.exceptions.storage import SnapshotError
 
 # The project may have other defaults for its role, its database or its connections.
 _OWN_SETTINGS: Final = (
-    "SET statement_timeout = 0; SET lock_timeout = 0; SET default_transaction_read_only = off; "
+    f"{NO_TIME_LIMITS}; SET default_transaction_read_only = off; "
     "SET default_transaction_isolation = 'read committed'; SET ROLE NONE"
 )
 

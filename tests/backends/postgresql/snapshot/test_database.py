@@ -1,6 +1,7 @@
 """A snapshot of PostgreSQL is the SQL of pg_dump. It is restored in one transaction, under open connections."""
 
 import threading
+import time
 from contextlib import closing
 
 import psycopg
@@ -9,6 +10,7 @@ from django.db import IntegrityError, connections, transaction
 
 from raftlog.apply.administration import administration_of
 from raftlog.backends.postgresql.snapshot import database as module
+from raftlog.backends.postgresql.snapshot.scratch import scratch_database
 from raftlog.client.node_log import log_for
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.exceptions.storage import SnapshotError
@@ -414,6 +416,31 @@ def test_the_nodes_connections_write_although_the_projects_are_read_only(databas
     adopt._drop_own_tables(ALIAS)
     adopt._migrate_own_apps(ALIAS)
     assert administration_of(database.connection).move_aside(tmp_path / "data", "now")
+
+
+@pytest.mark.long("variants")
+@pytest.mark.parametrize("step", ["make", "verify", "scan"])
+def test_the_projects_time_limits_do_not_end_the_work_on_a_snapshot(database, tmp_path, step):
+    set_applied_index(database, 7)
+    limits = ["statement_timeout", "idle_session_timeout", "idle_in_transaction_session_timeout"]
+    if database.connection.pg_version >= 170_000:
+        limits.append("transaction_timeout")
+    database.connection.close()
+    database.connection.settings_dict["OPTIONS"]["options"] = " ".join(f"-c {name}=1s" for name in limits)
+
+    def exceed_limits(*arguments):
+        time.sleep(1.5)
+
+    if step == "make":
+        rows, _ = module.make(ALIAS, tmp_path / "snapshot", exceed_limits, lambda done, total: None)
+        assert rows["parent"] == 1
+    elif step == "verify":
+        with scratch_database(ALIAS):
+            exceed_limits()
+    else:
+        with closing(database.connection.table_reader()) as reader, reader.snapshot() as snapshot:
+            exceed_limits()
+            assert snapshot.applied_index == 7
 
 
 def test_a_dump_is_private_whatever_the_umask(database, tmp_path):
