@@ -86,14 +86,14 @@ def write_rows(cursor: psycopg.Cursor[Any], table: int, write: Callable[[], obje
 
 
 def run_statement(cursor: psycopg.Cursor[Any], sql: str, execute: Callable[[str], object]) -> None:
-    """Run a schema statement. One that only adds or validates a CHECK succeeds even if rows violate that by now."""
+    """Run a schema statement. One that only adds a CHECK or validates a constraint succeeds whatever the rows are."""
     error = attempt(cursor, partial(execute, sql))
     if error is not None and not _run_without_validation(cursor, sql, execute):
         raise error
 
 
 def _run_without_validation(cursor: psycopg.Cursor[Any], sql: str, execute: Callable[[str], object]) -> bool:
-    """Add or validate a CHECK constraint although rows violate it. Returns False if `sql` does anything else."""
+    """Add a CHECK, or validate one or a foreign key, although rows violate it. Returns False for any other `sql`."""
     words = Words(postgresql_tokens(sql))
     top = [position for position in words.at_top() if words[position] != ";"]
     keywords = [words[position] for position in top]

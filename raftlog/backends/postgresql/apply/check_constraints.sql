@@ -107,6 +107,6 @@ SELECT
     CASE contypid WHEN 0 THEN conrelid::regclass::text ELSE contypid::regtype::text END,
     quote_ident(conname)
 FROM pg_constraint
-WHERE contype = 'c'
+WHERE contype IN ('c', 'f')
     AND conname = (parse_ident(%(name)s))[1]::name
     AND CASE %(kind)s WHEN 'TABLE' THEN conrelid IN (TABLE heirs) ELSE contypid = to_regtype(%(owner)s) END;

@@ -21,6 +21,7 @@ from raftlog.feed.changes import names_in_feed
 from raftlog.operations.divergence.table_reader import COMPUTED
 from raftlog.sql import large_statements
 from tests.backends import postgresql
+from tests.backends.postgresql.ordinary_roles import ordinary_cluster
 
 pytestmark = pytest.mark.postgresql
 
@@ -186,6 +187,25 @@ class Hosts(postgresql.PostgreSQLBackendCluster):
 def unblocked(django_db_blocker):
     with django_db_blocker.unblock():
         yield
+
+
+def test_a_copy_with_a_dangling_reference_follows_the_validation_of_its_foreign_key():
+    with ordinary_cluster(2) as cluster:
+        primary, copy = cluster.hosts
+        primary.run("CREATE TABLE p (id int PRIMARY KEY); CREATE TABLE t (id int CONSTRAINT known REFERENCES p)")
+        copy.catch_up()
+        for admin in cluster.admins:  # as in an adopted database
+            admin.execute("SET raftlog.capture = off; SET session_replication_role = replica")
+            admin.execute("INSERT INTO t VALUES (404)")
+        with copy.replica.connection.transaction():  # as in the installation of a snapshot
+            cursor = copy.replica.connection.execute("ALTER TABLE t DROP CONSTRAINT known")
+            dumped = "ALTER TABLE t ADD CONSTRAINT known FOREIGN KEY (id) REFERENCES p"
+            check_constraints.restore_foreign_key(cursor, dumped)
+        is_valid = "SELECT convalidated FROM pg_constraint WHERE conname = 'known'"
+        assert [admin.execute(is_valid).fetchone() for admin in cluster.admins] == [(True,), (False,)]
+
+        primary.run("ALTER TABLE t VALIDATE CONSTRAINT known")
+        assert (copy.catch_up().kind, copy.alarms) == (ApplyStatus.APPLIED, [])
 
 
 @pytest.mark.long("variants")
