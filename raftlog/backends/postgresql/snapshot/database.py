@@ -341,6 +341,7 @@ def _restore(
     with load(connection, path, header.database_bytes, on_progress, project_role):
         # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
         connection.execute(f"ANALYZE {fetch_value(connection, _SQL['relations_to_analyze'])}".encode())
+    connection.execute(_SQL["discard_repack_run"])
     position = _read_position(connection, alias)
     if (position.index, position.term) != (header.index, header.term):
         raise SnapshotError(f"{path} holds entry {position.index}, but its header says {header.index}: use another one")

@@ -70,6 +70,19 @@ FROM (
 WHERE id >= 16384
     AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid) = (catalog, id) AND deptype IN ('e', 'i'));
 
+-- name: discard_repack_run
+-- A dump has the trigger and the tables of a pg_repack that was running meanwhile, which nothing would remove here.
+-- Recreating the extension is pg_repack's own way to clean up.
+DO $$
+DECLARE
+    home CONSTANT text := (SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'pg_repack');
+BEGIN
+    IF home IS NOT NULL AND EXISTS (SELECT FROM pg_trigger WHERE tgname = 'repack_trigger') THEN
+        DROP EXTENSION pg_repack CASCADE;
+        EXECUTE 'CREATE EXTENSION pg_repack SCHEMA ' || home;
+    END IF;
+END $$;
+
 -- name: create_placeholders
 -- The objects in the `raftlog` schema that a dump refers to. The backend replaces them when it first applies an entry.
 DO $$

@@ -196,6 +196,23 @@ def test_an_extension_may_have_a_schema_of_its_own(database, tmp_path):
     assert names(database) == ["first"]
 
 
+@pytest.mark.long("scenarios")
+def test_a_run_of_pg_repack_does_not_come_along_with_a_snapshot(database, tmp_path):
+    services.program(services.PACKAGES["postgresql-15-repack"])
+    set_applied_index(database, 7)
+    log_for(ALIAS).observers.clear()
+    database.run("CREATE EXTENSION pg_repack")
+    with postgresql.connect(database.connection.settings_dict) as raw:
+        first_steps = "SELECT create_pktype, create_log, create_trigger, enable_trigger FROM repack.tables"
+        for sql in raw.execute(f"{first_steps} WHERE relid = 'parent'::regclass").fetchone():
+            raw.execute(sql)
+    snapshot_of(tmp_path / "snapshot")
+    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+    assert database.run("SELECT tgname FROM pg_trigger WHERE tgname = 'repack_trigger'") == []
+    assert database.run("SELECT tablename FROM pg_tables WHERE schemaname = 'repack'") == []
+    database.run("DROP EXTENSION pg_repack")  # it still exists, and nothing depends on it
+
+
 def test_the_state_machine_continues_from_a_snapshot(database, tmp_path):
     log_for(ALIAS).observers.clear()
     connections[ALIAS].close()
