@@ -131,8 +131,7 @@ class Files(Component):
         with self._lock:
             self._machine.close()
             unpack_files(self._machine.media, path, section, on_progress, had_files=self._machine.exists)
-            self.problem = ""
-            self._loss = self._loss and note_loss(self._machine.media, section.log_index)
+            self.problem = self._loss = ""
             with self._state.monitor:
                 self._state.files.index = section.log_index
             self._state.files_applied(section.log_index, [])

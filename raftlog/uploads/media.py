@@ -21,7 +21,7 @@ from typing import Any, BinaryIO, Final
 
 from django.apps import apps
 from django.conf import settings
-from django.core.files.storage import FileSystemStorage, storages
+from django.core.files.storage import FileSystemStorage, default_storage, storages
 from django.db.models import FileField
 from django.utils.module_loading import import_string
 
@@ -51,8 +51,9 @@ def is_configured() -> bool:
     """Return whether one of STORAGES, or the storage of a model's field, is a ReplicatedStorage."""
     models = apps.get_models() if apps.models_ready else []  # a write can start a node while models are imported
     of_fields = [field.storage for model in models for field in model._meta.fields if isinstance(field, FileField)]
-    # The class is asked, because asking a lazy storage would create it.
-    return any(hasattr(type(storage), "is_replicated") for storage in (*local_storages(), *of_fields))
+    # Asking the default storage would create it, and local_storages() has it if it is replicated.
+    of_fields = [storage for storage in of_fields if storage is not default_storage]
+    return any(hasattr(storage, "is_replicated") for storage in (*local_storages(), *of_fields))
 
 
 def is_placeholder(name: bytes) -> bool:

@@ -89,13 +89,27 @@ def describe_loss(media: Media) -> str:
     with _catalog_of(media) as catalog:
         oldest = "SELECT name FROM files WHERE content AND placed <= ? AND removed IS NULL ORDER BY content LIMIT 100"
         names = [name for (name,) in catalog.execute(oldest, [noticed_at]) if not is_placeholder(name)]
-    if len(names) < MIN_LOST_FILES or any(map(media.mode_of, names)):
-        return ""
+        if len(names) < MIN_LOST_FILES or any(map(media.mode_of, names)):
+            return _describe_hidden_file(media, catalog, noticed_at)
     return (
         f"{media.root} lacks all of the cluster's {len(names)} oldest files, such as {os.fsdecode(names[0])!r}. Stop "
         "the node, and put that directory back or run `manage.py raft repair --database --from-peers`. If they were "
         "removed on purpose, delete them through the storage"
     )
+
+
+def _describe_hidden_file(media: Media, catalog: sqlite3.Connection, noticed_at: int) -> str:
+    """A volume that is mounted late has the old files, but hides those that the node has written in the meantime."""
+    later = "SELECT name, size, began_at FROM files WHERE content AND placed > ? AND removed IS NULL"
+    for name, size, began_at in catalog.execute(later, [noticed_at]).fetchall():
+        found = media.path(name).lstat() if media.mode_of(name) else None
+        if found is None or found.st_size != size or found.st_mtime_ns < began_at * 1000:
+            return (
+                f"{media.root} lacks the current {os.fsdecode(name)!r}, which arrived while this host was without its "
+                "files. Stop the node, and copy the files of that time from below the mount point, or run `manage.py "
+                "raft repair --database --from-peers`"
+            )
+    return ""
 
 
 def note_loss(media: Media, index: int) -> str:
@@ -203,6 +217,7 @@ def unpack_files(
         for name, mode in directories:
             media.make_directory(name, mode, is_new=True)
         _unpack_contents(media, catalog, frames)
+        (media.directory / LOSS_MARKER).unlink(missing_ok=True)
 
 
 def _unpack_contents(media: Media, catalog: sqlite3.Connection, frames: Callable[[], Iterator[bytes]]) -> None:

@@ -1,5 +1,6 @@
 """Hosts with only a FileMachine, and a log that applies each entry to all of them at once."""
 
+import io
 import itertools
 from pathlib import Path
 
@@ -8,6 +9,7 @@ from raftlog.raft.consensus.entries import FILE, client_payload
 from raftlog.raft.server.ports import Proposer
 from raftlog.uploads.change import FileChange, encode_change
 from raftlog.uploads.media import Media
+from raftlog.uploads.snapshot import FilesSection, pack_files, unpack_files
 from raftlog.uploads.state_machine import FileMachine
 
 NOW = 1_800_000_000_000_000
@@ -16,6 +18,17 @@ NOW = 1_800_000_000_000_000
 def tree(root):
     """Name -> contents, or None for a directory."""
     return {str(path.relative_to(root)): None if path.is_dir() else path.read_bytes() for path in Path(root).rglob("*")}
+
+
+def copy(source, index, target):
+    path = target.data_dir / "snapshot"
+    with path.open("wb") as file:
+        file.write(b"the database")
+        offset = file.seek(0, io.SEEK_END)
+        pack_files(source.media, index, file)
+        section = FilesSection(index, offset, file.tell() - offset)
+    target.close()
+    unpack_files(target.media, path, section, had_files=target.exists)
 
 
 class Host(FileMachine):

@@ -3,6 +3,7 @@
 import io
 import shutil
 from contextlib import closing
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import MagicMock
 
@@ -10,13 +11,14 @@ import pytest
 from django.apps import apps
 from django.db import models
 from django.test.utils import isolate_apps
+from django.utils.functional import SimpleLazyObject
 
 from raftlog.exceptions.storage import SnapshotError, StorageError
 from raftlog.files import ReplicatedStorage
 from raftlog.operations.backup.adopt import count_files
 from raftlog.uploads import component as files
 from raftlog.uploads.snapshot import pack_files
-from tests.uploads.hosts import Host, Log
+from tests.uploads.hosts import Host, Log, copy
 
 
 @pytest.fixture
@@ -47,12 +49,14 @@ def has_lost_its_files(component):
     return "lacks all of the cluster's" in " ".join(component.status()["problems"])
 
 
-@pytest.fixture
-def replicated_field(host, monkeypatch):
+@pytest.fixture(params=["storage", "lazy storage"])
+def replicated_field(request, host, monkeypatch):
+    create_storage = partial(ReplicatedStorage, host.root / "avatars")
+    storage = SimpleLazyObject(create_storage) if request.param == "lazy storage" else create_storage()
     with isolate_apps("tests"):
 
         class Profile(models.Model):  # noqa: DJ008 (never shown)
-            avatar = models.FileField(storage=ReplicatedStorage(host.root / "avatars"))
+            avatar = models.FileField(storage=storage)
             contract = models.FileField()
 
             class Meta:
@@ -90,6 +94,36 @@ def test_later_uploads_do_not_hide_that_a_host_has_lost_its_files(log, host, tmp
         pack_files(host.media, len(log.entries), io.BytesIO())
     shutil.copytree(tmp_path / "volume", host.root, dirs_exist_ok=True)
     assert not has_lost_its_files(start(host))
+
+
+@pytest.mark.parametrize("name", ["later", "a"], ids=["saved", "overwritten"])
+def test_mounting_the_volume_does_not_hide_what_arrived_without_it(log, host, tmp_path, name):
+    log.do("save", b"a", data=b"old", overwrite=True)
+    log.do("save", b"d")
+    log.time += 1_000_000
+    host.root.rename(tmp_path / "volume")
+    assert has_lost_its_files(start(host))
+    log.do("save", name.encode(), data=b"new", overwrite=True)
+    host.root.rename(tmp_path / "below the mount point")  # a mount hides these files
+    (tmp_path / "volume").rename(host.root)
+    [problem] = start(host).status()["problems"]
+    assert f"lacks the current {name!r}" in problem
+    with pytest.raises(SnapshotError, match="lacks the current"):
+        pack_files(host.media, len(log.entries), io.BytesIO())
+    shutil.copytree(tmp_path / "below the mount point", host.root, dirs_exist_ok=True)
+    assert start(host).status()["problems"] == []
+
+
+def test_a_snapshot_ends_a_loss_even_if_its_source_lacks_a_later_file(log, host, tmp_path):
+    with closing(Host(tmp_path / "peer")) as peer:
+        shutil.rmtree(host.root)
+        assert has_lost_its_files(start(host))
+        log.do("save", b"later")
+        for entry in log.entries:
+            peer.apply(entry)
+        (peer.root / "later").unlink()
+        copy(peer, len(log.entries), host)
+    assert start(host).status()["problems"] == []
 
 
 def test_a_loss_ends_when_its_files_are_deleted_and_the_next_one_is_noticed(log, host):

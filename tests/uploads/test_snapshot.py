@@ -1,6 +1,5 @@
 """A snapshot has the files as of its own index, whatever has been applied since (rule: files)."""
 
-import io
 import os
 import random
 from unittest.mock import Mock
@@ -11,30 +10,16 @@ from raftlog.exceptions.storage import SnapshotError
 from raftlog.uploads.media import Media
 from raftlog.uploads.snapshot import (
     BATCH_FILES,
-    FilesSection,
     adopt_files,
     check_root,
     contents_kept,
-    pack_files,
-    unpack_files,
 )
-from tests.uploads.hosts import Host, Log, tree
+from tests.uploads.hosts import Host, Log, copy, tree
 
 
 @pytest.fixture(autouse=True)
 def _no_syncs(monkeypatch):
     monkeypatch.setattr("os.fsync", lambda descriptor: None)
-
-
-def copy(source, index, target):
-    path = target.data_dir / "snapshot"
-    with path.open("wb") as file:
-        file.write(b"the database")
-        offset = file.seek(0, io.SEEK_END)
-        pack_files(source.media, index, file)
-        section = FilesSection(index, offset, file.tell() - offset)
-    target.close()
-    unpack_files(target.media, path, section, had_files=target.exists)
 
 
 def random_entry(log, rng):
