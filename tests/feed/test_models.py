@@ -155,3 +155,18 @@ def test_the_changes_of_partitions_are_those_of_their_partitioned_table(any_node
         f"ALTER TABLE {EVENT} RENAME TO former",
     ):
         assert after(statement) == [("schema", None)], statement
+
+
+Visit = define(
+    "Visit",
+    {"pk": models.CompositePrimaryKey("id", "day"), "id": models.IntegerField(), "day": models.IntegerField()},
+    db_table="visit",
+)
+
+
+@pytest.mark.xfail(strict=True, reason="the feed has a key's values without its columns (docs/howto/changes.md)")
+def test_a_key_whose_columns_the_table_orders_differently_is_not_swapped(node, install):
+    install(Visit)
+    sql("CREATE TABLE visit (id integer NOT NULL, day integer NOT NULL, PRIMARY KEY (day, id))")
+    found = rows_from(lambda: sql("INSERT INTO visit VALUES (1, 2)"), Visit)
+    assert found in ([(Visit, "insert", (1, 2))], [(Visit, "table", None)])
