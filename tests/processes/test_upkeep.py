@@ -2,6 +2,7 @@
 
 import json
 import sqlite3
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
@@ -118,3 +119,39 @@ def test_an_older_postgresql_transaction_is_cancelled_in_time_or_reported(tmp_pa
         raft(host, "vacuum")
         reader.close()
         assert observer.execute("SELECT pg_relation_size('note')").fetchall() == [(0,)]
+
+
+WRITER = """
+from django.db import connection
+import raftlog
+while not os.path.exists({stop!r}):
+    try:
+        connection.cursor().execute("INSERT INTO visit VALUES (1)")
+        print("acknowledged")
+    except raftlog.RetryableError:
+        pass
+connection.cursor().execute("INSERT INTO visit VALUES (1)")
+print("acknowledged")
+"""
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_a_postgresql_primary_is_vacuumed_under_steady_writes(tmp_path, server, count):
+    def visits(node):
+        with connect({**server[0], "NAME": f"{server[1]}_{node.node_id}"}) as connection:
+            return connection.execute("SELECT count(*) FROM visit").fetchone()[0]
+
+    with cluster_of(server, tmp_path, count=count) as cluster, ThreadPoolExecutor() as pool:
+        cluster.start()
+        cluster.wait_for_leader(BOUND)
+        host, stop = cluster["a"], tmp_path / "stop"
+        shell(host, "from django.db import connection\nconnection.cursor().execute('CREATE TABLE visit (n int)')")
+        writers = [pool.submit(shell, host, WRITER.format(stop=str(stop))) for _ in range(2)]
+        try:
+            wait_until(lambda: visits(host) > 20, "the writers have begun")
+            assert not any(node["error"] for node in raft(host, "vacuum").values())
+        finally:
+            stop.touch()
+        acknowledged = sum(writer.result().count("acknowledged") for writer in writers)
+        cluster.wait_all_applied(timeout=BOUND)
+        assert [visits(node) for node in cluster] == [acknowledged] * count

@@ -67,7 +67,7 @@ _DUMP_OPTIONS: Final = (
     "--no-sync",
 )
 _SIZE: Final = "SELECT pg_database_size(current_database())"
-_DEAD_ROWS: Final = "SELECT pg_stat_get_dead_tuples(to_regclass(%s))"  # as the latest ANALYZE has counted them
+_DEAD_ROWS: Final = "SELECT pg_stat_get_dead_tuples(to_regclass(%s))"  # estimated from the sample of the latest ANALYZE
 _SQL: Final = load_sql(__name__, old_schema_prefix=OLD_SCHEMA_PREFIX, own_table_names=OWN_TABLES_SQL)
 
 
@@ -227,6 +227,8 @@ def vacuum(alias: str, on_progress: Progress) -> tuple[int, int, str]:
     with such rows gets a second attempt.
     """
     with snapshot_session(alias, f"DATABASES[{alias!r}] could not be vacuumed") as connection:
+        # The state machine waits for the vacuum, so it could not end a prepared transaction that has locked a table.
+        port_of(connections[alias]).end_transactions(connection)
         before = fetch_value(connection, _SIZE)
         tables = connection.execute(_SQL["relation_sizes"]).fetchall()
         done = 0
