@@ -18,6 +18,11 @@ SELECT
 FROM pg_proc
 WHERE pronamespace = 'raftlog'::regnamespace;
 
+-- name: suspend_event_triggers
+-- The statements that follow run on one host only, so a project's event trigger must neither record nor refuse them.
+SELECT set_config('session_replication_role', 'replica', true)
+WHERE EXISTS (SELECT FROM pg_event_trigger) AND has_parameter_privilege('session_replication_role', 'SET');
+
 -- name: is_new_database
 -- Whether raftlog is being set up in this database, which is then new or being adopted.
 SELECT to_regnamespace('raftlog') IS NULL OR to_regclass('raftlog_tables') IS NULL;

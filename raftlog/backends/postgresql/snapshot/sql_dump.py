@@ -130,6 +130,9 @@ def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: 
             connection.execute(sql)
         privileges.open_schemas(connection)
         connection.execute(SEARCH_EVERY_SCHEMA)
+    elif kind == b"EVENT TRIGGER":  # the rest of the installation must not fire it
+        connection.execute("SET LOCAL session_replication_role = replica")
+        connection.execute(sql)
     elif kind == b"CHECK CONSTRAINT":  # the constraint follows the rows if it is NOT VALID, or depends on its table
         check_constraints.run_statement(
             connection.cursor(), sql.decode(), lambda text: connection.execute(text.encode())

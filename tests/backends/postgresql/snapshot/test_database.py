@@ -185,6 +185,23 @@ def test_a_snapshot_replaces_the_objects_that_belong_to_no_schema(database, tmp_
     assert database.run(count) == [(0,)]
 
 
+def test_a_snapshot_fires_none_of_its_event_triggers(database, tmp_path):
+    set_applied_index(database, 7)
+    log_for(ALIAS).observers.clear()
+    with postgresql.connect(database.connection.settings_dict) as raw:
+        raw.execute(
+            "CREATE FUNCTION audit() RETURNS event_trigger LANGUAGE plpgsql AS "
+            "$$ BEGIN INSERT INTO public.worded VALUES (gen_random_uuid(), 0); END $$; "
+            "CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION audit()"
+        )
+        try:
+            snapshot_of(tmp_path / "snapshot")
+            snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+            assert raw.execute("TABLE worded").fetchall() == []
+        finally:
+            raw.execute("DROP EVENT TRIGGER IF EXISTS audit")
+
+
 def test_an_extension_may_have_a_schema_of_its_own(database, tmp_path):
     """pg_repack is such an extension."""
     set_applied_index(database, 7)
