@@ -42,3 +42,25 @@ def test_extensions_and_what_was_there_before_the_node_stay(database, tmp_path):
         assert administration.move_aside(tmp_path / "data", "second")
         assert raw.execute("SELECT prepared.one(), 'a'::extensions.citext::text").fetchall() == [(1, "a")]
         raw.execute("CREATE TABLE public.item (n int)")
+
+
+@pytest.mark.parametrize(
+    ("create", "drop"),
+    [
+        ("CREATE CAST (varchar AS uuid) WITH INOUT", "DROP CAST IF EXISTS (varchar AS uuid)"),
+        (
+            "CREATE EXTENSION IF NOT EXISTS postgres_fdw; CREATE SERVER legacy FOREIGN DATA WRAPPER postgres_fdw",
+            "DROP EXTENSION IF EXISTS postgres_fdw CASCADE",
+        ),
+    ],
+    ids=["cast", "server"],
+)
+def test_an_object_without_a_schema_can_be_created_again_after_a_repair(database, tmp_path, create, drop):
+    with postgresql.connect(database.connection.settings_dict) as raw:
+        try:
+            database.run(create)
+            administration_of(database.connection).move_aside(tmp_path / "data", "now")
+            raw.execute(create)
+        finally:
+            raw.execute(drop)
+            database.replica.connection.execute(drop)
