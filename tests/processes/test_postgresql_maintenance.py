@@ -61,7 +61,7 @@ def test_pg_partman(cluster):
 @pytest.mark.parametrize("role", ["primary", "follower"])
 def test_pg_repack_beside_writes_and_a_migration(cluster, role):
     host = cluster.leader if role == "primary" else cluster.followers[0]
-    setup = RECIPES["repack-setup"].replace("EXTENSION", "EXTENSION IF NOT EXISTS")
+    setup = RECIPES["repack-setup"]
     run_sql(host, setup, "DELETE FROM shop_item", "INSERT INTO shop_item VALUES (1)")
     cluster.wait_all_applied(TIMEOUT)
     _, _, *arguments = shlex.split(RECIPES["repack-run"])
