@@ -23,6 +23,9 @@ from raftlog.uploads.media import DIRECTORY, Media
 if sys.platform != "win32":  # see conf/platforms.py
     import fcntl
 
+CREATED_MARKER: Final = "has-files"  # in DATA_DIR itself, so that it outlasts the catalog's directory
+INCOMPLETE_MARKER: Final = "incomplete"  # beside a catalog that has taken the place of a deleted one
+
 # files: `content` is the index of the upload's first entry, negative for an adopted file, and NULL for a directory.
 # `name` and `placed` are NULL during the upload, which began at the log time `began_at`.
 # results: as in metadata/sessions.py (rule: applied once). A session's last row is never removed.
@@ -45,16 +48,24 @@ def has_catalog(data_dir: Path) -> bool:
     return (data_dir / DIRECTORY / "catalog.sqlite3").exists()
 
 
+def has_lost_catalog(data_dir: Path) -> bool:
+    """Return whether the catalog was deleted, and no snapshot has replaced it since."""
+    is_missing = (data_dir / CREATED_MARKER).exists() and not has_catalog(data_dir)
+    return is_missing or (data_dir / DIRECTORY / INCOMPLETE_MARKER).exists()
+
+
 def open_catalog(media: Media) -> sqlite3.Connection:
     """Open or create the catalog. Use `with` for a transaction. Raises OSError, sqlite3.Error."""
     path, file_system = media.directory / "catalog.sqlite3", RealFileSystem()
-    if not (path.exists() and media.contents.exists()):
+    data_dir = media.directory.parent
+    if not (path.exists() and media.contents.exists() and (data_dir / CREATED_MARKER).exists()):
         for directory in (media.directory, media.contents):
             file_system.make_directory(str(directory))
-        with path.open("ab") as file:
-            own_as_directory(file.fileno(), str(path))
-        for directory in (media.directory, media.directory.parent):
-            file_system.sync_directory(str(directory))
+        file_system.sync_directory(str(data_dir))
+        if has_lost_catalog(data_dir):
+            _create_durably(media.directory / INCOMPLETE_MARKER)
+        _create_durably(path)
+        _create_durably(data_dir / CREATED_MARKER)
     catalog = sqlite3.Connection(path, timeout=60, check_same_thread=False, isolation_level="IMMEDIATE")
     try:
         catalog.execute("PRAGMA synchronous = FULL")
@@ -66,6 +77,13 @@ def open_catalog(media: Media) -> sqlite3.Connection:
         catalog.close()
         raise
     return catalog
+
+
+def _create_durably(path: Path) -> None:
+    # Closing an existing catalog would release the locks of this process's SQLite connections.
+    with contextlib.suppress(FileExistsError), path.open("xb") as file:
+        own_as_directory(file.fileno(), str(path))
+    RealFileSystem().sync_directory(str(path.parent))
 
 
 @contextlib.contextmanager

@@ -29,7 +29,7 @@ from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.log.data_directory import replace_file
 from raftlog.raft.log.filesystem import RealFileSystem, sync_file
 from raftlog.raft.log.large_files import FLUSH_BYTES
-from raftlog.uploads.catalog import has_catalog, locked, open_catalog
+from raftlog.uploads.catalog import INCOMPLETE_MARKER, has_catalog, has_lost_catalog, locked, open_catalog
 from raftlog.uploads.change import CHUNK_BYTES, MAX_NAME_BYTES, TEMPORARY, name_error
 from raftlog.uploads.media import Media, is_configured, is_placeholder, local_storages
 from raftlog.utils.log_fields import log_fields
@@ -75,11 +75,16 @@ def total_bytes(data_dir: Path) -> int:
 
 
 def describe_loss(media: Media) -> str:
-    """Return a sentence if this host has lost its MEDIA_ROOT, or else "". Raises SnapshotError, OSError.
+    """Return a sentence if this host has lost its MEDIA_ROOT or catalog, or else "". Raises SnapshotError, OSError.
 
     A few missing files do not count, because applications remove some by their paths. Placeholders and the files that
     were saved after note_loss() prove nothing, because even an empty directory gets them.
     """
+    if has_lost_catalog(media.directory.parent):
+        return (
+            f"the catalog of files in {media.directory} was deleted, so this host's snapshots and backups would lack "
+            "uploaded files. Stop the node, and run `manage.py raft repair --database --from-peers`"
+        )
     if not has_catalog(media.directory.parent):
         return ""
     try:
@@ -117,7 +122,7 @@ def note_loss(media: Media, index: int) -> str:
     loss, marker, file_system = describe_loss(media), media.directory / LOSS_MARKER, RealFileSystem()
     if not loss:
         marker.unlink(missing_ok=True)
-    elif not marker.exists():
+    elif media.directory.exists() and not marker.exists():
         replace_file(file_system, str(marker), str(index).encode())
         file_system.sync_directory(str(media.directory))
     return loss
@@ -136,10 +141,10 @@ class FilesSection(NamedTuple):
 
 def pack_files(media: Media, index: int, file: IO[bytes]) -> None:
     """Append the files as of `index` to `file`, unless there have never been any. Raises SnapshotError, OSError."""
-    if not has_catalog(media.directory.parent):
-        return
     if loss := describe_loss(media):
         raise SnapshotError(loss)
+    if not has_catalog(media.directory.parent):
+        return
     file.seek(0, io.SEEK_END)
     encode = msgspec.msgpack.encode
     with _catalog_of(media) as catalog:
@@ -218,6 +223,7 @@ def unpack_files(
             media.make_directory(name, mode, is_new=True)
         _unpack_contents(media, catalog, frames)
         (media.directory / LOSS_MARKER).unlink(missing_ok=True)
+    (media.directory / INCOMPLETE_MARKER).unlink(missing_ok=True)
 
 
 def _unpack_contents(media: Media, catalog: sqlite3.Connection, frames: Callable[[], Iterator[bytes]]) -> None:
@@ -355,3 +361,4 @@ def adopt_files(media: Media, index: int, on_file: Callable[[int], object] = lam
             content, size = (None, 0) if stat.S_ISDIR(found.st_mode) else (-number, found.st_size)
             catalog.execute("INSERT INTO files VALUES (?, ?, ?, 0, ?, NULL)", (content, name, size, index))
             on_file(number)
+    (media.directory / INCOMPLETE_MARKER).unlink(missing_ok=True)

@@ -208,14 +208,15 @@ def test_raft_vacuum_removes_a_deleted_name_from_every_catalog(cluster):
     assert [path for path in catalogs if b"diagnosis" in path.read_bytes()] == []
 
 
-def test_a_host_that_has_lost_its_media_root_says_so_makes_no_backup_and_is_repaired(cluster, tmp_path):
+@pytest.mark.parametrize(("lost", "problem"), [("media", "lacks all of the cluster's"), ("raft/files", "was deleted")])
+def test_a_host_that_has_lost_a_directory_says_so_makes_no_backup_and_is_repaired(cluster, tmp_path, lost, problem):
     assert cluster.shells["a"]("for number in range(3): save(f'kept/{number}', 'x')") is None
     before, node = same_media(cluster), cluster["c"]
     assert node.stop(60) == 0
-    shutil.rmtree(node.directory / "media")
+    shutil.rmtree(node.directory / lost)
     node.start()
-    assert "lacks all of the cluster's" in " ".join(wait_until(node.status)["problems"])
-    with pytest.raises(RaftlogError, match="lacks all of the cluster's"):
+    assert problem in " ".join(wait_until(node.status)["problems"])
+    with pytest.raises(RaftlogError, match=problem):
         node.manage("raft", "backup", str(tmp_path / "backup"))
     assert node.stop(60) == 0
     node.manage("raft", "repair", "--database", "--from-peers", "--noinput", timeout=120)

@@ -137,6 +137,27 @@ def test_a_loss_ends_when_its_files_are_deleted_and_the_next_one_is_noticed(log,
     assert has_lost_its_files(start(host))
 
 
+@pytest.mark.parametrize("later_files", [[], [b"later"]], ids=["idle", "after an upload"])
+def test_a_host_whose_catalog_was_deleted_makes_no_snapshot_until_it_has_installed_one(
+    log, host, tmp_path, later_files
+):
+    host.close()
+    shutil.rmtree(host.media.directory)
+    for name in later_files:
+        log.do("save", name)
+    with pytest.raises(SnapshotError, match=r"catalog of files in \S+ was deleted"):
+        pack_files(host.media, len(log.entries), io.BytesIO())
+    [problem] = start(host).status()["problems"]
+    assert "was deleted" in problem
+
+    with closing(Host(tmp_path / "peer")) as peer:
+        for entry in log.entries:
+            peer.apply(entry)
+        copy(peer, len(log.entries), host)
+    assert start(host).status()["problems"] == []
+    assert list(host.names()) == [b"a", b"b", b"c", *later_files]
+
+
 def test_a_placeholder_that_comes_with_the_code_does_not_hide_a_loss(log, host):
     log.do("save", b".gitkeep")
     for name in "abc":
