@@ -218,7 +218,8 @@ def vacuum(alias: str, on_progress: Progress) -> tuple[int, int, str]:
         if not _checkpoint(target, name, READERS_TIMEOUT_MS):
             problem = (
                 f"the old pages remain in {name} and its WAL, because another connection kept reading for more than "
-                f"{READERS_TIMEOUT_MS / 1000:g} seconds. Try again once that query, transaction or backup has ended"
+                f"{READERS_TIMEOUT_MS / 1000:g} seconds. Try again once that query, transaction or backup has ended. "
+                "The node itself reads all tables when it starts, and once an hour"
             )
         return before, size_in_bytes(target), problem
 
