@@ -13,6 +13,17 @@ from tests.processes.recipes import follow
 
 pytestmark = [pytest.mark.long("versions"), pytest.mark.postgresql]
 
+# From PostgreSQL 17 on, ALL includes MAINTAIN, which a dump then lists among the remaining privileges.
+SOME_PRIVILEGES = """
+from django.db import connection
+for sql in (
+    "GRANT ALL ON django_session TO PUBLIC",
+    "REVOKE DELETE ON django_session FROM PUBLIC",
+    "ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO PUBLIC",
+    "ALTER DEFAULT PRIVILEGES REVOKE UPDATE ON TABLES FROM PUBLIC",
+):
+    connection.cursor().execute(sql)
+"""
 NEEDS_18 = """
 from django.db import connection
 connection.cursor().execute("CREATE TABLE doubled (n int, twice int GENERATED ALWAYS AS (2 * n) VIRTUAL)")
@@ -49,6 +60,15 @@ def test_hosts_move_to_a_later_major_version_while_the_others_serve(tmp_path):
         point_to_new_server("b")
         follow("upgrade-postgresql", cluster, on="b")
         assert "with a snapshot" in cluster["b"].log_file.read_text()
+
+        # A host that is still on the old version may need a snapshot from the new one.
+        cluster["c"].stop()
+        cluster["a"].shell(SOME_PRIVILEGES)
+        cluster["c"].manage("raft", "repair", "--database", "--from-peers", "--noinput")
+        cluster["c"].start()
+        cluster.wait_all_applied(timeout=60)
+        assert "with a snapshot" in cluster["c"].log_file.read_text()
+        cluster["c"].manage("raft", "check-replicas")
 
         # The page warns of this. The last host is back once it is upgraded.
         cluster["a"].manage("raft", "transfer", "a", timeout=60)

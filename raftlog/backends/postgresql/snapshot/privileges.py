@@ -20,6 +20,8 @@ from raftlog.sql.files import load_sql
 _SQL: Final = load_sql(__name__)
 
 _SET_GRANTOR: Final = re.compile(rb"^(SET|RESET) SESSION AUTHORIZATION\b", re.MULTILINE)
+# From PostgreSQL 17 on, GRANT ALL includes MAINTAIN, which a dump lists once another privilege has been revoked.
+_MAINTAIN_IN_LIST: Final = re.compile(rb"(,MAINTAIN|\bMAINTAIN,)(?=[A-Z,]* ON TABLE)")
 
 
 def prepare(connection: psycopg.Connection[Any]) -> None:
@@ -55,6 +57,8 @@ def restore_public_schema(connection: psycopg.Connection[Any], sql: bytes) -> No
 
 def restore_grants(connection: psycopg.Connection[Any], sql: bytes) -> None:
     """Run the GRANT and REVOKE statements of one object."""
+    if connection.info.server_version < 170_000:
+        sql = _MAINTAIN_IN_LIST.sub(b"", sql)
     if _SET_GRANTOR.search(sql):  # only a superuser may change the session's authorization
         connection.execute(_SET_GRANTOR.sub(rb"\1 ROLE", sql) + b"; SET ROLE NONE")
         return

@@ -1,9 +1,9 @@
 """Loads the SQL of pg_dump through an open transaction, so that the caller decides whether to commit.
 
-The dump is adapted in four ways. Settings that only a newer server knows are skipped. Existing schemas and extensions
-are kept. Rows are loaded even if a constraint rejects them by now (rule: repeated checks). Finally, the project's
-schemas stay visible to functions, because pg_dump clears `search_path`, which breaks any CHECK, index or generated
-column whose function calls another by an unqualified name.
+The dump is adapted in four ways. Settings and privileges that only a newer server knows are skipped. Existing schemas
+and extensions are kept. Rows are loaded even if a constraint rejects them by now (rule: repeated checks). Finally, the
+project's schemas stay visible to functions, because pg_dump clears `search_path`, which breaks any CHECK, index or
+generated column whose function calls another by an unqualified name.
 """
 
 from __future__ import annotations
