@@ -58,7 +58,7 @@ def call_before_serving(function: Callable[[], None]) -> None:
     if sys.argv[1:2] == ["runserver"]:  # no other command needs this import
         from django.core.management.commands import runserver
 
-        require_use(runserver.Command, "check_migrations")
+        require_use(runserver, "check_migrations")  # the module, because some projects replace its class
     check_migrations = BaseCommand.check_migrations
 
     @functools.wraps(check_migrations)

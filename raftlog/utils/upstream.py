@@ -10,6 +10,9 @@ import re
 import sys
 from pathlib import Path
 from types import ModuleType
+from typing import Final
+
+LIBRARIES: Final = ("asgiref", "autobahn", "daphne", "django", "twisted")
 
 
 def require(owner: type | ModuleType, *names: str) -> None:
@@ -25,7 +28,7 @@ def require_use(owner: type | ModuleType, name: str) -> None:
     This reads the module's file, because another package may have replaced the loaded functions, as New Relic does. An
     installation without source files is not checked.
     """
-    module = sys.modules[owner.__module__] if isinstance(owner, type) else owner
+    module = _library_module(owner) if isinstance(owner, type) else owner
     source = Path(module.__file__ or "")
     if source.suffix == ".py" and source.is_file() and not re.search(rf"\.{name}\b".encode(), source.read_bytes()):
         package = module.__name__.partition(".")[0]
@@ -34,3 +37,9 @@ def require_use(owner: type | ModuleType, name: str) -> None:
             f"{sys.modules[package].__version__}. Upgrade raftlog, or install a release of {package} that was tested "
             "with this release of raftlog"
         )
+
+
+def _library_module(owner: type) -> ModuleType:
+    """Return the module of the library's own class, which another package may have replaced with a subclass."""
+    original = next((base for base in owner.__mro__ if base.__module__.partition(".")[0] in LIBRARIES), owner)
+    return sys.modules[original.__module__]

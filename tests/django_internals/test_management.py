@@ -5,6 +5,7 @@ from contextlib import contextmanager
 from functools import partial
 
 import pytest
+from django.contrib.staticfiles.management.commands import runserver as static_runserver
 from django.core.management import call_command
 from django.core.management.base import BaseCommand
 from django.core.management.commands import runserver
@@ -62,6 +63,17 @@ def test_runserver_calls_the_function_before_it_serves(transactional_db, restore
     call_command(Checked())
     call_command(runserver.Command(), use_reloader=False, stdout=io.StringIO())
     assert events == ["call", "serve"]
+
+
+def test_a_project_may_replace_the_class_of_runserver(restored_methods, monkeypatch):
+    events = []
+    command = type("Command", (static_runserver.Command,), {"__module__": "tests.settings"})
+    monkeypatch.setattr(runserver, "Command", command)
+    monkeypatch.setattr(BaseCommand, "check_migrations", lambda command: None)
+    monkeypatch.setattr("sys.argv", ["manage.py", "runserver"])
+    management.call_before_serving(partial(events.append, "call"))
+    command().check_migrations()
+    assert events == ["call"]
 
 
 def test_the_executor_calls_the_replacements_inside_the_migrations_transaction(transactional_db):

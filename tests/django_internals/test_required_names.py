@@ -40,6 +40,15 @@ def test_a_name_still_counts_after_another_package_has_replaced_the_only_method_
         require(SyncToAsync, "main_loop")
 
 
+def test_a_name_still_counts_after_another_package_has_replaced_the_class_with_a_subclass():
+    class Replacement(SyncToAsync):
+        pass
+
+    require(Replacement, "main_event_loop")
+    with pytest.raises(RuntimeError, match=r"'main_loop', which asgiref.sync lacks in asgiref \d"):
+        require(Replacement, "main_loop")
+
+
 @pytest.mark.slow
 def test_only_the_modules_that_require_a_private_name_use_it_on_other_objects():
     private = {each.name for each in REQUIRED if each.name.startswith("_")}
