@@ -99,7 +99,7 @@ class DiskSpace(Component):
         data_dir, database = self._settings.data_dir, connections[self._settings.database]
         needs = [(data_dir, min(space.log, self._settings.compact_log_bytes) + space.upload)]
         if space.database and database.vendor == "sqlite":  # PostgreSQL does not report its server's free space
-            needs.append((Path(database.settings_dict["NAME"]), space.database))
+            needs.append((Path(database.settings_dict["NAME"]).resolve(), space.database))
         try:
             if space.file and django_settings.MEDIA_ROOT:
                 media = existing_directory(Path(django_settings.MEDIA_ROOT))

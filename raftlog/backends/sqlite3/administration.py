@@ -12,7 +12,7 @@ from typing import Final
 from raftlog.apply.administration import Administration, Query
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
-from raftlog.backends.sqlite3.connection.file import remove_journals
+from raftlog.backends.sqlite3.connection.file import follow_link, remove_journals
 from raftlog.backends.sqlite3.connection.side import connect
 from raftlog.operations.backup.empty import path_aside, rename_aside
 from raftlog.raft.log.access import adopt_database
@@ -35,7 +35,7 @@ class DatabaseAdministration(Administration):
 
     @property
     def _path(self) -> Path:
-        return Path(str(self.connection.settings_dict["NAME"]))
+        return Path(follow_link(self.connection.settings_dict["NAME"]))
 
     @contextmanager
     def querying(self) -> Iterator[Query]:

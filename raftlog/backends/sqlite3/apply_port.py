@@ -21,6 +21,7 @@ from raftlog.apply.transactions.report import ApplyReport
 from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import WriteSet, decode_write_set
+from raftlog.backends.sqlite3.connection.file import follow_link
 from raftlog.backends.sqlite3.interceptor import ApplyingInterceptor
 from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.utils import clock
@@ -159,7 +160,7 @@ class ApplyPort(TransactionPort):
     def _has_unused_space(self, path: str) -> bool:
         [(page_count,)] = self._transaction.cursor.execute("PRAGMA page_count").fetchall()
         used_bytes = page_count * self._transaction.database.pragma("page_size")
-        return os.path.getsize(f"{path}-wal") > LARGE_WAL or os.path.getsize(path) > used_bytes
+        return os.path.getsize(f"{follow_link(path)}-wal") > LARGE_WAL or os.path.getsize(path) > used_bytes
 
     def _truncate_files(self, busy_timeout: int) -> None:
         """Truncate only if that takes no waiting. A passive checkpoint, which blocks nobody, does the copying first."""

@@ -18,6 +18,7 @@ from raftlog.backends.sqlite3.connection.file import (
     FILLING,
     DatabaseFile,
     create_empty,
+    follow_link,
     is_complete,
     open_existing,
     remove_journals,
@@ -118,7 +119,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             self._provide_file(log, path)
         with fork_lock:
             if path:
-                connection, file = open_existing(path, lambda uri: Connection(*args, **{**kwargs, "database": uri}))
+                name = self._absolute_name  # so that the connection notices if a link gets another target
+                connection, file = open_existing(name, lambda uri: Connection(*args, **{**kwargs, "database": uri}))
             else:
                 connection, file = Connection(*args, **kwargs), DatabaseFile("")
             if not in_memory:
@@ -225,6 +227,10 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
 
     @property
     def _path(self) -> str:
+        return follow_link(self._absolute_name)
+
+    @property
+    def _absolute_name(self) -> str:
         return str(Path(str(self.settings_dict["NAME"])).absolute())
 
     def enable_constraint_checking(self) -> None:

@@ -28,7 +28,7 @@ from django.db import connections
 from raftlog.apply.dispatch import REBUILD_ADVICE
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.table_schema import TableSchema, quoted
-from raftlog.backends.sqlite3.connection.file import RECEIVED
+from raftlog.backends.sqlite3.connection.file import RECEIVED, follow_link
 from raftlog.backends.sqlite3.connection.side import connect, file_uri
 from raftlog.backends.sqlite3.flush import flush_database
 from raftlog.backends.sqlite3.schema.table_schema import Schema
@@ -119,7 +119,7 @@ def install(
 
 def resume_install(alias: str, base_index: int) -> None:
     """Complete an installation that had already moved its snapshot. Raises SnapshotError, OSError."""
-    name = str(connections[alias].settings_dict["NAME"])
+    name = follow_link(connections[alias].settings_dict["NAME"])
     received = Path(name + RECEIVED)
     remove_database(Path(f"{name}-staged"))  # a killed installation may have left this copy
     if not received.exists():
@@ -404,7 +404,7 @@ def _database_name(alias: str) -> str:
     name = str(connections[alias].settings_dict["NAME"])
     if name.startswith("file:") and "mode=memory" not in name:
         raise SnapshotError(f"DATABASES[{alias!r}]['NAME'] is the URI {name!r}, which cannot be synced. Give a path")
-    return name if name.startswith("file:") else str(Path(name).absolute())
+    return name if name.startswith("file:") else follow_link(Path(name).absolute())
 
 
 def _is_in_memory(name: str) -> bool:

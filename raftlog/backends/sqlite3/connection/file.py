@@ -60,6 +60,15 @@ class DatabaseFile:
         return status.st_dev, status.st_ino
 
 
+def follow_link(name: str | Path) -> str:
+    """Return the file that a database's NAME refers to.
+
+    SQLite keeps the WAL beside the target of a symbolic link, and renaming a file over the link would move the database
+    to the link's disk. Use the result to rename the database, and to name any file beside it.
+    """
+    return os.path.realpath(name) if os.path.islink(name) else str(name)
+
+
 def is_complete(path: str) -> bool:
     """Return whether the database file exists and the node has finished filling the file."""
     return os.path.exists(path) and not os.path.exists(path + FILLING)
