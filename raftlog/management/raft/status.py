@@ -38,7 +38,7 @@ exit codes:
   0  there is a leader, and a majority of the voters is up
   1  there is no leader or no majority, or no majority can commit on PostgreSQL's primary
   2  no member responds
-  3  the cluster works, but its scheduled backups cannot be found
+  3  the cluster works, but its scheduled backups cannot be found, or its archive cannot be updated
 """
 
 from __future__ import annotations

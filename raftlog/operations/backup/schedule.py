@@ -59,6 +59,7 @@ class BackupSchedule(Component):
         self._archiver = Archiver(settings, log)
         # Why each thread's last attempt failed, if it did. Written by that thread and by the compaction thread.
         self._problems = {"archive": "", "backup": ""}
+        self._has_failed = {"archive": False, "backup": False}  # unlike `_problems`, never for a large log alone
         self.on_listing: Callable[[Listing], None] = lambda listing: None  # the node sets it once, before start()
         if settings.archive_interval:
             main = partial(self._repeat, "archive", settings.archive_interval, self.archive)
@@ -72,7 +73,8 @@ class BackupSchedule(Component):
         return {
             "backup": {
                 "archived_index": self._archiver.archived_index if self._settings.archive_interval else None,
-                "has_failed": bool(self._problems["backup"]) or self._is_backup_stuck(),
+                "has_failed": self._has_failed["backup"] or self._is_backup_stuck(),
+                "cannot_archive": self._has_failed["archive"] or self._is_archive_stuck(),
             },
             "warnings": [f"{what}: {problem}" for what, problem in self._problems.items() if problem],
         }
@@ -81,6 +83,10 @@ class BackupSchedule(Component):
         """Return whether a backup has not finished by the time that the next one is due."""
         interval = self._settings.backup_interval
         return bool(interval) and self.threads[-1].unchanged_for > max(interval, POLL_INTERVAL)
+
+    def _is_archive_stuck(self) -> bool:
+        interval = self._settings.archive_interval
+        return bool(interval) and self.threads[0].unchanged_for > max(interval, POLL_INTERVAL)
 
     def log_must_keep_after(self) -> int:
         """Return the index after which compaction must keep entries because they have not been archived.
@@ -189,8 +195,10 @@ class BackupSchedule(Component):
                 set_status(f"bringing the {what} up to date")
                 try:
                     work(storage)
+                    self._has_failed[what] = False
                     self._problems[what] = ""
                 except _ERRORS as error:
+                    self._has_failed[what] = True
                     self._failed(what, str(error))
                 set_status(f"waiting for the next {what}")
 

@@ -231,6 +231,8 @@ def _of_backups(report: ClusterReport) -> Iterator[Found]:
         yield describe_condition(
             "backups_missing", member=member, detail=f"{member} has not stored the one that is due"
         )
+    elif schedule and schedule.get("cannot_archive"):
+        yield describe_condition("backups_missing", member=member, detail=f"{member} cannot update the archive")
     if stored["has_gap"]:
         yield describe_condition("archive_gap", member=member, detail=stored["storage"])
     if stored["has_conflict"]:

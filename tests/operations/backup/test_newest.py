@@ -1,5 +1,6 @@
 """A node knows the age of the newest backup, whoever made it, and never waits for the storage to say so."""
 
+import dataclasses
 import threading
 from datetime import UTC, datetime
 
@@ -71,6 +72,35 @@ def test_scheduled_backups_that_cannot_be_found_are_an_error_of_the_status(newes
     stored = listed(newest, "error")
     assert conditions(stored, {"has_failed": False}) == (3, ["backups_missing"])
     assert conditions(stored) == (0, [])
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_an_archive_that_cannot_be_written_is_an_error_of_the_status(newest, shop, monkeypatch, request, hangs):
+    node = FakeNode(dataclasses.replace(shop, archive_interval=0.01))
+    released = threading.Event()
+    request.addfinalizer(node.stop)
+    request.addfinalizer(released.set)
+
+    def save(storage, name, content):
+        if hangs:
+            released.wait()
+        raise PermissionError("the quota is exceeded")
+
+    def reported():
+        return conditions(newest.status()["last_backup"], node.schedule.status()["backup"])
+
+    with monkeypatch.context() as patched:
+        patched.setattr(FileSystemStorage, "save", save)
+        if hangs:
+            patched.setattr("raftlog.operations.backup.schedule.POLL_INTERVAL", 0)
+        node.schedule.start()
+        if hangs:
+            wait_until(lambda: node.schedule.threads[0].unchanged_for > 0.01)
+        else:
+            wait_until(lambda: node.schedule.status()["warnings"])
+        assert reported() == (3, ["backups_missing"])
+    released.set()
+    wait_until(lambda: node.schedule.log_must_keep_after() and reported() == (0, []))
 
 
 @pytest.mark.parametrize(("root_id", "expected"), [("other", ["founded_empty"]), (CLUSTER_ID, [])])
