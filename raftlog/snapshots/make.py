@@ -35,7 +35,7 @@ from raftlog.snapshots.file import (
     verify_snapshot,
 )
 from raftlog.snapshots.signing import signing_keys
-from raftlog.snapshots.space import Need, Size
+from raftlog.snapshots.space import Need, Size, require_space
 from raftlog.uploads.media import Media
 from raftlog.uploads.snapshot import FilesSection, contents_kept, pack_files, total_bytes
 from raftlog.utils import clock
@@ -85,6 +85,8 @@ def make_snapshot(
             position, base = begun[-1]
             file = stack.enter_context(open_flushed(part, "r+b"))
             database_bytes = file.seek(0, 2)
+            if files_bytes := total_bytes(data_dir):
+                require_space("adding the uploaded files to a snapshot", [(part, files_bytes)])
             pack_files(Media(data_dir, settings.MEDIA_ROOT), position.index, file)
             size = file.seek(0, 2)
             header = SnapshotHeader(

@@ -36,6 +36,7 @@ from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.snapshots.file import Progress, SnapshotHeader, check_signature, verify_snapshot
 from raftlog.snapshots.make import Describe, dry_run_snapshot, make_snapshot
 from raftlog.snapshots.signing import signing_keys
+from raftlog.snapshots.space import require_space
 from raftlog.snapshots.unreplicated import inspect_database
 
 # The request by which another process asks a node for an entry: {"index"} -> LogBase as plain data.
@@ -139,6 +140,8 @@ def back_up_to_storage(
         for left in directory.glob("snapshot-*"):
             remove_in_steps(left)
         header = make_snapshot(settings.database, path, describe, on_progress=on_progress)
+        if settings.backup_encryption_keys:
+            require_space("encrypting the backup", [(settings.data_dir, header.content_bytes)])
         stored = StoredSnapshot.new(header)
         store.save(stored, stack.enter_context(path.open("rb")))
     listing = store.compare_with_log(contains)

@@ -44,7 +44,7 @@ from raftlog.raft.log.access import create_private
 from raftlog.raft.log.large_files import flush_file
 from raftlog.raft.server.background_flush import flushing_in_background
 from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, ignore_progress, read_position
-from raftlog.snapshots.space import Need, Size
+from raftlog.snapshots.space import Need, Size, require_space
 from raftlog.sql.files import load_sql
 
 POLL: Final = 0.2  # seconds between progress reports
@@ -98,6 +98,8 @@ def _write_dump(connection: psycopg.Connection[Any], alias: str, path: Path, on_
 
     def meanwhile() -> None:
         table_locks.check_pg_dump(connection)
+        # The size of the compressed dump cannot be known in advance, so stop when it reaches the disk's reserve.
+        require_space("continuing a snapshot", [(path, 0)])
         on_progress(min(path.stat().st_size, size), size)
 
     with path.open("ab") as file, flushing_in_background(partial(flush_file, path)):

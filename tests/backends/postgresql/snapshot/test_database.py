@@ -3,6 +3,7 @@
 import threading
 import time
 from contextlib import closing
+from types import SimpleNamespace
 
 import psycopg
 import pytest
@@ -509,3 +510,12 @@ def test_a_dangling_reference_that_cannot_be_restored_is_named(database, tmp_pat
     snapshot_of(tmp_path / "snapshot")
     with pytest.raises(SnapshotError, match='violates foreign key constraint "parts_n_fkey"'):
         snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+
+
+@pytest.mark.long("integration")
+def test_a_dump_stops_before_it_fills_the_disk(database, tmp_path, monkeypatch):
+    set_applied_index(database, 7)
+    monkeypatch.setattr("shutil.disk_usage", lambda path: SimpleNamespace(free=1234, total=1 << 40))
+    with pytest.raises(SnapshotError, match="only 1,234 are free"):
+        snapshot_of(tmp_path / "snapshot")
+    assert not list(tmp_path.glob("snapshot*"))
