@@ -11,12 +11,17 @@ import pytest
 
 from raftlog.commands import codec
 from raftlog.commands.failures import decode_failure
-from raftlog.node.worker import child, fork_server, memory
+from raftlog.models import ScheduledCall
+from raftlog.node.worker import child, dispatcher, fork_server, memory
+from raftlog.node.worker.in_process import InProcessWorker
 from raftlog.node.worker.process import ProcessWorker
 from raftlog.node.worker.progress import RunningCall
-from raftlog.raft.consensus.entries import COMMAND, client_payload
+from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, NO_SESSION, client_payload
+from raftlog.raft.server.call_queue import CallQueue
 from raftlog.raft.server.calls import Call, CallBatch, Report
 from raftlog.utils import clock
+from tests.apply.warehouse.commands import add_item
+from tests.waiting import wait_until
 
 MIB = 1 << 20
 CALL = Call(client_payload(COMMAND, b"s" * 16, 1, 0, codec.encode_command("shop.statement", {})))
@@ -80,3 +85,64 @@ def test_a_leak_replaces_the_worker_and_a_call_that_takes_too_much_fails(tmp_pat
         (call,) = worker.run(CallBatch(2, 0, [call]), lambda: False).calls
     assert "'shop.statement'" in str(decode_failure(call.failure))
     assert "may have 75 MiB of the container's 100 MiB" in str(decode_failure(call.failure))
+
+
+@pytest.fixture
+def exhausted_worker(tmp_path, monkeypatch):
+    """A worker that exceeds its memory after 0.2 s of each batch."""
+
+    def allocate(settings, progress, descriptors):
+        time.sleep(0.2)
+        _allocated = b"x" * 90 * MIB
+        time.sleep(10)
+
+    monkeypatch.setattr(child, "main", allocate)
+    monkeypatch.setattr(fork_server, "close_database_connections", lambda: None)
+    monkeypatch.setattr(memory, "find_limit", lambda: full_container(tmp_path, 0))
+    with closing(ProcessWorker(SimpleNamespace(proposal_timeout=10))) as worker:
+        yield worker
+
+
+@pytest.mark.long("clusters")
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has cgroups")
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+class TestCallsThatTakeTooMuch:
+    @pytest.mark.parametrize("other", ["shop.buy", "raftlog_locks.renew"])
+    def test_they_take_turns_with_other_commands(self, exhausted_worker, other):
+        queue = CallQueue()
+        queue.command_of = lambda payload: codec.name_of_command(payload[HEADER_BYTES:])
+
+        def schedule(number, command):
+            call = Call(client_payload(COMMAND, NO_SESSION, number, 0, codec.encode_command(command, {})))
+            queue.add_scheduled(call, clock.monotonic())
+
+        def run_next_batch():
+            calls = queue.take(clock.monotonic())
+            report = exhausted_worker.run(CallBatch(1, 0, calls), lambda: False)
+            queue.update(report, clock.monotonic())
+            queue.answered(call.key for call in report.calls if call.failure)
+
+        for number in range(12):
+            schedule(number, "shop.statement")
+        run_next_batch()
+        run_next_batch()
+        schedule(12, other)
+        assert [queue.command_of(call.payload) for call in queue.take(clock.monotonic())] == [other]
+        assert queue.measures.recent_seconds(clock.monotonic())["shop.statement"] > 0
+
+    def test_a_scheduled_one_fails_even_right_after_an_outage(self, exhausted_worker, raft_cluster, monkeypatch):
+        run_in_process = InProcessWorker.run
+        outage = [Report(problem="the database is down")] * 2
+
+        def run(worker, batch, may_extend):
+            if outage:
+                return outage.pop()
+            if batch.calls[0].failure:
+                return run_in_process(worker, batch, may_extend)
+            return exhausted_worker.run(batch, may_extend)
+
+        monkeypatch.setattr(dispatcher, "LAST_RETRY", 4 * dispatcher.FIRST_RETRY)
+        monkeypatch.setattr(InProcessWorker, "run", run)
+        raft_cluster(nodes=1)
+        add_item.schedule(name="tea")
+        wait_until(lambda: ScheduledCall.objects.get().failed_attempts, timeout=30)

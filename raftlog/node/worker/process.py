@@ -153,13 +153,14 @@ class ProcessWorker(Worker):
 
     def _supervise(self, process: _Child, batch: CallBatch, may_extend: Callable[[], bool]) -> Report:
         overdue, signal_at = None, inf
+        began_at = clock.monotonic()
         try:
             process.channel.send_bytes(msgspec.msgpack.encode(batch))
             while not process.channel.poll(CHECK_INTERVAL):
                 self._fork_server.check()
                 self.progress.set_may_extend(may_extend())
                 if excess := self._excess_memory(process, memory.KILL_SHARE):
-                    return self._end_for_memory(process, batch, excess)
+                    return self._end_for_memory(process, batch, excess, clock.monotonic() - began_at)
                 running = self.progress.running
                 if running is not None and running.is_overdue():
                     if running == overdue and running.is_overdue(GRACE):
@@ -177,19 +178,20 @@ class ProcessWorker(Worker):
             self._replace_child()
         return report
 
-    def _end_for_memory(self, process: _Child, batch: CallBatch, excess: str) -> Report:
+    def _end_for_memory(self, process: _Child, batch: CallBatch, excess: str, seconds: float) -> Report:
         """The cause may be an earlier call, a hook or the commit. Each call therefore runs again, alone."""
         text = "a command worker was killed, with any on_commit() hooks that had not ended, because it %s"
         logger.error(text, excess, extra=log_fields("hooks_lost"))
         self._child = None
         process.end()
         self.progress.running = None
-        report = Report(problem=f"the worker {excess}")
         if batch.marking in (Marking.READ, Marking.ADD):
-            return report
+            return Report(problem=f"the worker {excess}")
         if (first := batch.calls[0]).attempts:
-            return Report([self._failed(first, CommandCrashed, f"was rolled back, because its worker {excess}", "")])
-        return replace(report, calls=[replace(call, attempts=1, blocker="") for call in batch.calls])
+            failed = self._failed(first, CommandCrashed, f"was rolled back, because its worker {excess}", "")
+            return Report([failed], durations={first.key: seconds})
+        # This is not a `problem`, after which the dispatcher may drop the scheduled calls along with their attempts.
+        return Report([replace(call, attempts=1, blocker="") for call in batch.calls])
 
     def _after_end(self, process: _Child, batch: CallBatch, *, may_finish_hooks: bool) -> Report:
         """The process cannot continue. Fail the call that it was running, if any. The others are run again."""

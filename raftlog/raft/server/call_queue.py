@@ -200,13 +200,13 @@ class CallQueue:
         self._charge(report, now)
         for call in report.calls:
             if call.key in self._calls:
-                self._update_call(call, now)
+                self._update_call(call, report.durations, now)
         self._pause_blocked_calls(report, now)
         for key in self._calls.keys() & report.obsolete:
             self._remove(key)
         self._batch = {}
 
-    def _update_call(self, call: Call, now: float) -> None:
+    def _update_call(self, call: Call, finished: Collection[bytes], now: float) -> None:
         queued = self._calls[call.key]
         queued.call = replace(call, deadline=max(call.deadline, queued.call.deadline))
         queued.was_rolled_back = False
@@ -214,7 +214,9 @@ class CallQueue:
             self._give_up_behind(queued, now)
         else:
             for key in takewhile(call.key.__ne__, self._batch):
-                self._batch[key].was_rolled_back = True
+                # An unfinished call that must run alone may exhaust the memory again, so it waits for its lane's turn.
+                earlier = self._batch[key]
+                earlier.was_rolled_back = key in finished or not earlier.call.attempts
 
     def _give_up_behind(self, blocked: _Queued, now: float) -> None:
         """Fail the lane's calls whose time is up. Trying each of them would take until after their deadlines."""
