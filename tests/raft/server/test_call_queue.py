@@ -154,3 +154,26 @@ def test_after_a_long_successful_wait_no_call_waits_while_others_keep_coming(que
     while queue.take(now) and not queue.wait_until():
         queue.update(Report(), now := now + 0.01)
     assert now == pytest.approx(4.0, abs=0.02)
+
+
+@pytest.mark.xfail(strict=True, reason="the lane with the least time gets every wait (docs/reference/commands.md)")
+def test_a_busy_command_retries_its_blocked_call_while_another_command_remains_blocked():
+    stuck, released = payload(1), payload(2)
+    queue = CallQueue()
+    queue.command_of = lambda each: "archive" if each == stuck else "buy"
+    queue.add(stuck, 60.0, "", now=0.0)
+    block(queue, 0)
+    queue.add(released, 10.0, "", now=0.0)
+    block(queue, 0, "a short transaction")
+    tried = []
+    for step in range(3, 160):
+        now = step * 0.05
+        queue.add(payload(step), now + 10, "", now)
+        call = queue.take(now)[0]
+        tried.append(call.payload)
+        if call.payload == stuck:
+            queue.update(Report([call], durations={call.key: 0.01}, lock_waits={call.key: 0.01}), now + 0.01)
+        else:
+            queue.answered([call.key])
+            queue.update(Report(durations={call.key: 0.03}), now + 0.04)
+    assert released in tried
