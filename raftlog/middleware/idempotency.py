@@ -175,7 +175,7 @@ class IdempotencyMiddleware(Middleware):
             for name, value in request.headers.items()
             if value and self.credential_headers.search(name) and name.lower() not in ignored
         }
-        if session_key := getattr(getattr(request, "session", None), "session_key", None):
+        if session_key := _session_key(request):
             found["session cookie"] = session_key
         if not found and (csrf_secret := request.COOKIES.get(settings.CSRF_COOKIE_NAME)):
             found["CSRF cookie"] = csrf_secret
@@ -278,6 +278,14 @@ def _advance(steps: Steps, response: HttpResponse | None) -> AbstractContextMana
         return next(steps) if response is None else steps.send(response)
     except StopIteration as end:
         return end.value  # type: ignore[no-any-return]
+
+
+def _session_key(request: HttpRequest) -> str | None:
+    """Prefer the cookie, because a repeat finds no session if the first run has replaced it, as login() does."""
+    session = getattr(request, "session", None)
+    if session is None:
+        return None
+    return request.COOKIES.get(settings.SESSION_COOKIE_NAME) or getattr(session, "session_key", None)
 
 
 def is_final(response: HttpResponse) -> bool:

@@ -130,7 +130,14 @@ def propose_and_overlap(request):
     return HttpResponse("first")
 
 
+def check_out_as_guest(request, method):
+    """login() calls the session's cycle_key(), and logout() calls its flush()."""
+    getattr(request.session, method)()
+    return create(request)
+
+
 urlpatterns = [
+    path("guest/<method>/", check_out_as_guest),
     path("overlap/", propose_and_overlap),
     path("propose_under_lock/", propose_under_lock),
     path("raise_404/", raise_404),
@@ -377,6 +384,26 @@ def test_a_request_whose_key_was_used_meanwhile_does_not_change_its_session(monk
             assert dict(found.items()) == {"cart": ["before"]}
         assert client.post("/shop/", headers={"Idempotency-Key": "l"}).content == b"mine"
         assert "seen" in type(stored)(client.cookies["sessionid"].value)
+
+
+@pytest.mark.parametrize("method", ["cycle_key", "flush"])
+@override_settings(
+    MIDDLEWARE=[
+        "django.contrib.sessions.middleware.SessionMiddleware",
+        "django.contrib.auth.middleware.AuthenticationMiddleware",
+        "raftlog.middleware.IdempotencyMiddleware",
+    ],
+    SESSION_ENGINE="django.contrib.sessions.backends.cache",
+    CACHES={"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}},
+)
+def test_a_view_that_ends_a_guests_session_runs_once(method):
+    """The first response is lost, so the repeat has the old cookie."""
+    ann, bob = Client().session.session_key, Client().session.session_key
+    responses = [
+        post(f"/guest/{method}/", headers={"X-Api-Key": "", "Cookie": f"sessionid={session_key}"})
+        for session_key in (ann, ann, bob)
+    ]
+    assert [response.json()["made"] for response in responses] == [1, 1, 2]
 
 
 # Conflicts
