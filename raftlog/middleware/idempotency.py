@@ -265,9 +265,11 @@ class IdempotencyMiddleware(Middleware):
         if name.scope == ANONYMOUS:
             return None
         is_kept = not response.streaming and len(response.content) <= self.max_body_bytes
+        # A compressed body is unreadable without its encoding, whichever headers a subclass records.
+        headers = (*self.recorded_headers, "Content-Encoding") if is_kept else self.recorded_headers
         return {
             "status": response.status_code,
-            "headers": {name: response[name] for name in self.recorded_headers if name in response},
+            "headers": {name: response[name] for name in headers if name in response},
             "body": response.content if is_kept else None,
         }
 

@@ -1,5 +1,6 @@
 """IdempotencyMiddleware runs a request with a key once. A repeated request gets the first one's response."""
 
+import gzip
 import json
 import os
 import threading
@@ -14,6 +15,7 @@ from django.db import connection, transaction
 from django.http import Http404, HttpResponse, HttpResponseRedirect, JsonResponse, StreamingHttpResponse
 from django.test import Client, RequestFactory, override_settings
 from django.urls import path
+from django.views.decorators.gzip import gzip_page
 
 import raftlog
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
@@ -147,6 +149,7 @@ urlpatterns = [
     path("upload/", upload),
     path("stream/", stream),
     path("empty/", empty),
+    path("compressed/", gzip_page(lambda request: HttpResponse("tea" * 1000))),
     path("break_transaction/", break_transaction),
     path("fail/", fail),
     path("fail_after_commit/", fail_after_commit),
@@ -322,6 +325,20 @@ def test_a_repeat_of_a_streaming_or_large_response_gets_no_body(monkeypatch):
     post(key="l")
     assert post(key="l")["Idempotency-Body-Omitted"] == "true"
     assert Item.objects.count() == 2
+
+
+def test_a_repeat_of_a_compressed_response_can_be_decoded():
+    post("/compressed/", headers={"Accept-Encoding": "gzip"})
+    again = post("/compressed/", headers={"Accept-Encoding": "gzip"})
+    assert (is_replayed(again), again.get("Content-Encoding")) == (True, "gzip")
+    assert gzip.decompress(again.content) == b"tea" * 1000
+
+
+def test_an_omitted_body_has_no_encoding(monkeypatch):
+    monkeypatch.setattr(IdempotencyMiddleware, "max_body_bytes", 3)
+    post("/compressed/", headers={"Accept-Encoding": "gzip"})
+    again = post("/compressed/", headers={"Accept-Encoding": "gzip"})
+    assert (again.content, again.get("Content-Encoding")) == (b"", None)
 
 
 def test_a_repeat_of_an_empty_response_is_empty():
