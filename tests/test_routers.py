@@ -283,3 +283,36 @@ def test_models_can_be_deleted_and_renamed(tmp_path, before, after, replayed):
 
     assert release(before, [[]]) == [before]
     assert release(after, [[], ["zero"], ["0001"], []]) == [after, "|", replayed, after]
+
+
+READ_ALIAS = """
+class ReadRouter:
+    def db_for_read(self, model, **hints):
+        return "replica"
+
+DATABASES["replica"] = dict(DATABASES["default"])
+DATABASE_ROUTERS = [ReadRouter()]
+"""
+ACQUIRE_IN_ONE_TRANSACTION = """
+import django
+django.setup()
+from django.core.management import call_command
+from django.db import transaction
+from raftlog import CommandContext
+from raftlog.contrib.locks import commands
+
+call_command("migrate", "raftlog_locks", verbosity=0)
+with transaction.atomic():
+    for owner in ("ann", "bob"):
+        print(commands.acquire(CommandContext(), name="x", owner=owner, ttl=60_000_000)["token"])
+    for _ in range(2):
+        commands.complete(CommandContext(), name="x", owner="ann", key="step")
+"""
+
+
+@pytest.mark.long("integration")
+def test_locks_ignore_a_router_that_sends_reads_to_another_alias(tmp_path):
+    """The leader runs the calls that arrive together in one transaction, which the other alias cannot see."""
+    done = run_alone(tmp_path, ACQUIRE_IN_ONE_TRANSACTION, apps=["raftlog.contrib.locks"], settings=READ_ALIAS)
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.split() == ["1", "0"]

@@ -7,12 +7,25 @@ in microseconds of the lock clock, `LockClock.elapsed`, which has no meaning els
 from __future__ import annotations
 
 from datetime import datetime
+from typing import ClassVar, TypeVar
 
-from django.db import models
+from django.db import models, router
 
 from raftlog.models import ReplicatedModel
 
 NAME_LENGTH = 200
+
+Row = TypeVar("Row", bound=models.Model)
+
+
+class WriteAliasManager(models.Manager[Row]):
+    """Reads through the alias that writes, even if a project's router sends all reads to a replica.
+
+    Another connection does not see the claims of the leader's open transaction, so a lock would be granted twice.
+    """
+
+    def get_queryset(self) -> models.QuerySet[Row]:
+        return super().get_queryset().using(router.db_for_write(self.model))
 
 
 class LockClock(ReplicatedModel):
@@ -28,6 +41,8 @@ class LockClock(ReplicatedModel):
     elapsed: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
     # The number of ticks so far. Tickets and fencing tokens are values of this counter.
     counter: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
+
+    objects: ClassVar[WriteAliasManager[LockClock]] = WriteAliasManager()
 
     def __str__(self) -> str:
         return f"{self.elapsed / 1e6:.1f} s"
@@ -52,6 +67,8 @@ class Claim(ReplicatedModel):
     renewed: models.BigIntegerField[int, int] = models.BigIntegerField()
     # When the claim acquired the lock or started waiting.
     since: models.DateTimeField[datetime, datetime] = models.DateTimeField()
+
+    objects: ClassVar[WriteAliasManager[Claim]] = WriteAliasManager()
 
     def __str__(self) -> str:
         return f"{self.name}: {self.label} " + (f"holds, token {self.token}" if self.token else "waits")
@@ -80,6 +97,8 @@ class Done(ReplicatedModel):
     name: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH)
     key: models.CharField[str, str] = models.CharField(max_length=NAME_LENGTH)
     at: models.DateTimeField[datetime, datetime] = models.DateTimeField()
+
+    objects: ClassVar[WriteAliasManager[Done]] = WriteAliasManager()
 
     class Meta:
         constraints = [models.UniqueConstraint(fields=["name", "key"], name="raftlog_locks_done_once")]
