@@ -13,6 +13,7 @@ from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.server.calls import Call
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item, Order
+from tests.backends import postgresql
 from tests.commands.caller import Caller, group_sizes
 from tests.marks import POSTGRESQL
 
@@ -255,6 +256,9 @@ def test_the_failure_of_a_stopped_call_is_committed_without_running_the_call(lea
 
 
 def test_the_calls_of_a_deposed_worker_take_no_effect_and_run_no_hooks(leader, caller, declare):
+    if connection.vendor == "postgresql":  # a rejected transaction that is not prepared needs a real node's new epoch
+        with postgresql.connect(connection.settings_dict) as raw:
+            postgresql.require_prepared_transactions(raw)
     hooks = []
 
     @declare
