@@ -19,12 +19,14 @@ from raftlog.backends.postgresql.connecting.side import connected
 from raftlog.backends.postgresql.gate.gate import Gate
 from raftlog.backends.postgresql.schema.roles import problems_of_this_host
 from raftlog.backends.postgresql.snapshot import extension_tables, privileges
-from raftlog.backends.postgresql.snapshot.database import dump
+from raftlog.backends.postgresql.snapshot.database import OBJECTS_WITHOUT_SCHEMA, dump
 from raftlog.backends.postgresql.sql.rewriting import restore_definitions
 from raftlog.snapshots.file import Progress, ignore_progress, rename_durably
 from raftlog.sql.files import load_sql
 
-_SQL: Final = load_sql(__name__, own_table_names=OWN_TABLES_SQL, is_unlogged=IS_UNLOGGED)
+_SQL: Final = load_sql(
+    __name__, own_table_names=OWN_TABLES_SQL, is_unlogged=IS_UNLOGGED, objects_without_schema=OBJECTS_WITHOUT_SCHEMA
+)
 _HAS_PG_CRON: Final = "SELECT FROM pg_extension WHERE extname = 'pg_cron'"
 _PG_CRON: Final = (
     "pg_cron is installed in the replicated database, where its scheduler may not write, so its jobs would not run. "

@@ -39,14 +39,9 @@ WHERE n.nspname !~ '^(pg_|information_schema$|raftlog$)'
         WHERE (part.classid, part.objid, part.objsubid) = (d.classid, d.objid, 0) AND part.deptype IN ('e', 'i')
     )
 UNION ALL
-SELECT replace(object.type, '-', ' '), object.identity
-FROM (
-    SELECT tableoid, oid FROM pg_cast
-    UNION ALL SELECT tableoid, oid FROM pg_foreign_server
-    UNION ALL SELECT tableoid, oid FROM pg_foreign_data_wrapper
-) AS found (catalog, id), pg_identify_object(catalog, id, 0) AS object
-WHERE id > to_regnamespace('raftlog')::oid
-    AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid) = (catalog, id) AND deptype IN ('e', 'i'))
+{{ objects_without_schema }}
+    AND found.id > to_regnamespace('raftlog')::oid
+    AND found.catalog <> 'pg_event_trigger'::regclass
 UNION ALL
 SELECT 'schema', quote_ident(n.nspname)
 FROM pg_namespace n

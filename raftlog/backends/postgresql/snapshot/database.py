@@ -69,6 +69,7 @@ _DUMP_OPTIONS: Final = (
 _SIZE: Final = "SELECT pg_database_size(current_database())"
 _DEAD_ROWS: Final = "SELECT pg_stat_get_dead_tuples(to_regclass(%s))"  # estimated from the sample of the latest ANALYZE
 _SQL: Final = load_sql(__name__, old_schema_prefix=OLD_SCHEMA_PREFIX, own_table_names=OWN_TABLES_SQL)
+OBJECTS_WITHOUT_SCHEMA: Final = _SQL["objects_without_schema"]
 
 
 def make(alias: str, path: Path, started: Callable[[Position], None], on_progress: Progress) -> Contents:
@@ -288,7 +289,7 @@ def _run_cancellable(connection: psycopg.Connection[Any], sql: str, meanwhile: C
 
 def _drop_objects_without_schema(connection: psycopg.Connection[Any]) -> None:
     """Drop the objects that do not move aside with a schema, and that the dump therefore could not create again."""
-    for kind, name in connection.execute(_SQL["objects_without_schema"]).fetchall():
+    for kind, name in connection.execute(OBJECTS_WITHOUT_SCHEMA).fetchall():
         # One that the node's role may not drop is the administrator's.
         with contextlib.suppress(psycopg.errors.InsufficientPrivilege), connection.transaction():
             connection.execute(f"DROP {kind} IF EXISTS {name} CASCADE".encode())

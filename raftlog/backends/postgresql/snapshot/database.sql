@@ -60,6 +60,7 @@ WHERE d.refclassid = 'pg_namespace'::regclass
 
 -- name: objects_without_schema
 -- The project's objects that a dump creates outside all schemas, as DROP names them. Their OIDs begin at 16384.
+-- administration.sql appends conditions to this query.
 SELECT replace(object.type, '-', ' '), object.identity
 FROM (
     SELECT tableoid, oid FROM pg_event_trigger
