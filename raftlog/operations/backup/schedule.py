@@ -29,7 +29,7 @@ from raftlog.operations.backup.storage import BackupStorage
 from raftlog.operations.backup.store import BackupStore, Listing
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.server.component import STEP_TIMEOUT, Component
-from raftlog.raft.server.threads import OnDeath, SetStatus, in_background
+from raftlog.raft.server.threads import NodeThread, OnDeath, SetStatus, in_background
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -61,13 +61,16 @@ class BackupSchedule(Component):
         self._problems = {"archive": "", "backup": ""}
         self._has_failed = {"archive": False, "backup": False}  # unlike `_problems`, never for a large log alone
         self.on_listing: Callable[[Listing], None] = lambda listing: None  # the node sets it once, before start()
+        self._archive_thread: NodeThread | None = None
+        self._backup_thread: NodeThread | None = None
         if settings.archive_interval:
             main = partial(self._repeat, "archive", settings.archive_interval, self.archive)
-            self.add_thread("archive", main, max(settings.archive_interval, PIECE_TIMEOUT))
+            self._archive_thread = self.add_thread("archive", main, max(settings.archive_interval, PIECE_TIMEOUT))
         if settings.backup_interval:
             interval = min(POLL_INTERVAL, settings.backup_interval)
             main = partial(self._repeat, "backup", interval, self.back_up_if_due)
-            self.add_thread("backup", main, min(max(settings.backup_interval, POLL_INTERVAL), STEP_TIMEOUT))
+            step_timeout = min(max(settings.backup_interval, POLL_INTERVAL), STEP_TIMEOUT)
+            self._backup_thread = self.add_thread("backup", main, step_timeout)
 
     def status(self) -> dict[str, Any]:
         return {
@@ -81,12 +84,14 @@ class BackupSchedule(Component):
 
     def _is_backup_stuck(self) -> bool:
         """Return whether a backup has not finished by the time that the next one is due."""
-        interval = self._settings.backup_interval
-        return bool(interval) and self.threads[-1].unchanged_for > max(interval, POLL_INTERVAL)
+        if self._backup_thread is None:
+            return False
+        return self._backup_thread.unchanged_for > max(self._settings.backup_interval, POLL_INTERVAL)
 
     def _is_archive_stuck(self) -> bool:
-        interval = self._settings.archive_interval
-        return bool(interval) and self.threads[0].unchanged_for > max(interval, POLL_INTERVAL)
+        if self._archive_thread is None:
+            return False
+        return self._archive_thread.unchanged_for > max(self._settings.archive_interval, POLL_INTERVAL)
 
     def log_must_keep_after(self) -> int:
         """Return the index after which compaction must keep entries because they have not been archived.

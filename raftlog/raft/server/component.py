@@ -46,7 +46,9 @@ class Component:
         self._node_id = node_id
         self._on_death = on_death
 
-    def add_thread(self, name: str, main: Callable[[SetStatus], None], step_timeout: float = STEP_TIMEOUT) -> None:
+    def add_thread(
+        self, name: str, main: Callable[[SetStatus], None], step_timeout: float = STEP_TIMEOUT
+    ) -> NodeThread:
         """Add a thread before start(). `main` receives NodeThread.set_status(), to report what the thread is doing.
 
         A step is overdue after `step_timeout` seconds. The step is not interrupted, because Python cannot end a blocked
@@ -55,6 +57,7 @@ class Component:
         thread = NodeThread(f"raftlog-{self._node_id}-{name}", main, self._on_death)
         self.threads.append(thread)
         self._step_timeouts[thread] = step_timeout
+        return thread
 
     def overdue(self) -> list[str]:
         """Return a sentence for each thread that has been at one step for too long."""
