@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterator
+from math import inf
 from typing import Final
 
 from raftlog.apply.metadata.former_clusters import Origin
@@ -19,6 +20,7 @@ from raftlog.operations.backup.names import LogPosition, StoredPiece, completion
 from raftlog.operations.backup.store import BackupStore, Listing
 from raftlog.raft.consensus.entries import TIME_SET_BACK_PAYLOAD, EntryBatch
 from raftlog.snapshots.signing import signing_keys
+from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.backup")
@@ -35,6 +37,7 @@ class Archiver:
         self._log = log
         # The archive needs no entry up to this index from this node's log. Any thread may read it.
         self.archived_index = 0
+        self.saved_at = -inf  # when this node last stored a piece, in monotonic seconds. Any thread may read it
 
     def observe(self, listing: Listing) -> None:
         """Note how far other nodes have archived, so that this one can compact its log.
@@ -69,6 +72,7 @@ class Archiver:
         key = signing_keys(self._settings.secret_keys)[0]
         while previous.index < last_index:
             head = save_piece(store, Piece(store.cluster_id, previous, self._read(previous.index + 1, last_index)), key)
+            self.saved_at = clock.monotonic()
             logger.debug("archived entries %d-%d", previous.index + 1, head.last.index)
             yield head
             previous = head.last

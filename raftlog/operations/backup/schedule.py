@@ -89,9 +89,11 @@ class BackupSchedule(Component):
         return self._backup_thread.unchanged_for > max(self._settings.backup_interval, POLL_INTERVAL)
 
     def _is_archive_stuck(self) -> bool:
+        """A long round is no failure while it keeps storing pieces, as after an outage or a large upload."""
         if self._archive_thread is None:
             return False
-        return self._archive_thread.unchanged_for > max(self._settings.archive_interval, POLL_INTERVAL)
+        without_progress = min(self._archive_thread.unchanged_for, clock.monotonic() - self._archiver.saved_at)
+        return without_progress > max(self._settings.archive_interval, POLL_INTERVAL)
 
     def log_must_keep_after(self) -> int:
         """Return the index after which compaction must keep entries because they have not been archived.

@@ -9,11 +9,13 @@ from django.core.files.storage import FileSystemStorage
 
 from raftlog.apply.metadata.former_clusters import Origin
 from raftlog.conf import load_settings
+from raftlog.operations.backup import archiver
 from raftlog.operations.backup import newest as module
 from raftlog.operations.backup.newest import NewestBackup
 from raftlog.operations.backup.store import BackupStore
 from raftlog.operations.status.dates import date_sentences, dates_of
 from raftlog.operations.status.report import ClusterReport, MemberReport
+from raftlog.utils import clock
 from tests.operations.backup.fakes import CLUSTER_ID, FakeNode, store_backup
 from tests.operations.status.reports import ADDRESSES, report_of, status
 from tests.waiting import wait_until
@@ -101,6 +103,26 @@ def test_an_archive_that_cannot_be_written_is_an_error_of_the_status(newest, sho
         assert reported() == (3, ["backups_missing"])
     released.set()
     wait_until(lambda: node.schedule.log_must_keep_after() and reported() == (0, []))
+
+
+def test_an_archive_that_is_catching_up_is_an_error_only_while_a_piece_takes_too_long(shop, store, monkeypatch):
+    node, save_piece = FakeNode(shop), archiver.save_piece
+    now, durations, is_error = 0, [40, 40, 40, 61, 40], []
+
+    def save_slowly(*arguments):
+        nonlocal now
+        now += durations.pop(0)
+        is_error.append(node.schedule.status()["backup"]["cannot_archive"])
+        return save_piece(*arguments)
+
+    monkeypatch.setattr(clock, "monotonic", lambda: now)
+    monkeypatch.setattr(archiver, "save_piece", save_slowly)
+    monkeypatch.setattr(archiver, "PIECE_BYTES", 1)
+    monkeypatch.setattr(archiver, "READ_BYTES", 1)
+    [thread] = node.schedule.threads
+    thread.set_status("bringing the archive up to date")
+    node.schedule.archive(store.storage)
+    assert is_error == [False, False, False, True, False]
 
 
 @pytest.mark.parametrize(("root_id", "expected"), [("other", ["founded_empty"]), (CLUSTER_ID, [])])
