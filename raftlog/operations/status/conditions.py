@@ -255,6 +255,12 @@ CONDITIONS: Final[dict[str, Condition]] = {
         (f"{{member}}$ {_RAFT} check-host",),
         is_up=True,
     ),
+    "backups_stopped": Condition(
+        "Nothing is backed up or archived automatically: BACKUP_INTERVAL and ARCHIVE_INTERVAL need a node process.",
+        "Start the node, and keep it running:",
+        (f"{{member}}$ {_RAFT} run",),
+        is_up=True,
+    ),
     "archive_gap": Condition(
         "The archive lacks some entries after the newest backup, so nothing later can be restored.",
         "Make a new backup:",

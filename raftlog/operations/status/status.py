@@ -15,7 +15,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.backup.cluster_ids import is_drill
 from raftlog.operations.backup.survivors import SurvivorError, read_directory
-from raftlog.operations.status.conditions import steps_for_temporary_learner
+from raftlog.operations.status.conditions import describe_condition, steps_for_temporary_learner
 from raftlog.operations.status.dates import dates_of
 from raftlog.operations.status.diagnosis import FAR_BEHIND, SILENT, diagnose, merge_diverged
 from raftlog.operations.status.reach import SILENCE, Errors, Probe, cause_of
@@ -107,6 +107,9 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
         found = probe({node_id: answer.address or None for node_id, answer in answers.items() if answer.status})
         answers = {node_id: answer._replace(reaches=found.get(node_id)) for node_id, answer in answers.items()}
     report = summarize(answers, here, _newest(answers, known), settings.members)
+    has_schedule = (settings.backup_interval or settings.archive_interval) and not is_drill(known.cluster_id)
+    if report.runs_in_clients and has_schedule:
+        report.conditions.append(describe_condition("backups_stopped", member=here))
     for condition in report.conditions:
         if settings.is_temporary and condition["node_id"] == here:
             condition["steps"] = steps_for_temporary_learner(condition["steps"])
@@ -344,6 +347,8 @@ def health(report: ClusterReport) -> str:
 def sentence(report: ClusterReport) -> str:
     """One sentence that names the leader."""
     if report.runs_in_clients:
+        if any(condition["name"] == "backups_stopped" for condition in report.conditions):
+            return "No node process runs, so each process that writes acts as the node."
         return "No node process runs, and none is needed: each process that writes acts as the node."
     if report.exit_code == UNREACHABLE:
         return reword("No member answers: is `manage.py raft run` running anywhere?")

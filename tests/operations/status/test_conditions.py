@@ -325,6 +325,14 @@ def test_a_single_voter_without_a_node_process_has_no_condition():
     assert health(report) == "Nothing is replicated."
 
 
+@pytest.mark.parametrize("interval", ["BACKUP_INTERVAL", "ARCHIVE_INTERVAL"])
+def test_a_single_voter_needs_a_node_process_for_its_scheduled_backups(interval):
+    report = report_of(conf.load_settings({"NODE_ID": "a", "BACKUP_STORAGE": "backups", interval: 60}))
+    assert "none is needed" not in sentence(report)
+    [condition] = report.conditions
+    assert (condition["name"], steps_of(condition), report.exit_code) == ("backups_stopped", ["a$ run"], 2)
+
+
 def test_the_report_does_not_wait_for_a_question_that_hangs():
     """A query to a silent DNS server hangs like this. No time limit of raftlog ends it."""
     asked_at, release = clock.monotonic(), threading.Event()
