@@ -170,6 +170,11 @@ class DatabaseAdministration(Administration):
         target = data_dir.absolute().with_name(f"{name}.before-{stamp}.dump")
         target.parent.mkdir(parents=True, exist_ok=True)
         part = target.with_suffix(".part")  # an interrupted dump must not look like a complete one
-        dump(self.alias, part, on_progress)
+        try:
+            dump(self.alias, part, on_progress)
+        except BaseException:
+            with suppress(OSError):
+                part.unlink()  # it may have filled the disk, and the next attempt uses another name
+            raise
         rename_durably(part, target)
         return target

@@ -32,6 +32,17 @@ def test_whatever_a_migration_has_created_can_be_created_again(database, tmp_pat
         raw.execute(MIGRATION)
 
 
+@pytest.mark.long("integration")
+def test_a_failed_dump_of_the_old_database_releases_its_disk_space(database, tmp_path):
+    def fail(done, total):
+        raise OSError("No space left on device")
+
+    database.run("CREATE TABLE old_orders (id int PRIMARY KEY)")
+    with pytest.raises(OSError, match="No space left"):
+        administration_of(database.connection).preserve(tmp_path / "data", "now", fail)
+    assert not list(tmp_path.glob("*.before-*"))
+
+
 def test_extensions_and_what_was_there_before_the_node_stay(database, tmp_path):
     administration = administration_of(database.connection)
     administration.move_aside(tmp_path / "data", "first")
