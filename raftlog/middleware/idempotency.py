@@ -55,6 +55,8 @@ FORMS: Final = ("application/x-www-form-urlencoded", "multipart/form-data")
 CSRF_FIELD: Final = "csrfmiddlewaretoken"  # its value differs each time a form is rendered
 # The scope that all clients without credentials share. Their requests run once, but no response is recorded.
 ANONYMOUS: Final = "anonymous"
+# Of the keys that Django issues. A shorter cookie may be a placeholder that many clients send, such as "undefined".
+MIN_SESSION_KEY_LENGTH: Final = 32
 
 # The handling of a request, which is the same for synchronous and asynchronous views. If the view must run, the
 # generator yields a context to run the view in, and is sent the view's response. The generator returns the response for
@@ -287,7 +289,8 @@ def _session_key(request: HttpRequest) -> str | None:
     session = getattr(request, "session", None)
     if session is None:
         return None
-    return request.COOKIES.get(settings.SESSION_COOKIE_NAME) or getattr(session, "session_key", None)
+    cookie = request.COOKIES.get(settings.SESSION_COOKIE_NAME, "")
+    return cookie if len(cookie) >= MIN_SESSION_KEY_LENGTH else getattr(session, "session_key", None)
 
 
 def is_final(response: HttpResponse) -> bool:

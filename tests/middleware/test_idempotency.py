@@ -403,8 +403,7 @@ def test_a_request_whose_key_was_used_meanwhile_does_not_change_its_session(monk
         assert "seen" in type(stored)(client.cookies["sessionid"].value)
 
 
-@pytest.mark.parametrize("method", ["cycle_key", "flush"])
-@override_settings(
+with_sessions = override_settings(
     MIDDLEWARE=[
         "django.contrib.sessions.middleware.SessionMiddleware",
         "django.contrib.auth.middleware.AuthenticationMiddleware",
@@ -413,12 +412,26 @@ def test_a_request_whose_key_was_used_meanwhile_does_not_change_its_session(monk
     SESSION_ENGINE="django.contrib.sessions.backends.cache",
     CACHES={"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}},
 )
+
+
+@pytest.mark.parametrize("method", ["cycle_key", "flush"])
+@with_sessions
 def test_a_view_that_ends_a_guests_session_runs_once(method):
     """The first response is lost, so the repeat has the old cookie."""
     ann, bob = Client().session.session_key, Client().session.session_key
     responses = [
         post(f"/guest/{method}/", headers={"X-Api-Key": "", "Cookie": f"sessionid={session_key}"})
         for session_key in (ann, ann, bob)
+    ]
+    assert [response.json()["made"] for response in responses] == [1, 1, 2]
+
+
+@pytest.mark.parametrize("placeholder", ["null", "deleted", "undefined"])
+@with_sessions
+def test_clients_with_the_same_placeholder_for_a_session_do_not_share_responses(placeholder):
+    responses = [
+        post(headers={"X-Api-Key": "", "Cookie": f"sessionid={placeholder}; csrftoken={secret}"})
+        for secret in ("ann", "ann", "bob")
     ]
     assert [response.json()["made"] for response in responses] == [1, 1, 2]
 
