@@ -436,6 +436,25 @@ def test_clients_with_the_same_placeholder_for_a_session_do_not_share_responses(
     assert [response.json()["made"] for response in responses] == [1, 1, 2]
 
 
+@with_sessions
+def test_a_repeat_with_the_old_cookie_does_not_get_the_new_session():
+    headers = {"Cookie": f"sessionid={Client().session.session_key}"}
+    assert post("/guest/cycle_key/", headers=headers).cookies["sessionid"].value
+    again = post("/guest/cycle_key/", headers=headers)
+    assert is_replayed(again)
+    assert not any(cookie.value for cookie in again.cookies.values())
+
+
+@pytest.mark.xfail(raises=AssertionError, strict=True, reason="Django deletes the cookie, which changes the scope")
+@with_sessions
+def test_a_client_whose_session_has_expired_can_repeat_after_a_503():
+    client = Client(headers={"X-Api-Key": "ann", "Idempotency-Key": "k"})
+    client.session.delete()
+    answer_commits_with(TransactionOutcomeUnknown("no answer", "id"))
+    statuses = [client.post("/create/", {}, "application/json").status_code for _ in range(2)]
+    assert (statuses, Item.objects.count()) == ([503, 200], 1)
+
+
 # Conflicts
 
 
