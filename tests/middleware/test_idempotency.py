@@ -14,6 +14,7 @@ from django.core.files.uploadedfile import SimpleUploadedFile
 from django.db import connection, transaction
 from django.http import Http404, HttpResponse, HttpResponseRedirect, JsonResponse, StreamingHttpResponse
 from django.test import Client, RequestFactory, override_settings
+from django.test.client import encode_multipart
 from django.urls import path
 from django.views.decorators.gzip import gzip_page
 
@@ -315,6 +316,18 @@ def test_a_repeated_form_is_recognised_by_its_fields_and_files():
     assert (again.status_code, again["Location"], is_replayed(again)) == (302, "/there/", True)
     assert send(content=b"d").status_code == send(word="v").status_code == 422
     assert RUNS == [("w", b"c")]
+
+
+@pytest.mark.xfail(raises=AssertionError, strict=True, reason="only the form of a POST is compared field by field")
+@pytest.mark.parametrize("method", ["PUT", "PATCH"])
+def test_a_repeated_form_may_have_another_boundary(method):
+    client = Client(headers={"X-Api-Key": "ann", "Idempotency-Key": "k"})
+
+    def send(boundary):
+        body = encode_multipart(boundary, {"word": "w"})
+        return client.generic(method, "/create/", body, f"multipart/form-data; boundary={boundary}").status_code
+
+    assert (send("first"), send("second"), len(RUNS)) == (200, 200, 1)
 
 
 def test_a_repeat_of_a_streaming_or_large_response_gets_no_body(monkeypatch):

@@ -87,6 +87,27 @@ def test_a_late_write_that_the_statements_do_not_reveal_is_refused(hosts, before
     assert steps(hosts) == [0, 0]
 
 
+CHILD_FIRST = """
+CREATE TABLE step (id int PRIMARY KEY, parent int REFERENCES step INITIALLY DEFERRED);
+CREATE FUNCTION add_family() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    {first};
+    INSERT INTO step VALUES (2, 3);
+    INSERT INTO step VALUES (3, NULL);
+    RETURN NULL;
+END $$;
+CREATE CONSTRAINT TRIGGER family AFTER INSERT ON step INITIALLY DEFERRED
+FOR EACH ROW WHEN (NEW.id = 1) EXECUTE FUNCTION add_family()"""
+CHECKED_EARLY = pytest.mark.xfail(raises=IntegrityError, strict=True, reason="constraints are immediate while it fires")
+
+
+@pytest.mark.parametrize("first", [pytest.param("NULL", marks=CHECKED_EARLY), "SET CONSTRAINTS ALL DEFERRED"])
+def test_a_deferred_trigger_can_insert_a_child_before_its_parent(hosts, first):
+    hosts[0].run(CHILD_FIRST.format(first=first))
+    hosts[0].run(START)
+    assert steps(hosts) == [3, 3]
+
+
 def test_an_open_savepoint_does_not_let_a_held_cursor_write(hosts):
     hosts[0].run(CHAIN)
     with pytest.raises(NotReplicable, match="WITH HOLD"):
