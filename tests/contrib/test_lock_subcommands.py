@@ -221,6 +221,18 @@ def test_errors_name_the_wrong_option_or_the_missing_app(lock_node, monkeypatch)
             raft(*subcommand)
 
 
+@pytest.mark.long("integration")
+@pytest.mark.xfail(raises=AssertionError, strict=True, reason="only the supervisor knows the command's processes")
+def test_the_children_of_a_command_end_if_its_supervisor_is_killed(lock_node, tmp_path):
+    log = tmp_path / "log"
+    code, _, _ = raft("lock", "x", "--", "sh", "-c", f"sleep 60 & echo $! > {log}; kill -9 $PPID; wait")
+    child = int(log.read_text())
+    try:
+        assert (code, Claim.objects.count(), is_gone(child)) == (137, 0, True)
+    finally:
+        supervisor.kill(child, signal.SIGKILL)
+
+
 # The supervisor alone
 
 
