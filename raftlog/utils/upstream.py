@@ -28,9 +28,18 @@ def require_use(owner: type | ModuleType, name: str) -> None:
     This reads the module's file, because another package may have replaced the loaded functions, as New Relic does. An
     installation without source files is not checked.
     """
+    _require_in_source(owner, name, rf"\.{name}\b")
+
+
+def require_key(owner: type | ModuleType, name: str) -> None:
+    """Like require_use(), for the key of a dictionary."""
+    _require_in_source(owner, name, f"[\"']{name}[\"']")
+
+
+def _require_in_source(owner: type | ModuleType, name: str, pattern: str) -> None:
     module = _library_module(owner) if isinstance(owner, type) else owner
     source = Path(module.__file__ or "")
-    if source.suffix == ".py" and source.is_file() and not re.search(rf"\.{name}\b".encode(), source.read_bytes()):
+    if source.suffix == ".py" and source.is_file() and not re.search(pattern.encode(), source.read_bytes()):
         package = module.__name__.partition(".")[0]
         raise RuntimeError(
             f"raftlog relies on {name!r}, which {module.__name__} lacks in {package} "

@@ -48,7 +48,7 @@ def required_names() -> list[Required]:
         for path in sorted(PACKAGE.rglob("*.py"))
         if "raftlog.utils.upstream" in path.read_text()
         for call in calls(path)
-        if ast.unparse(call.func) in ("require", "require_use")
+        if ast.unparse(call.func) in ("require", "require_key", "require_use")
         for name in call.args[1:]
     ]
 

@@ -14,10 +14,12 @@ from daphne.http_protocol import HTTPFactory, WebRequest
 from daphne.ws_protocol import WebSocketProtocol
 from twisted.internet import defer
 
-from raftlog.utils.upstream import require
+from raftlog.utils.upstream import require, require_key
 
 require(Server, "create_application", "protocol_disconnected", "handle_reply", "kill_all_applications")
 require(Server, "connections", "abort_start", "endpoints", "ws_factory")
+require_key(Server, "application_instance")
+require_key(Server, "disconnected")
 require(HTTPFactory, "buildProtocol", "acceptableProtocols")
 require(WebRequest, "process", "finish", "connectionLost")
 require(WebSocketProtocol, "application_queue")
