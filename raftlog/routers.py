@@ -9,7 +9,7 @@ The router is stateless and therefore thread-safe.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any
+from typing import Any, Final
 
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, NotSupportedError, models, router
@@ -21,6 +21,11 @@ from raftlog.conf.locations import is_installed
 from raftlog.models import ReplicatedModel
 
 __all__ = ["ReplicatedRouter"]
+
+_MOVING_ROWS: Final = (
+    "If it copies rows between the databases, use a script instead, because their old table or column could be dropped "
+    "before the copy runs."
+)
 
 
 class ReplicatedRouter:
@@ -66,6 +71,8 @@ class ReplicatedRouter:
         if wanted is None:
             return None
         in_alias = db == load_settings().database
+        if wanted and not in_alias and model_name is None and "replicated" not in hints:
+            self._refuse_skipped_copy(db, app_label)
         return in_alias if wanted else (False if in_alias else None)
 
     def _was_replicated(self, model: type[models.Model]) -> bool:
@@ -87,7 +94,22 @@ class ReplicatedRouter:
         if router.allow_migrate(other, running.migration.app_label, **running.hints):
             raise NotSupportedError(
                 f"A RunPython operation of {running.migration} runs for both {running.alias!r} and {other!r}, so it "
-                f"would write to {model._meta.label} twice. Give it hints={{'replicated': {is_replicated}}}."
+                f"would write to {model._meta.label} twice. Give it hints={{'replicated': {is_replicated}}}. "
+                f"{_MOVING_ROWS}"
+            )
+
+    def _refuse_skipped_copy(self, db: str, app_label: str) -> None:
+        """An app looks wholly replicated once its last local model is deleted, but RunPython may need those rows."""
+        running, former = data_migrations.running.get(), former_models.running.get()
+        if running is None or former is None or running.alias != db:
+            return
+        if app_label in self.app_labels or is_installed(apps.get_app_config(app_label).path):
+            return
+        if labels := former.with_tables(app_label):
+            raise NotSupportedError(
+                f"A RunPython operation of {running.migration} would not run for {db!r}, which still has "
+                f"{', '.join(labels)}. Give it hints={{'replicated': True}} if it uses only replicated models, or "
+                f"False if only local ones. {_MOVING_ROWS}"
             )
 
     def _belongs(self, app_label: str, model_name: str | None, stated: bool | None) -> bool | None:

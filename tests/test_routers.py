@@ -169,6 +169,10 @@ def test_a_project_with_both_kinds_migrates_both_aliases(tmp_path):
     assert "replicated ['shop_item', 'shop_item_tags', 'shop_tag']" in output
 
 
+MOVING_ROWS = (
+    "If it copies rows between the databases, use a script instead, because their old table or column could be dropped "
+    "before the copy runs."
+)
 DATA_MIGRATIONS = """
 import importlib, pathlib, django
 django.setup()
@@ -229,7 +233,7 @@ def test_a_data_migration_writes_once_to_the_database_of_each_model(tmp_path):
     forwards, backwards, refusal = done.stdout.splitlines()
     assert (forwards, backwards) == ("1 1 1", "0 0 1")
     assert refusal.startswith("0 A RunPython operation of shop.0003_unhinted runs for both")
-    assert refusal.endswith("shop.Item twice. Give it hints={'replicated': True}.")
+    assert refusal.endswith(f"shop.Item twice. Give it hints={{'replicated': True}}. {MOVING_ROWS}")
 
 
 MIGRATE_BOTH = """
@@ -283,6 +287,33 @@ def test_models_can_be_deleted_and_renamed(tmp_path, before, after, replayed):
 
     assert release(before, [[]]) == [before]
     assert release(after, [[], ["zero"], ["0001"], []]) == [after, "|", replayed, after]
+
+
+DELETE_VISITS = """
+from django.db import migrations
+
+class Migration(migrations.Migration):
+    dependencies = [("shop", "0001_initial")]
+    operations = [migrations.RunPython(migrations.RunPython.noop, hints={hints}), migrations.DeleteModel("Visit")]
+"""
+
+
+@pytest.mark.long("integration")
+def test_the_last_local_table_is_not_dropped_before_a_data_migration_that_may_read_it(tmp_path):
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/__init__.py").touch()
+
+    def release(*names):
+        classes = [CLASSES[name] for name in names]
+        (tmp_path / "shop/models.py").write_text(MODELS.partition("class")[0] + "\n".join(classes))
+        return run_alone(tmp_path, MIGRATE_BOTH.format(targets=[[]]), apps=[], settings=SETTINGS)
+
+    assert release("visit", "account").stdout == "visit|account\n"
+    migration = tmp_path / "shop/migrations/0002_delete.py"
+    migration.write_text(DELETE_VISITS.format(hints={}))
+    assert "shop.0002_delete would not run for 'default', which still has shop.visit" in release("account").stderr
+    migration.write_text(DELETE_VISITS.format(hints={"replicated": True}))
+    assert release("account").stdout == "|account\n"
 
 
 READ_ALIAS = """

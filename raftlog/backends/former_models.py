@@ -40,6 +40,10 @@ class FormerModels:
         names = _connected(label, self._renames())
         return next((self._had_table[name] for name in names if name in self._had_table), None)
 
+    def with_tables(self, app_label: str) -> list[str]:
+        """Return the labels of the app's former models whose tables this database had."""
+        return [label for label, had in self._had_table.items() if had and label.startswith(f"{app_label}.")]
+
     def closest_model(self, label: str) -> type[Model] | None:
         """Return the current model that this one was renamed to, or else one that it was related to, or None."""
         names = [*_connected(label, self._renames()), *_connected(label, [*self._renames(), *self._relations()])]
