@@ -142,10 +142,12 @@ class IdempotencyMiddleware(Middleware):
         except InvalidArguments as error:
             return problem(400, f"The header {self.header} is not a valid idempotency key", str(error))
         fingerprint = request_fingerprint(request)
+        lacks_session = getattr(getattr(request, "session", None), "session_key", "") is None
         with _running.alone(name.within(key_namespace()), self.timeout) as is_alone:
-            if not is_alone:
-                return still_running()
-            return (yield from self._answer(request, name, fingerprint))
+            response = (yield from self._answer(request, name, fingerprint)) if is_alone else still_running()
+        if lacks_session and response.status_code in (409, 503):
+            _keep_session_cookie(request)
+        return response
 
     def process_exception(self, request: HttpRequest, exception: Exception) -> HttpResponse | None:
         """Note that the view raised, such as Http404, so that the view's writes roll back as under ATOMIC_REQUESTS."""
@@ -289,8 +291,17 @@ def _session_key(request: HttpRequest) -> str | None:
     session = getattr(request, "session", None)
     if session is None:
         return None
-    cookie = request.COOKIES.get(settings.SESSION_COOKIE_NAME, "")
+    cookie = request.COOKIES.get(settings.SESSION_COOKIE_NAME) or getattr(request, "raftlog_session_cookie", "")
     return cookie if len(cookie) >= MIN_SESSION_KEY_LENGTH else getattr(session, "session_key", None)
+
+
+def _keep_session_cookie(request: HttpRequest) -> None:
+    """Hide an ended session's cookie from SessionMiddleware, which would delete it and so change the repeat's scope.
+
+    The request remembers the value, because RetryConflictsMiddleware may run that request again.
+    """
+    if cookie := request.COOKIES.pop(settings.SESSION_COOKIE_NAME, None):
+        request.raftlog_session_cookie = cookie  # type: ignore[attr-defined]
 
 
 def is_final(response: HttpResponse) -> bool:

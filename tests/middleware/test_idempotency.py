@@ -458,7 +458,6 @@ def test_a_repeat_with_the_old_cookie_does_not_get_the_new_session():
     assert not any(cookie.value for cookie in again.cookies.values())
 
 
-@pytest.mark.xfail(raises=AssertionError, strict=True, reason="Django deletes the cookie, which changes the scope")
 @with_sessions
 def test_a_client_whose_session_has_expired_can_repeat_after_a_503():
     client = Client(headers={"X-Api-Key": "ann", "Idempotency-Key": "k"})
@@ -466,6 +465,7 @@ def test_a_client_whose_session_has_expired_can_repeat_after_a_503():
     answer_commits_with(TransactionOutcomeUnknown("no answer", "id"))
     statuses = [client.post("/create/", {}, "application/json").status_code for _ in range(2)]
     assert (statuses, Item.objects.count()) == ([503, 200], 1)
+    assert not client.cookies["sessionid"].value
 
 
 # Conflicts
