@@ -145,7 +145,7 @@ class IdempotencyMiddleware(Middleware):
         lacks_session = getattr(getattr(request, "session", None), "session_key", "") is None
         with _running.alone(name.within(key_namespace()), self.timeout) as is_alone:
             response = (yield from self._answer(request, name, fingerprint)) if is_alone else still_running()
-        if lacks_session and response.status_code in (409, 503):
+        if lacks_session and not is_final(response):
             _keep_session_cookie(request)
         return response
 

@@ -468,6 +468,15 @@ def test_a_client_whose_session_has_expired_can_repeat_after_a_503():
     assert not client.cookies["sessionid"].value
 
 
+@with_sessions
+def test_a_client_whose_session_has_expired_can_repeat_a_view_that_failed_after_its_commands():
+    client = Client(raise_request_exception=False, headers={"X-Api-Key": "ann", "Idempotency-Key": "k"})
+    client.session.delete()
+    with Inline("default"):
+        statuses = [client.post("/propose/?fail", {}, "application/json").status_code for _ in range(2)]
+    assert (statuses, [item.stock for item in Item.objects.all()]) == ([500, 200], [7])
+
+
 # Conflicts
 
 
