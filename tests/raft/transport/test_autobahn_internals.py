@@ -1,9 +1,11 @@
 """autobahn keeps an unfinished message in the buffers that raftlog reads and clears."""
 
+import io
+
 import pytest
 from autobahn.twisted.websocket import WebSocketServerFactory, WebSocketServerProtocol
+from twisted.internet.protocol import FileWrapper
 from twisted.internet.task import Clock
-from twisted.internet.testing import StringTransport
 
 from raftlog.raft.transport import autobahn_internals as internals
 
@@ -25,7 +27,8 @@ def protocol():
     factory.protocol = WebSocketServerProtocol
     factory.setProtocolOptions(openHandshakeTimeout=0)  # that timer would install the reactor
     protocol = factory.buildProtocol(None)
-    protocol.makeConnection(StringTransport())
+    # Not StringTransport, whose module imports Trial. pytest 9.2 then reads Twisted's metadata for every test.
+    protocol.makeConnection(FileWrapper(io.BytesIO()))
     protocol.dataReceived(HANDSHAKE)
     assert protocol.state == protocol.STATE_OPEN
     return protocol
