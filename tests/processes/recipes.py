@@ -13,6 +13,7 @@ import json
 import re
 import shlex
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -42,6 +43,7 @@ def follow(name: str, cluster: HostCluster, instead: Mapping[str, str] = {}, on:
     `instead` has what stands for words of the page. `on` replaces the node of each line.
     """
     printed = []
+    has_just_started = False
     for node_id, arguments in steps(name):
         node = cluster[on or node_id]
         if arguments[0] == "systemctl" and arguments[1] != "start":
@@ -53,8 +55,16 @@ def follow(name: str, cluster: HostCluster, instead: Mapping[str, str] = {}, on:
         elif arguments[0] == "systemctl":
             printed.append("")
         else:
+            if arguments == ["raft", "status"] and has_just_started:  # it exits with 1 during the first election
+                cluster.wait_for(partial(_knows_leader, node), TIMEOUT, f"{node.node_id} knows a leader")
             printed.append(_run(node, [instead.get(word, word) for word in arguments]))
+        has_just_started = arguments == ["raft", "run"]
     return printed
+
+
+def _knows_leader(node: Host, statuses: Mapping[str, Any]) -> bool:
+    status = statuses[node.node_id]
+    return bool(status and status["leader_id"])
 
 
 def _run(node: Host, arguments: list[str]) -> str:

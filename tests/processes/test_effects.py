@@ -155,6 +155,7 @@ def test_the_mail_is_sent_once_if_the_leader_dies_around_the_commit(cluster, mom
     assert tasks_of(cluster, moment) == ["READY"]
     assert work(other)
     assert len(mails(cluster, moment)) == 1
+    cluster.wait_all_applied(TIMEOUT)  # on PostgreSQL, a commit may return before this host's own server has it
     [(orders,)] = other.query("SELECT count(*) FROM shop_order")
     assert other.query(f"SELECT status, count(*) FROM {TASKS} GROUP BY status") == [("SUCCESSFUL", orders)]
 
