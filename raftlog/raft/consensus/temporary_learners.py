@@ -80,8 +80,11 @@ def request_leave(state: ServerState, node_id: str, now: float) -> None:
 
 
 def must_ask_to_join(state: ServerState, now: float) -> bool:
-    """Whether this temporary learner may not be a member. The leader does not tell one that it has removed."""
-    return now - state.last_heard_at >= state.election_timeout
+    """Whether this temporary learner may not be a member. The leader does not tell one that it has removed.
+
+    The timeout is not extended, because the pause that got a learner removed would then also delay its return.
+    """
+    return now - state.last_heard_at >= state.settings.election_timeout
 
 
 # Silence

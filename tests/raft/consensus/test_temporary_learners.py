@@ -7,6 +7,7 @@ from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.exceptions.proposals import ConfigurationChangeRefused, LeaderBusy
 from raftlog.raft.consensus.append_entries import receive_append_entries
 from raftlog.raft.consensus.configuration import Configuration, Server
+from raftlog.raft.consensus.extension import Cause
 from raftlog.raft.consensus.log_base import Transfer
 from raftlog.raft.consensus.membership import ConcurrentChange
 from raftlog.raft.consensus.messages import AppendEntries
@@ -137,6 +138,14 @@ def test_a_removed_learner_joins_again_and_continues_its_log(cluster):
     cluster.run(1, STEP)
     assert learner.commit_index == cluster.leader.log.last_index
     assert not learner.is_removed
+
+
+def test_a_learners_own_pause_does_not_delay_its_request_to_join_again(cluster):
+    join(cluster, "x")
+    learner = cluster.rafts["x"]
+    learner.observe_delay(Cause.PAUSE, REMOVAL, cluster.now)
+    cluster.run(0.3, STEP)  # like the heartbeats that have waited in its socket since before its removal
+    assert learner.must_ask_to_join(cluster.now + SETTINGS.election_timeout + STEP)
 
 
 def test_a_learner_joins_no_other_cluster_and_takes_no_members_name(cluster):
