@@ -2,7 +2,9 @@
 
 import pytest
 
+from raftlog.exceptions import RaftlogError
 from tests.hosts import TIMEOUT, HostCluster
+from tests.processes.recipes import confirmed
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
@@ -29,7 +31,15 @@ def test_the_links_survive_a_restore_a_rejoin_a_repair_and_leaving(tmp_path):
         a.manage("raft", "add")
         assert b.shell(WRITE).split()[-1] == "3"
         b.stop(TIMEOUT)
-        b.manage("raft", "repair", "--database", "--move-aside", "all")
+        cluster.wait_for(lambda found: found["a"] and not found["a"]["leader_id"], TIMEOUT, "a has lost its majority")
+        repair = ("raft", "repair", "--database", "--move-aside", "all")
+        with pytest.raises(RaftlogError, match="raft demote b"):
+            b.manage(*repair)
+        cluster.restart_stopped()
+        confirmed(a, ["raft", "demote", "b"])
+        b.stop(TIMEOUT)
+        cluster.wait_for_leader(TIMEOUT)
+        b.manage(*repair)
         cluster.restart_stopped()
         assert b.shell(WRITE).split()[-1] == "4"
         b.stop(TIMEOUT)

@@ -263,7 +263,9 @@ def find_source(settings: Settings, storage: Storage, output: Output, *, from_pe
     if not healthy:
         raise CommandError(
             "The database must be rebuilt from a peer, but no healthy peer responds "
-            f"({'; '.join(reasons) or 'there is none'}). It was left unchanged. Start a peer and try again."
+            f"({'; '.join(reasons) or 'there is none'}). It was left unchanged. Start enough peers to elect a leader "
+            "without this node, and try again. If there are only two voters, first start this node and run "
+            f"`manage.py raft demote {settings.node_id}`, or else run `manage.py raft recover` on the other."
         )
     return f"a snapshot of {' or '.join(healthy)}"
 
