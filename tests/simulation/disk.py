@@ -15,6 +15,7 @@ Tests and the simulation switch on these faults:
 - `crash_at_call(n)`: power is lost, or the process is killed, in the n-th call that changes the disk.
 - `latency`: seconds of virtual time for each sync. The disk adds them up in `waited`, and the simulation lets them
   pass.
+- `stalled_for()`: the seconds until a stall ends, before which no sync completes.
 
 Not thread-safe. After crash(), earlier files and locks raise Crashed.
 """
@@ -95,6 +96,7 @@ class SimulatedDisk:
         self.fail_syncs = False
         self.free_bytes = UNLIMITED
         self.latency = 0.0
+        self.stalled_for: Callable[[], float] = lambda: 0.0
         self.waited = 0.0
         self.syncs = 0
         self.calls = 0  # calls that change the disk
@@ -287,7 +289,7 @@ class SimulatedDisk:
 
     def _wait_for_sync(self, path: str) -> None:
         self.syncs += 1
-        self.waited += self.latency
+        self.waited = max(self.waited, self.stalled_for()) + self.latency
         if self.fail_syncs:
             raise OSError(errno.EIO, "Input/output error", path)
 

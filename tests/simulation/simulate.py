@@ -73,6 +73,7 @@ def _parse(arguments: list[str] | None) -> argparse.Namespace:
     parser.add_argument("--fault", choices=names_of("leases", "applications"), default="", help="no fault but this one")
     parser.add_argument("--learners", type=int, help="the most temporary learners at once; by default, up to 50")
     parser.add_argument("--slow-disks", action=argparse.BooleanOptionalAction, help="by default, in some seeds")
+    parser.add_argument("--outage", action=argparse.BooleanOptionalAction, help="time the recovery from a long fault")
     parser.add_argument("--json", action="store_true")
     parser.add_argument("--trace", metavar="FILE", help="write every event of a single seed")
     parser.add_argument("--html", metavar="FILE", help="write the timeline of a history that is not linearizable")
@@ -117,6 +118,7 @@ def _reports(options: argparse.Namespace) -> Iterator[Report]:
             options.fault,
             options.learners,
             options.slow_disks,
+            options.outage,
         )
         for seed in options.seeds
     ]

@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Final
 
 from raftlog.exceptions.storage import DiskFull, LogCompacted, LogDamaged, LogTruncated, StorageError, StorageFailed
 from raftlog.raft.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
-from raftlog.raft.consensus.extension import Cause
+from raftlog.raft.consensus.extension import Cause, Extension
 from raftlog.raft.consensus.log import FetchEntries, UnstableEntries
 from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, InstallSnapshotResponse
 from raftlog.raft.consensus.raft import Raft
@@ -276,6 +276,12 @@ class SimulatedNode(NodeCalls):
         if self.is_up:
             self._when_free(lambda: self.raft.observe_delay(Cause.PAUSE, seconds, self.local_now()))
 
+    def forget_delays(self) -> None:
+        """Continue as if the earlier faults were long ago."""
+        self.raft.extension, self.raft.heartbeat_extension = Extension(), Extension()
+        for progress in self.raft.progress.values():
+            progress.extension = Extension()
+
     def waits_no_more(self) -> None:
         """The disk is fast again, so it has done by now what the process waited for."""
         self.busy_until = min(self.busy_until, self.simulation.now)
@@ -441,6 +447,7 @@ class SimulatedNode(NodeCalls):
         work = state.begin_log_write(self.local_now())
         if work is not None:
             delay = self.simulation.profile.sync_delay * self.rng.random() + self.disk.latency
+            delay += self.disk.stalled_for()
             self._later(delay, lambda: self._when_free(lambda: self._end_log_write(work)))
 
     def _end_log_write(self, work: UnstableEntries) -> None:

@@ -10,7 +10,8 @@ event by event.
 A run has two parts. While faults happen, the invariants of `safety.py`, `lease_checks.py` and `learner_checks.py` are
 checked after every step. Then everything is healed. Within a time limit, there must be a leader, all nodes must catch
 up, and all clients must get answers. Some runs then have a third part, in which the cluster must make progress with
-slow disks (`slow_disks.py`). At the end the history must be linearizable.
+slow disks (`slow_disks.py`), or recover soon after one long fault (`recovery_time.py`). At the end the history must be
+linearizable.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ from tests.simulation.profile import (
     draw_profile,
     draw_unequal_hosts,
 )
+from tests.simulation.recovery_time import check_recovery_time
 from tests.simulation.safety import Safety, Violation
 from tests.simulation.simulated_node import SimulatedNode
 from tests.simulation.slow_disks import run_with_slow_disks
@@ -55,6 +57,7 @@ from tests.simulation.workload import make_workload
 LIVENESS_BOUND: Final = 20.0  # virtual seconds after everything was healed
 LEASE_SHARE: Final = 0.8  # of all seeds
 SLOW_DISK_SHARE: Final = 0.2
+OUTAGE_SHARE: Final = 0.25
 TRACE_TAIL: Final = 40
 MAX_STEPS_AT_ONCE: Final = 20_000
 
@@ -72,6 +75,7 @@ class Options:
     fault: str = ""  # one of lease_faults.py, if a run with leases is to have no other
     learners: int | None = None  # the most temporary learners at once, with "kv". None: the seed decides
     slow_disks: bool | None = None  # whether slow_disks.py follows, with "kv". None: the seed decides
+    outage: bool | None = None  # whether recovery_time.py follows otherwise. Likewise
 
     def command(self, mutation: str = "") -> str:
         """The command that replays the run."""
@@ -87,6 +91,8 @@ class Options:
             parts.append(f"--learners {self.learners}")
         if self.slow_disks is not None:
             parts.append("--slow-disks" if self.slow_disks else "--no-slow-disks")
+        if self.outage is not None:
+            parts.append("--outage" if self.outage else "--no-outage")
         if self.without:
             parts.append(f"--without {','.join(map(str, sorted(self.without)))}")
         if mutation:
@@ -343,18 +349,22 @@ class Simulation:
             self._run_with_faults()
             self.heal()
             self._converge()
-            if self._has_slow_disks:
-                run_with_slow_disks(self)
+            if (third_part := self._third_part()) is not None:
+                third_part(self)
                 self.heal()
                 self._converge()
         self.workload.check_end()
 
-    @property
-    def _has_slow_disks(self) -> bool:
-        if self.options.slow_disks is not None:
-            return self.options.slow_disks
+    def _third_part(self) -> Callable[[Simulation], None] | None:
+        if not self.options.outage and self._has_part("slow disks", self.options.slow_disks, SLOW_DISK_SHARE):
+            return run_with_slow_disks
+        return check_recovery_time if self._has_part("an outage", self.options.outage, OUTAGE_SHARE) else None
+
+    def _has_part(self, name: str, option: bool | None, share: float) -> bool:
+        if option is not None:
+            return option
         is_cheap = self.options.workload == "kv" and self.profile.learners <= 4
-        return is_cheap and self.rng("has slow disks").random() < SLOW_DISK_SHARE
+        return is_cheap and self.rng(f"has {name}").random() < share
 
     def run_until(self, is_done: Callable[[], object], max_seconds: float) -> None:
         deadline = self.now + max_seconds
@@ -398,6 +408,7 @@ class Simulation:
         for node in self.nodes_in_order:
             disk = node.disk
             disk.fail_syncs, disk.latency, disk.free_bytes = False, 0.0, UNLIMITED
+            disk.stalled_for = lambda: 0.0
             disk.crash_at_call(0)
             disk.tear_next_write = False
             node.clock.change(self.now, rate=1.0)

@@ -6,7 +6,6 @@ import random
 from typing import TYPE_CHECKING, Final
 
 from raftlog.raft.consensus.entries import OPEN_SESSION, client_payload
-from raftlog.raft.consensus.extension import Extension
 from raftlog.raft.consensus.quorum import majority_of
 from raftlog.raft.server.ports import APPLIED, Outcome
 from tests.simulation.safety import Violation
@@ -21,7 +20,9 @@ WRITES: Final = 4
 SYNCS_PER_WRITE: Final = 25
 SYNCS_PER_FAILOVER: Final = 15
 MARGIN: Final = 3.0  # seconds
-MAX_NEW_TERMS: Final = 2  # for a transfer to a faster disk, and one for the priorities of the run
+MAX_NEW_TERMS: Final = (
+    3  # for a transfer to a faster disk, the priorities of the run, and one election that is repeated
+)
 
 
 def run_with_slow_disks(simulation: Simulation) -> None:
@@ -36,7 +37,7 @@ def run_with_slow_disks(simulation: Simulation) -> None:
         node.disk.latency = seconds
     members = [node for node in voters if simulation.is_member(node)]
     for node in members:
-        node.raft.extension = Extension()  # as if the earlier faults were long ago
+        node.forget_delays()
     simulation.count("runs with slow disks")
     simulation.trace("slow disks", seconds, *(node.node_id for node in slow))
 

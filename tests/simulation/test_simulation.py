@@ -249,6 +249,14 @@ def test_a_shrunk_run_still_fails():
         assert simulate(smaller.options).trace_hash == smaller.trace_hash
 
 
+def test_the_check_of_recovery_time_fails_if_an_extension_outlasts_its_reason(monkeypatch):
+    options = Options(seed=6, nodes=3, events=100, learners=0, outage=True)
+    report = simulate(options)
+    assert (report.violation, report.counters["recoveries timed"]) == ("", 1)
+    monkeypatch.setattr("raftlog.raft.consensus.timing.election_extension", lambda state, now: state.extension.at(now))
+    assert simulate(options).invariant == "timely recovery"
+
+
 def test_the_check_of_progress_with_slow_disks_fails_with_fixed_timeouts(monkeypatch):
     options = Options(seed=1, nodes=3, events=100, learners=0, slow_disks=True)
     assert not simulate(options).violation

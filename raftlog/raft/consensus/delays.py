@@ -11,7 +11,7 @@ from typing import Final
 from raftlog.raft.consensus.extension import Cause, Extension
 from raftlog.raft.consensus.messages import SyncNotice
 from raftlog.raft.consensus.server_state import ServerState
-from raftlog.raft.consensus.state import Role
+from raftlog.raft.consensus.timing import election_extension
 
 # A round may wait for the sync in progress and for its own, and the next round is answered one sync later.
 SYNCS_PER_TIMEOUT: Final = 3
@@ -20,29 +20,49 @@ DELAYS_PER_TIMEOUT: Final = 2  # any other delay may occur on both servers
 
 def observe(state: ServerState, cause: Cause, seconds: float, now: float) -> None:
     """Something has taken `seconds`, or has taken that long so far."""
-    if seconds > state.settings.tolerated_delay:
-        _extend(state, cause, seconds * (SYNCS_PER_TIMEOUT if cause is Cause.SLOW_DISK else DELAYS_PER_TIMEOUT), now)
+    if seconds <= state.settings.tolerated_delay:
+        return
+    _extend(state, cause, seconds * (SYNCS_PER_TIMEOUT if cause is Cause.SLOW_DISK else DELAYS_PER_TIMEOUT), now)
+    if cause is Cause.SLOW_DISK:
+        state.slow_sync_at = now
+    elif cause is Cause.PAUSE and state.leader_id:
+        # The leader's silence does not count while this server was not listening, because both may have been paused.
+        state.election_deadline += min(seconds, now - state.last_heard_at)
 
 
 def back_off(state: ServerState, now: float) -> None:
     """This server's election or leadership has timed out, so double the election timeout."""
-    _extend(state, Cause.SILENCE, state.election_timeout + state.extension.at(now), now)
+    _extend(state, Cause.SILENCE, _doubled(state, state.extension, now), now)
 
 
 def forget_own_pause(state: ServerState) -> None:
     """This leader has been replaced during its pause, so the others were not paused, and it need not wait for them."""
     if state.extension.cause is Cause.PAUSE and not state.as_leader.transfer_to:
+        state.extension, state.heartbeat_extension = Extension(), Extension()
+
+
+def forget_slow_disk(state: ServerState, now: float) -> None:
+    """This server's vote is saved. If that was quick, its disk has recovered and must not prolong the election."""
+    if state.extension.for_slow_disks(now) and state.slow_sync_at < state.voted_at:
+        state.election_deadline -= election_extension(state, now)
         state.extension = Extension()
 
 
 def _extend(state: ServerState, cause: Cause, seconds: float, now: float) -> None:
     state.latest_now = now
-    before = state.extension.at(now)
+    before = election_extension(state, now)
     state.extension.require(seconds, cause, now)
-    # The deadline was set before the delay was known. It stays if the server is not waiting for anyone in particular.
-    is_waiting = state.role is not Role.PRE_CANDIDATE and not state.suspects_leader
-    if is_waiting and len(state.configuration.all_voters) > 1:
-        state.election_deadline += state.extension.at(now) - before
+    # Heartbeats count from their arrival, so no disk delays them. For the other causes, a single long delay says little
+    # about the next heartbeat, and would postpone a failover for as long.
+    if cause is not Cause.SLOW_DISK:
+        state.heartbeat_extension.require(min(seconds, _doubled(state, state.heartbeat_extension, now)), cause, now)
+    if len(state.configuration.all_voters) > 1:  # the deadline was set before the delay was known
+        state.election_deadline += election_extension(state, now) - before
+
+
+def _doubled(state: ServerState, extension: Extension, now: float) -> float:
+    """The extension with which the timeout is twice as long as with this one."""
+    return state.settings.election_timeout + 2 * extension.at(now)
 
 
 def receive_sync_notice(state: ServerState, message: SyncNotice, now: float) -> None:

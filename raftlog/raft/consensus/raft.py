@@ -287,6 +287,7 @@ class Raft(ServerState):
         """The disk has `hard_state`. From here on the vote of a candidate for itself counts."""
         self.saved_hard_state = hard_state
         if self.unsaved_hard_state is None:
+            delays.forget_slow_disk(self, self.latest_now)
             request_vote.count_own_vote(self, self.latest_now)
 
     def take_unstable(self) -> UnstableEntries | None:

@@ -52,7 +52,7 @@ def set_leader(state: ServerState, leader_id: str) -> None:
     read_leases.receive_grant(state, None)
     state.leader_id = leader_id
     state.stated_epoch = 0
-    state.last_heard_at = -inf
+    state.last_heard_at = state.voted_at = -inf
 
 
 def become_follower(state: ServerState, term: int, leader_id: str, now: float, reason: str = "") -> None:
@@ -127,6 +127,7 @@ def become_leader(state: ServerState, now: float) -> None:
         payload = encode_configuration(first_configuration(state, candidacy))
     state.candidacy = None
     state.leader_id = state.node_id
+    state.voted_at = -inf
     state.leadership = Leadership(first_own_index, now, candidacy.clocks)
     state.snapshot_offer = None
     state.election_deadline = inf

@@ -283,6 +283,8 @@ class ServerState:
         # What recent delays add to the timeouts, and the time and likely cause of the latest elections, for the status.
         # Changes: delays.py.
         self.extension = Extension()
+        self.heartbeat_extension = Extension()  # for a follower's wait for its leader, which fewer delays affect
+        self.slow_sync_at = -inf  # when a slow sync was last observed
         self.elections: deque[tuple[float, Cause]] = deque(maxlen=REMEMBERED_ELECTIONS)
         # When an election is due; inf if this server may not campaign, or leads.
         # Changes: timing.py, delays.py, start_pre_vote(), become_leader(), learn_removal().
@@ -292,7 +294,8 @@ class ServerState:
         # When the connection to the leader was lost; -inf otherwise. suspect_leader() sets this.
         # A new term clears this, and so does hear_leader() after half a heartbeat interval.
         self.suspected_at = -inf
-        # When this server last voted, for itself or another. Changes: become_candidate(), request_vote.py.
+        # When this server voted, for itself or another, in an election whose result it is waiting for; otherwise -inf.
+        # Changes: roles.py, request_vote.py.
         self.voted_at = -inf
         # Until then nobody gets this server's vote, itself included, except a server that the leader chose (leases.py).
         # Changes: leases.hold_votes(), and read_leases.py on a leader. Invariant: never decreases.

@@ -42,7 +42,8 @@ def transfer_leadership(
     leadership.transfer_to = to
     release(state)
     # A holder that has died does not release its lease, and the election needs time after the lease has expired.
-    timeout = state.timeout_for(state.progress[to])
+    # No write is accepted meanwhile, so the target's own delays do not count.
+    timeout = state.election_timeout
     leadership.transfer_deadline = max(now + timeout, last_expiry(state) + timeout / 2)
     leadership.transfer_for_priority = for_priority
     leadership.timeout_now_sent = False

@@ -62,8 +62,18 @@ def reset_election_deadline(state: ServerState, now: float) -> None:
         return
     timeout = state.settings.election_timeout
     state.election_deadline = now + timeout + timeout * state.rng.random() + timeout / 4 * steps_back(state)
-    if state.role is not Role.PRE_CANDIDATE:  # a pre-vote needs no disk, and a late answer counts for the next one
-        state.election_deadline += state.extension.at(now)
+    state.election_deadline += election_extension(state, now)
+
+
+def election_extension(state: ServerState, now: float) -> float:
+    """The seconds that delays add to the election deadline, which depend on what this server is waiting for.
+
+    Without a leader or a vote, it is waiting for nobody. Nor is a pre-candidate: a pre-vote needs no disk, and a late
+    answer counts for the next one.
+    """
+    if state.leader_id:
+        return 0.0 if state.suspects_leader else state.heartbeat_extension.at(now)
+    return state.extension.at(now) if state.voted_at > -inf else 0.0
 
 
 def retry_election_soon(state: ServerState, now: float) -> None:
@@ -79,7 +89,7 @@ def retry_election_soon(state: ServerState, now: float) -> None:
 
 def confirm_silence(state: ServerState, now: float) -> None:
     """Another server has not heard the leader either, so this one need not wait for its extended deadline."""
-    if state.leader_id and state.extension.at(now) and may_campaign(state):
+    if state.leader_id and election_extension(state, now) and may_campaign(state):
         state.election_deadline = min(state.election_deadline, now + state.settings.election_timeout)
 
 

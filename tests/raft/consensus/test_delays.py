@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.raft.consensus import leases, temporary_learners, timing
+from raftlog.raft.consensus import leases, request_vote, temporary_learners, timing
 from raftlog.raft.consensus.extension import HALF_LIFE, HALVINGS, MAX_EXTENSION, Cause
 from raftlog.raft.consensus.messages import SyncNotice
 from raftlog.raft.consensus.state import Role
@@ -74,7 +74,7 @@ def test_one_slow_follower_extends_only_the_waits_for_itself(three):
     assert [raft.catch_up_timeout_for(raft.progress[peer]) for peer in "bc"] == [30, 36]
     assert temporary_learners._after_silence(raft, "c", 20) == pytest.approx(raft.progress["c"].heard_at + 16)
     raft.transfer_leadership("c", three.now)
-    assert raft.as_leader.transfer_deadline == three.now + 6.5
+    assert raft.as_leader.transfer_deadline == three.now + 0.5
 
 
 def test_only_a_clearly_faster_majority_is_a_reason_to_hand_over(three):
@@ -96,6 +96,49 @@ def test_one_follower_with_a_long_timeout_does_not_delay_a_failover(three, newes
     three.partition(["a"], ["b", "c"])
     three.run(2.5)
     assert three.leader.node_id == newest
+
+
+@pytest.mark.parametrize("cause", [Cause.SLOW_DISK, Cause.PAUSE])
+def test_one_long_delay_of_all_hosts_does_not_postpone_a_later_failover(three, cause):
+    observe(three, "abc", 20, cause)
+    three.run(1)
+    three.partition(["a"], ["b", "c"])
+    three.run(2)
+    assert three.leader.node_id != "a"
+
+
+def test_repeated_pauses_extend_the_wait_for_a_heartbeat(three):
+    for extension in (0.5, 1.5, 2.0, 2.0):
+        observe(three, "b", 1, Cause.PAUSE)
+        assert timing.election_extension(three.rafts["b"], three.now) == extension
+
+
+def test_a_pause_does_not_extend_the_deadline_of_a_heartbeat_that_was_read_after_it(three):
+    raft = three.rafts["b"]
+    three.now += 20
+    raft.heard_from_leader("a", three.now)
+    observe(three, "b", 20, Cause.PAUSE)
+    assert raft.election_deadline <= three.now + 1.5
+
+
+def test_a_leader_that_has_stepped_down_campaigns_after_the_configured_timeout(three):
+    raft = three.rafts["a"]
+    observe(three, "a", 5)
+    three.partition(["a"], ["b"], ["c"])
+    while raft.role is Role.LEADER:
+        three.run(0.1)
+    assert raft.election_deadline <= three.now + 1
+
+
+@pytest.mark.parametrize(("save_seconds", "is_extended"), [(0.01, False), (1.0, True)])
+def test_a_vote_that_is_saved_quickly_ends_the_extension_for_slow_disks(three, save_seconds, is_extended):
+    raft = three.rafts["b"]
+    observe(three, "b", 5)
+    three.run(0.1)
+    request_vote.start_election(raft, three.now)
+    raft.observe_delay(Cause.SLOW_DISK, save_seconds, three.now + save_seconds)
+    raft.hard_state_saved(raft.unsaved_hard_state)
+    assert (raft.election_deadline > three.now + 1) == is_extended
 
 
 def test_elections_are_recorded_with_their_cause_but_transfers_are_not(three):
