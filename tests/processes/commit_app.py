@@ -1,7 +1,8 @@
 """An application process of test_postgresql_commit.py. It runs the SQL statements that its standard input has.
 
-Each line there is a JSON list of statements. "BEGIN", "COMMIT" and "ROLLBACK" enter and leave atomic(). The response is
-a line of JSON with the last statement's rows, or with the error.
+Each line there is a JSON list of statements. "BEGIN", "COMMIT" and "ROLLBACK" enter and leave atomic(), and
+"PROPOSE NAME" opens an account with a command. The response is a line of JSON with the last statement's rows, or with
+the error.
 """
 
 import json
@@ -16,7 +17,14 @@ def execute(sql):
         return transaction.atomic().__enter__()
     if sql in ("COMMIT", "ROLLBACK"):
         return transaction.atomic().__exit__(None if sql == "COMMIT" else Error, None, None)
+    if sql.startswith("PROPOSE "):
+        from demo_site.bank.commands import open_account
+
+        return open_account.propose(name=sql.removeprefix("PROPOSE "))
     with connection.cursor() as cursor:
+        if sql.startswith("COPY"):
+            with cursor.copy(sql) as copy:
+                return list(copy.rows())
         cursor.execute(sql)
         return cursor.fetchall() if cursor.description else None
 

@@ -217,6 +217,25 @@ def test_a_transfer_lets_an_open_transaction_finish(cluster, place):
     assert {name, later} <= set(recover(cluster, primary))
 
 
+@pytest.mark.parametrize("statement", ["SELECT", "COPY"])
+def test_an_open_transaction_sees_each_commit_while_the_leader_is_not_the_primary(cluster, statement):
+    primary, follower, successor = roles(cluster)
+    reader, writer = cluster.applications[follower], cluster.applications[successor]
+    reader.run("BEGIN", "SELECT 1")
+    with ThreadPoolExecutor() as executor:
+        transfer = executor.submit(primary.manage, "raft", "transfer", successor.node_id, "--timeout", "60")
+        cluster.wait_for_leader(TIMEOUT, other_than=[primary.node_id])
+        missed = []
+        for name in itertools.islice(_names, 20):
+            writer.run(f"PROPOSE {name}")
+            sql = f"SELECT name FROM bank_account WHERE name = '{name}'"
+            if not reader.run(sql if statement == "SELECT" else f"COPY ({sql}) TO STDOUT"):
+                missed.append(name)
+        reader.run("COMMIT")
+        transfer.result()
+    assert missed == []
+
+
 @LONG
 @pytest.mark.parametrize("place", ["primary", "follower"])
 def test_a_node_that_is_asked_to_stop_lets_an_open_transaction_finish(cluster, place):

@@ -36,7 +36,7 @@ class FreshReads(Workload):
         "transfer",
     )
     fault_seconds = 2.0  # longer than a lease and an election
-    mutations = ("commit-passes-holders",)
+    mutations: ClassVar[tuple[str, ...]] = ("commit-passes-holders",)
 
     def __init__(self, cluster: ProcessCluster, options: Options) -> None:
         super().__init__(cluster, options)

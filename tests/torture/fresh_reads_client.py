@@ -36,8 +36,11 @@ TABLES: Final = (
     Table("Joint", "balance", writes=1, reads=5),
 )
 VIEW: Final = "torture_hit_counts"  # of the first table
-QUERY, THROUGH_VIEW, IN_TRANSACTION = WAYS = ("queries", "queries of a view", "queries in a transaction")
+QUERY, THROUGH_VIEW, IN_TRANSACTION = SINGLE_WAYS = ("queries", "queries of a view", "queries in a transaction")
 WAY_WEIGHTS: Final = (92, 4, 4)
+IN_LONG_TRANSACTION: Final = "queries in a long transaction"
+WAYS: Final = (*SINGLE_WAYS, IN_LONG_TRANSACTION)
+LONG_TRANSACTION: Final = 4.0  # seconds, which is longer than a new leader first waits for the primary's transactions
 BY_LEASE, FAILED = "of them answered by the lease alone", "reads that failed"
 FIGURES: Final = (*WAYS, BY_LEASE, FAILED)
 WRITE_PAUSE, READ_PAUSE = 0.1, 0.04  # seconds, at most
@@ -146,14 +149,31 @@ class Reader:
         while not stopping():
             if rng.random() < 1 / READS_PER_PAUSE:
                 clock.sleep(rng.uniform(0, READ_PAUSE))
-            (way,) = rng.choices(WAYS, WAY_WEIGHTS)
+            (way,) = rng.choices(SINGLE_WAYS, WAY_WEIGHTS)
             (number,) = rng.choices(range(len(TABLES)), [table.reads for table in TABLES])
-            self.current.is_by_lease = False
-            if succeeds(partial(self._check, way, 0 if way == THROUGH_VIEW else number)):
-                self._counts[FIGURES.index(way)] += 1
-                self._counts[FIGURES.index(BY_LEASE)] += self.current.is_by_lease
-            else:
+            if not succeeds(partial(self._count_check, way, 0 if way == THROUGH_VIEW else number)):
                 self._counts[FIGURES.index(FAILED)] += 1
+
+    def run_long_transactions(self, stopping: Callable[[], bool]) -> None:
+        """For READ COMMITTED, at which each statement must be as fresh as a transaction's first."""
+        while not stopping():
+            if not succeeds(self._read_in_long_transaction):
+                self._counts[FIGURES.index(FAILED)] += 1
+
+    def _read_in_long_transaction(self) -> None:
+        from django.db import transaction
+
+        ends_at = clock.monotonic() + LONG_TRANSACTION
+        with transaction.atomic():
+            while clock.monotonic() < ends_at:
+                self._count_check(IN_LONG_TRANSACTION, self._rng.randrange(2))  # the tables that are written most
+                clock.sleep(self._rng.uniform(0, READ_PAUSE / 4))
+
+    def _count_check(self, way: str, number: int) -> None:
+        self.current.is_by_lease = False
+        self._check(way, number)
+        self._counts[FIGURES.index(way)] += 1
+        self._counts[FIGURES.index(BY_LEASE)] += self.current.is_by_lease
 
     def _check(self, way: str, number: int) -> None:
         table, shown = TABLES[number], self._board.shown[number]
@@ -194,9 +214,13 @@ def notice_leases() -> None:
 
 
 def run(work: Work, stopping: Callable[[], bool]) -> None:
+    from django.db import connection
+
     board = Board(Path(work.directory), work.hosts, work.threads)
     notice_leases()
     readers = [Reader(work, board, number).run for number in range(work.threads)]
+    if connection.vendor == "postgresql":  # on SQLite, a transaction keeps its first snapshot
+        readers[-1] = Reader(work, board, work.threads - 1).run_long_transactions
     run_threads([partial(write, work, board), *readers], stopping)
 
 

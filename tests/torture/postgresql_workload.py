@@ -64,6 +64,7 @@ class OnPostgresql(Workload):
 
 class FreshReadsOnPostgresql(OnPostgresql, FreshReads):
     kinds = (*FreshReads.kinds, "server_killed", "server_paused_leader")
+    mutations = (*FreshReads.mutations, "later-statements-skip-wait")
 
 
 class RandomCommandsOnPostgresql(OnPostgresql, RandomCommands):

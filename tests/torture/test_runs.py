@@ -105,6 +105,7 @@ def test_every_query_is_fresh_on_postgresql(directory):
     services.program(services.PACKAGES["postgresql"])
     report = passed(directory, "--workload fresh-reads --engine postgresql --nodes 3 --minutes 0.3", timeout=800)
     assert report["figures"]["reads checked"] >= 50_000
+    assert report["figures"]["queries in a long transaction"] >= 100
 
 
 @pytest.mark.long("torture")
@@ -152,6 +153,10 @@ PLANTED = {
     "no-key": ("exactly-once --nodes 1 --clients 2 --faults kill_client", "were done more than once: c0"),
     "no-barrier": ("reads", "cannot be placed any more"),
     "commit-passes-holders": ("fresh-reads --faults isolate,pause --reads 1000", "(?s)stale reads.*by its lease"),
+    "later-statements-skip-wait": (
+        "fresh-reads --engine postgresql --faults transfer --minutes 0.4 --reads 1000",
+        "(?s)stale reads.*in a long transaction",
+    ),
     "learners-read-locally": ("learners --threads 1 --faults transfer", "(?s)stale reads.*on host [45]"),
 }
 

@@ -105,8 +105,7 @@ class StatementInterceptor:
                     yield
                 return
 
-            transaction.raise_if_dead()
-            transaction.ensure_open(writes=info.kind is StatementKind.WRITE)
+            self._begin_statement(info)
             current = transaction.current
             try:
                 runs_code = current.note_statement(info)
@@ -191,11 +190,14 @@ class StatementInterceptor:
 
     # Inside a transaction
 
+    def _begin_statement(self, info: StatementInfo) -> None:
+        self.transaction.raise_if_dead()
+        self.transaction.open_or_confirm(writes=info.kind in (StatementKind.WRITE, StatementKind.SCHEMA))
+
     def _run_in_transaction(self, call: Call) -> None:
         transaction = self.transaction
         info = call.info
-        transaction.raise_if_dead()
-        transaction.open_or_confirm(writes=info.kind in (StatementKind.WRITE, StatementKind.SCHEMA))
+        self._begin_statement(info)
 
         current = transaction.current
         effects = current.effects
@@ -267,7 +269,10 @@ class ApplyingInterceptor(StatementInterceptor):
     def _run_as_only_statement(self, call: Call) -> None:
         self._run_in_transaction(call)
 
-    def _run_in_transaction(self, call: Call) -> None:
+    def _begin_statement(self, info: StatementInfo) -> None:
         self.transaction.raise_if_dead()
         self.transaction.ensure_open()
+
+    def _run_in_transaction(self, call: Call) -> None:
+        self._begin_statement(call.info)
         call.run_in(self.transaction.local)

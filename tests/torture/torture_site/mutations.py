@@ -103,6 +103,13 @@ def commit_passes_holders() -> None:
     read_leases.commit_limit = commit_limit
 
 
+def later_statements_skip_wait() -> None:
+    """In an open transaction on PostgreSQL, wait for this host's server, but not for the primary's."""
+    from raftlog.backends.postgresql.sessions.router import Router
+
+    Router.await_fresh = Router.confirm
+
+
 def learners_read_locally() -> None:
     """Answer a temporary learner's queries from its copy, without asking the leader."""
     from django.conf import settings
@@ -120,5 +127,6 @@ MUTATIONS: Final[dict[str, Callable[[], None]]] = {
     "local-clock-after": local_clock_after,
     "no-expiry": no_expiry,
     "commit-passes-holders": commit_passes_holders,
+    "later-statements-skip-wait": later_statements_skip_wait,
     "learners-read-locally": learners_read_locally,
 }

@@ -24,6 +24,8 @@ from raftlog.apply.transactions.write_set import Primary
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.capture.changes import START
 from raftlog.backends.postgresql.catalog.table_schema import UNKNOWN_VERSION
+from raftlog.backends.postgresql.connecting.connection_parameters import parameters_for
+from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.gate import gate
 from raftlog.backends.postgresql.sessions import failover
@@ -34,6 +36,7 @@ from raftlog.exceptions.database import PrimaryLost, ReadNotConfirmed
 from raftlog.utils import clock, forks, staleness
 
 RETRY_INTERVAL: Final = 0.02  # seconds between attempts to begin
+SECOND_CONNECTION_TIMEOUT: Final = 2.0  # seconds in which the primary's server must answer await_fresh()
 # While a connection uses one of its sessions, the other is pinged at most this often per idle_session_timeout.
 PINGS_PER_IDLE_TIMEOUT: Final = 10
 _NOT_READY: Final = (
@@ -73,15 +76,24 @@ def primary_of(session: Session) -> Primary | None:
     return decode_recent(rows[0][0]).primary if rows and rows[0][0] else None
 
 
-def _await_entry_sql(index: int, epoch: int) -> str:
+def _await_entry_sql(index: int) -> str:
     """Return SQL that waits until the server has applied an entry, and returns the last three fields of a Begun.
 
-    The wait has a separate transaction, so that the application's transaction takes its snapshot afterwards.
+    The wait begins a separate transaction, so that the application's transaction takes its snapshot afterwards.
     """
     return (
         "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL statement_timeout = 0; "
-        f"SELECT * FROM raftlog.await_applied({index}); SELECT raftlog.require_open({epoch}); COMMIT"
+        f"SELECT * FROM raftlog.await_applied({index})"
     )
+
+
+def _await_gate_sql(index: int, epoch: int) -> str:
+    """Like _await_entry_sql(), but also require that the gate is open, and end the separate transaction."""
+    return f"{_await_entry_sql(index)}; SELECT raftlog.require_open({epoch}); COMMIT"
+
+
+def _not_ready(primary: Primary, error: Exception) -> str:
+    return f"the database of the primary {primary.node_id} ({primary.address}) is not ready: {error}"
 
 
 class Router:
@@ -243,7 +255,7 @@ class Router:
         """Wait for a primary, and begin a transaction there. Raises ReadNotConfirmed, psycopg.OperationalError."""
         self._is_cancelled = False
         primary = _primaries.get(self.local.database)
-        index = 0 if self._is_up_to_date(primary) else self.log.read_index()
+        index = self._required_index(primary)
         deadline = clock.monotonic() + self.log.timeout
         reason = "the cluster has no primary"
         while True:
@@ -255,17 +267,28 @@ class Router:
                     self._close_if_terminated(error)
                     self.roll_back()
                     self._raise_unless_temporary(error)
-                    reason = f"the database of the primary {primary.node_id} ({primary.address}) is not ready: {error}"
-            if self._is_cancelled:
-                raise errors.QueryCanceled(_CANCELLED)
-            if clock.monotonic() > deadline:
-                raise ReadNotConfirmed(f"{reason.strip()}; nothing was read. Run `manage.py raft check-host`")
+                    reason = _not_ready(primary, error)
+            self._check_wait(deadline, reason)
             known = primary
             primary = self._look_up_primary()
             if primary == known:
                 self.log.wake_node()
                 clock.sleep(RETRY_INTERVAL)
             index = self.log.read_index()
+
+    def _required_index(self, primary: Primary | None) -> int:
+        """Return the entry that the primary's server must have applied before a statement runs there, or 0.
+
+        This host has applied that entry. Raises ReadNotConfirmed.
+        """
+        return 0 if self._is_up_to_date(primary) else self.log.read_index()
+
+    def _check_wait(self, deadline: float, reason: str) -> None:
+        """Raise if the wait for the primary has been cancelled or has timed out."""
+        if self._is_cancelled:
+            raise errors.QueryCanceled(_CANCELLED)
+        if clock.monotonic() > deadline:
+            raise ReadNotConfirmed(f"{reason.strip()}; nothing was read. Run `manage.py raft check-host`")
 
     def is_primary_ready(self, epoch: int) -> bool:
         """Return whether a transaction can begin on another host's server, as the primary of this confirmed epoch.
@@ -293,10 +316,11 @@ class Router:
         self.last = session
         session.connection.watch = self._watch
         self.use(session)
-        waiting = session.discard_sequences_sql(primary.epoch) + _await_entry_sql(index, primary.epoch)
+        waiting = session.discard_sequences_sql(primary.epoch) + _await_gate_sql(index, primary.epoch)
         lock = f"LOCK {gate.table_of(primary.epoch)} IN ACCESS SHARE MODE"
         base, schema_version, can_prepare = session.fetch_row(f"{waiting}; BEGIN {modes}; {START}; {lock}")
         session.epoch = primary.epoch
+        session.applied_index = base
         session.can_prepare = can_prepare
         return Begun(session, primary.epoch, base, schema_version, can_prepare)
 
@@ -378,6 +402,40 @@ class Router:
             _primaries[self.local.database] = primary
         return primary
 
+    def await_fresh(self) -> None:
+        """Before a later statement of a transaction, wait for the primary's server as begin() does.
+
+        Raises PrimaryLost, ReadNotConfirmed, errors.QueryCanceled.
+        """
+        self._is_cancelled = False
+        session, primary = self.last, self._primary
+        index = self._required_index(primary)
+        if not index or session is self.local:
+            return
+        assert primary is not None  # a remote session is opened only for a primary
+        self._require_same_primary()
+        deadline = clock.monotonic() + self.log.timeout
+        while session.applied_index < index:
+            try:
+                session.applied_index = self._await_entry_beside(session, index)
+            except psycopg.Error as error:
+                if session.has_ended():
+                    return  # the statement reports that
+                self._check_wait(deadline, _not_ready(primary, error))
+                clock.sleep(RETRY_INTERVAL)
+                self.confirm(accepts_lease=False)
+
+    def _await_entry_beside(self, session: Session, index: int) -> int:
+        """Wait briefly until a session's server has applied an entry, and return its applied index.
+
+        That needs a second connection, because the session's transaction may have an old snapshot, or must not take
+        one yet, and an error would abort it. Raises psycopg.Error.
+        """
+        with connect_untraced(WatchedConnection, **parameters_for(self._parameters, session.address)) as connection:
+            connection.expire_in(SECOND_CONNECTION_TIMEOUT)
+            applied_index: int = Session(connection).fetch_value(f"{_await_entry_sql(index)}; COMMIT")
+        return applied_index
+
     def confirm(self, *, accepts_lease: bool = True) -> None:
         """Check that the open transaction is still on the primary, whose server may not know that it is deposed.
 
@@ -386,8 +444,11 @@ class Router:
         if accepts_lease and self._is_up_to_date(self._primary):
             return
         self._catch_up()
-        if self.last is self.local:
-            return
+        if self.last is not self.local:
+            self._require_same_primary()
+
+    def _require_same_primary(self) -> None:
+        """Raise PrimaryLost if this host knows of another primary than that of the remote session."""
         assert self._primary is not None  # a remote session is opened only for a primary
         latest = self._look_up_primary()
         if latest is not None and latest.address != self._primary.address:
@@ -476,11 +537,14 @@ class InlineRouter(Router):
 
     @forks.using_node
     def begin(self, modes: str) -> Begun:
-        base, schema_version, _ = self.local.fetch_row(f"{_await_entry_sql(index=0, epoch=0)}; BEGIN {modes}; {START}")
+        base, schema_version, _ = self.local.fetch_row(f"{_await_gate_sql(index=0, epoch=0)}; BEGIN {modes}; {START}")
         return Begun(self.local, epoch=0, base=base, schema_version=schema_version, can_prepare=False)
 
     def check_pin(self) -> None:
         """The local session is the only one."""
+
+    def await_fresh(self) -> None:
+        """No other server can be ahead."""
 
     def confirm(self, *, accepts_lease: bool = True) -> None:
         """No other server can become the primary."""

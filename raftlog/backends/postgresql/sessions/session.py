@@ -78,6 +78,7 @@ class Session:
         # What Router.begin() has found for the session's latest transaction.
         self.epoch = 0
         self.can_prepare = False
+        self.applied_index = 0  # of the session's server. Router.await_fresh() raises it
 
         self._suspended_timeout = ""  # while idle_session_timeout is switched off: the value that restores the timeout
         self._type_oids = TypeOids(self.cursor)

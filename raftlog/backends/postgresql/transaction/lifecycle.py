@@ -217,13 +217,13 @@ class Transaction(BaseTransaction):
         begun.session.use_schema_version(begun.schema_version)
 
     def open_or_confirm(self, *, writes: bool) -> None:
-        """Before each statement, begin a transaction or check that the open one is still on the primary."""
+        """Before each statement, begin a transaction or check that the open one would see every earlier commit."""
         if self.state is not State.OPEN:
             self.ensure_open(writes=writes)
-        elif self.session.has_lock:  # a new primary may have granted the advisory lock to another session
+            return
+        if self.session.has_lock:  # a new primary may have granted the advisory lock to another session
             self.router.confirm_lock(self.current.begun)
-        else:
-            self.router.confirm()
+        self.router.await_fresh()
 
     def open_for_single_write(self) -> bool:
         """Like ensure_open(), but send nothing. Returns False if that is not possible (rule: single writes)."""
