@@ -25,6 +25,7 @@ from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.apply.metadata.changes import NAMES, TABLE, Group, Stretch, read_feed
 from raftlog.apply.transactions.table_schema import quoted
+from raftlog.client.node_log import log_for
 from raftlog.client.propose import current_session
 from raftlog.client.session import is_own_session
 from raftlog.client.waits import reporter
@@ -111,7 +112,10 @@ class FeedReset:
 
 @dataclass(frozen=True, slots=True)
 class FeedProgress:
-    """Nothing has changed for a while. All changes up to `index` have been delivered, so you can save that index."""
+    """Nothing has changed on any host for a while, as a fresh read has confirmed.
+
+    All changes up to `index` have been delivered, so you can save that index.
+    """
 
     index: int
 
@@ -143,8 +147,8 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         # Values read but not yet returned. An int is an index up to which no other requested table changed.
         self._unread: deque[Value | int] = deque()
         self._handed_out_at = clock.monotonic()  # when _take() last returned a value, or the feed was created
-        # Whether a read was attempted since the last value, so that a run of FeedProgress values cannot starve reads.
-        self._has_read = False
+        # Whether a fresh read has succeeded since the last value, so that reaching the feed's end proves FeedProgress.
+        self._is_confirmed = False
         self._pause = SHORTEST_PAUSE  # _next_pause() lengthens the pause and _take() resets it
         # When iteration ends if nothing changes, or None until the next wait sets this time.
         self._ends_at: float | None = None
@@ -159,13 +163,29 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         while (value := self._take()) is None:
             if not self._read():
                 clock.sleep(self._next_pause(StopIteration))
+                if self._needs_confirmation():
+                    self._confirm()
         return value
 
     async def __anext__(self) -> Value:
         while (value := self._take()) is None:
             if not await sync_to_async(self._read)():
                 await asyncio.sleep(self._next_pause(StopAsyncIteration))
+                if self._needs_confirmation():
+                    # During an outage, this would block the thread that all synchronous code shares.
+                    await asyncio.to_thread(self._confirm)
         return value
+
+    def _needs_confirmation(self) -> bool:
+        """Return whether a FeedProgress is due, and lacks its fresh read."""
+        if self._progress is None or self._is_confirmed:
+            return False
+        return clock.monotonic() >= self._handed_out_at + self._progress
+
+    def _confirm(self) -> None:
+        """Wait until this host has every earlier commit (rule: fresh reads). Raises ReadNotConfirmed."""
+        log_for(self.settings.database).read_index()
+        self._is_confirmed = True
 
     def _next_pause(self, end: type[Exception]) -> float:
         """Return the seconds until the next read, or raise `end` if the timeout has expired."""
@@ -190,15 +210,10 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
             if isinstance(value, int):
                 self.index = max(self.index or 0, value)
                 continue
-            self.index, self._handed_out_at, self._ends_at = value.index, clock.monotonic(), None
-            self._pause, self._has_read = SHORTEST_PAUSE, False
+            self.index, self._handed_out_at, self._is_confirmed = value.index, clock.monotonic(), False
+            if not isinstance(value, FeedProgress):
+                self._pause, self._ends_at = SHORTEST_PAUSE, None
             return value
-        if not self._has_read:
-            return None
-        now = clock.monotonic()
-        if self._progress is not None and self.index is not None and now >= self._handed_out_at + self._progress:
-            self._handed_out_at, self._has_read = now, False
-            return FeedProgress(self.index)
         return None
 
     # Reading
@@ -221,7 +236,6 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
                 "the change feed cannot be read inside a transaction, which would not see new changes. "
                 "Read it outside atomic()"
             )
-        self._has_read = True
         _tell_node()
         try:
             with staleness.local_reads():  # the feed follows this host's database
@@ -260,6 +274,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
                 extra=log_fields("database_unusable", reason=text),
             )
         self._read_error = text
+        self._is_confirmed = False  # it would be outdated by the time that the database is back
 
     def _queue(self, stretch: Stretch, began_after: int) -> bool:
         """Queue what was read. Return whether there is a value to deliver or more to read immediately."""
@@ -276,11 +291,15 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
             # A reader that resumes after the entry would miss the entry's later calls.
             resume_after = entry.index - (following is not None and following[0].index == entry.index)
             self._unread.append(Change(resume_after, rows, entry.command, is_own_session(entry.session), entry.index))
-        if not self._unread:
-            self.index = max(self.index, stretch.upto)
-            return stretch.upto < stretch.applied_index
-        self._unread.append(stretch.upto)
-        return True
+        if self._unread:
+            self._unread.append(stretch.upto)
+            return True
+        self.index = max(self.index, stretch.upto)
+        if stretch.upto < stretch.applied_index:
+            return True
+        if self._is_confirmed:
+            self._unread.append(FeedProgress(self.index))
+        return self._is_confirmed
 
 
 def changes(
@@ -309,7 +328,8 @@ def changes(
         tables: Report only these tables and the tables of `models`. By default, all tables are reported.
         models: Report only these models, including their parents' tables, and `tables`.
         timeout: Stop after this many seconds without a change. 0 stops at the end of the feed, and None never stops.
-        progress: Yield a `FeedProgress` after this many seconds without a change.
+        progress: Yield a `FeedProgress` after this many seconds without a change. Each one waits for a fresh read,
+            whatever `MAX_STALENESS` allows.
 
     Returns:
         An iterator for `for` or `async for`. The iterator yields a `Change` per transaction or call, and a `FeedReset`
@@ -318,6 +338,8 @@ def changes(
     Raises:
         PermanentError: The change feed is disabled on this host.
         InsideTransaction: The feed was read inside `atomic()`.
+        ReadNotConfirmed: A `FeedProgress` is due, but no leader has confirmed within `PROPOSAL_TIMEOUT` that this host
+            is up to date. You can continue with the same iterator.
     """
     of_models = (name for model in models for each in (model, *model._meta.all_parents) for name in names_in_feed(each))
     feed = ChangeFeed(since, frozenset(tables).union(of_models), timeout, progress)

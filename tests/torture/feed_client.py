@@ -137,18 +137,25 @@ class Mirror:
 def read(directory: Path, role: str) -> None:
     mirror = Mirror(directory)
     models = list(mirror.models.values())
-    if role == "read":
+
+    def follow() -> None:
         for value in raftlog.changes(mirror.index, models=models, progress=PROGRESS):
             mirror.take(value)
-        return
 
-    async def main() -> None:
+    async def follow_asynchronously() -> None:
         from asgiref.sync import sync_to_async
 
         async for value in raftlog.changes(mirror.index, models=models, progress=PROGRESS):
             await sync_to_async(mirror.take)(value)
 
-    asyncio.run(main())
+    while True:
+        try:
+            if role == "read":
+                follow()
+            else:
+                asyncio.run(follow_asynchronously())
+        except raftlog.ReadNotConfirmed:  # as in the guide, the reader outlasts an outage
+            clock.sleep(0.05)
 
 
 def again(function: Any, *arguments: Any) -> None:
