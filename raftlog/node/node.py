@@ -49,6 +49,7 @@ from raftlog.node.worker.suspects import Suspects
 from raftlog.operations.ask import Connections, client_tls
 from raftlog.operations.backup.committed_log import CommittedLog
 from raftlog.operations.backup.make import describe_applied
+from raftlog.operations.backup.member_keys import MemberKeys
 from raftlog.operations.backup.newest import NewestBackup
 from raftlog.operations.backup.replaced import RestoreCheck
 from raftlog.operations.backup.schedule import BackupSchedule
@@ -408,17 +409,21 @@ class Node:
         if settings.web_server:
             self.web_server = WebServerWatch(settings, self.activity.are_processes_waiting, service.died)
             yield self.web_server
-        backups = None
         if settings.scrub_bytes_per_second:
             yield Scrubber(storage, node_id, settings.scrub_bytes_per_second, self._has_damage, service.died)
-        if self._keeps_backups and settings.backup_storage:
-            log = CommittedLog(service)
-            newest = NewestBackup(settings, log, service.died)
-            yield newest
-            if settings.archive_interval or settings.backup_interval:
-                backups = BackupSchedule(settings, log, self.describe, service.died)
-                backups.on_listing = newest.note
-                yield backups
+        backups = None
+        if self._keeps_backups:
+            keys = MemberKeys(settings, service.state, self._peers.ask, service.died)
+            yield keys
+            if settings.backup_storage:
+                log = CommittedLog(service)
+                newest = NewestBackup(settings, log, service.died)
+                yield newest
+                if settings.archive_interval or settings.backup_interval:
+                    backups = BackupSchedule(settings, log, self.describe, service.died)
+                    backups.on_listing = newest.note
+                    backups.refresh_member_keys = keys.refresh
+                    yield backups
         if isinstance(machine, DatabaseStateMachine):
             yield from self._database_components(service, storage, machine, backups)
 

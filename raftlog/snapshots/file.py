@@ -49,7 +49,7 @@ class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):
     tables_version: int  # of raftlog's own tables (SCHEMA_VERSION in metadata/applied.py)
     raftlog: str  # the raftlog version that created the snapshot
     server: str  # the SQLite or PostgreSQL version that created the snapshot
-    created_at: int  # wall clock, microseconds since the epoch; for display only
+    created_at: int  # when the copy began: wall clock, microseconds since the epoch
     rows: dict[str, int]  # row count of each table, including raftlog's own
     database_bytes: int  # from the beginning of the file
     content_bytes: int  # the database and the uploaded files

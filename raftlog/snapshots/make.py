@@ -62,6 +62,7 @@ def make_snapshot(
     part = target.with_name(f"{target.name}.part")
     begun: list[tuple[Position, LogBase]] = []
     data_dir = load_settings().data_dir
+    created_at = clock.wall_microseconds()  # the snapshot lacks what is committed while it is being written
 
     def started(position: Position) -> None:
         if position.diverged:
@@ -102,7 +103,7 @@ def make_snapshot(
                 database_bytes=database_bytes,
                 content_bytes=size,
                 digest=digest_content(file, size, lambda done, total: on_progress(total + done, 2 * total)),
-                created_at=clock.wall_microseconds(),
+                created_at=created_at,
             )
             seal(file, header, signing_keys(load_settings().secret_keys)[0])
         rename_durably(part, target)

@@ -41,6 +41,7 @@ def settings_of(tmp_path):
         (["backup", "x", "--storage", "y"], "but not both"),
         (["backup", "x", "--keep", "3"], "--keep requires"),
         (["backup", "--storage", "y", "--keep", "0"], "--keep requires"),
+        (["backup", "--storage", "y", "--allow-stale"], "--allow-stale requires FILE"),
         (["backup", "x", "--list"], "--list requires --storage"),
         (["backup", "--storage", "y", "--show"], "--show requires FILE"),
         (["backup", "--storage", "none-such"], "STORAGES has no 'none-such'"),

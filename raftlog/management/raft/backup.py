@@ -1,8 +1,9 @@
 """Back up the live database to a single file, or list, inspect and verify backups.
 
-The backup is taken from this host's database, whether or not its node is the leader, and does not block writes. With
---storage, it is saved in a directory for this cluster in one of Django's STORAGES (use django-storages for an object
-store).
+The backup is taken from this host's database, whether or not its node is the leader, and does not block writes. If
+there are other members, a leader must first confirm that the database is up to date. With --storage, the backup is
+saved in a directory for this cluster in one of Django's STORAGES (use django-storages for an object store). If the
+nodes have BACKUP_ENCRYPTION_KEYS, --storage needs them too. FILE is never encrypted.
 
 A backup is a snapshot of the database at one log entry, with a digest of its content; new members fetch the same kind
 of file from a peer. A SQLite snapshot is a database and a PostgreSQL snapshot is compressed SQL, so you can read them
@@ -20,6 +21,7 @@ the same storage, it shows each history. Stop the copy, and then remove its file
 
 examples:
   manage.py raft backup /backup/shop.raftlog
+  manage.py raft backup rescue.raftlog --allow-stale        copy a host that is stopped or has no leader
   manage.py raft backup --storage backups --keep 7          for cron, add --if-leader and run it on every host
   manage.py raft backup --storage backups --list
   manage.py raft backup --storage backups --verify          test the newest backup and read the archive
@@ -48,6 +50,7 @@ from raftlog.management.output import Output, table, utc
 from raftlog.operations.ask import ask, fetch_status, in_parallel
 from raftlog.operations.backup.choose_store import describe_cluster, own_cluster, stored_clusters
 from raftlog.operations.backup.cluster_ids import DRILL_NOTICE, is_drill, own_cluster_id
+from raftlog.operations.backup.freshness import confirm_up_to_date
 from raftlog.operations.backup.histories import (
     StoredHistory,
     choose_history,
@@ -65,6 +68,7 @@ from raftlog.operations.backup.make import (
     verify_file,
     verify_storage,
 )
+from raftlog.operations.backup.member_keys import compare_keys_with_node
 from raftlog.operations.backup.names import StoredFile
 from raftlog.operations.backup.storage import BackupStorage
 from raftlog.snapshots.file import SnapshotHeader, read_header
@@ -83,6 +87,7 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--if-leader", action="store_true", help="do nothing unless this host's node is the leader")
     parser.add_argument("--cluster-id", metavar="ID", default="", help="whose files to examine (default: this host's)")
     what = parser.add_mutually_exclusive_group()
+    what.add_argument("--allow-stale", action="store_true", help="write FILE even if this host may lack recent writes")
     what.add_argument("--list", action="store_true", help="list the backups in --storage")
     what.add_argument("--show", action="store_true", help="describe FILE, reading only the metadata at its end")
     what.add_argument("--verify", action="store_true", help="test restoring FILE or the newest backup")
@@ -97,6 +102,8 @@ def run(options: dict[str, Any], output: Output) -> int:
         raise CommandError("Pass either FILE or --storage NAME, but not both.")
     if options["keep"] is not None and (options["keep"] < 1 or not options["storage"]):
         raise CommandError("--keep requires --storage NAME and a value of at least 1.")
+    if options["allow_stale"] and options["storage"]:
+        raise CommandError("--allow-stale requires FILE, because a storage would count the copy as the newest backup.")
     is_resolving = options["delete_history"] or options["clear_conflict"]
     if options["cluster_id"] and not (options["storage"] and (options["verify"] or is_resolving)):
         raise CommandError("--cluster-id requires --storage NAME, and --verify, --delete-history or --clear-conflict.")
@@ -128,11 +135,20 @@ def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None
     deleted: list[str] = []
     with output.progress("backup") as on_progress:
         if name:
+            if not options["allow_stale"]:
+                confirm_up_to_date(settings)
             header = back_up_to_file(settings.database, Path(name), describe, on_progress)
         else:
+            compare_keys_with_node(settings)
             with closing(BackupStorage(settings, options["storage"])) as storage:
                 header, name, deleted, listing = back_up_to_storage(
-                    settings, storage, describe, partial(is_in_log_here, settings), on_progress, options["keep"]
+                    settings,
+                    storage,
+                    describe,
+                    partial(is_in_log_here, settings),
+                    on_progress,
+                    options["keep"],
+                    confirm_up_to_date=partial(confirm_up_to_date, settings),
                 )
             refresh_status(settings)
             if listing.conflicts:
@@ -144,6 +160,8 @@ def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None
             elif options["keep"] and len(listing.snapshots) > options["keep"] and not deleted:
                 output.line("Nothing is deleted, because this host's log lacks the newest backup.", style="yellow")
     output.line(f"{name}: {summary(header)}", style="green")
+    if options["allow_stale"]:
+        output.line(f"This copy lacks any write after {utc(header.base.log_time)}.", style="yellow")
     for old in deleted:
         output.line(f"deleted {old}")
     output.result({"done": True, "name": name, "deleted": deleted, **as_data(header)})

@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import LogCompacted
+from raftlog.operations.backup.errors import StaleHost
 from raftlog.operations.backup.names import LogPosition
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch
 from raftlog.raft.consensus.state import Role
@@ -57,7 +58,7 @@ class CommittedLog:
         """Return whether this cluster has committed an entry that is in the storage, or None if that is unknown."""
         state = self.state()
         if position.index > state.commit_index:
-            if not (state.is_leader and self._confirm_commit_index()):
+            if not (state.is_leader and self._read_fresh(CONFIRM_TIMEOUT)):
                 return None  # a newer leader may have committed it
             state = self.state()
             if position.index > state.commit_index:
@@ -73,12 +74,20 @@ class CommittedLog:
         """As the leader, add an entry that no copy of the cluster has. Raises NotProposed."""
         self._state.call_locked(lambda raft, now: raft.propose([NO_OP_PAYLOAD], self._state.log_time(now), now))
 
-    def _confirm_commit_index(self) -> bool:
-        """After a linearizable read, this node knows every entry that was committed before (§8)."""
+    def confirm_up_to_date(self, timeout: float) -> None:
+        """Raise StaleHost unless a fresh read succeeds within `timeout` seconds. A deposed leader's does not."""
+        if not self._read_fresh(timeout):
+            raise StaleHost(
+                f"no backup was made, because no majority has confirmed within {timeout:g} s that this host's database "
+                "is up to date"
+            )
+
+    def _read_fresh(self, timeout: float) -> bool:
+        """After a linearizable read, this node has every entry that was committed before (§8)."""
         answer: Future[int] = Future()
         try:
-            self._service.read(CONFIRM_TIMEOUT, lambda index, reason: answer.set_result(index))
-            index = answer.result(CONFIRM_TIMEOUT)
+            self._service.read(timeout, lambda index, reason: answer.set_result(index))
+            index = answer.result(timeout)
         except (RaftlogError, TimeoutError):
             return False
         return 0 < index <= self.state().commit_index

@@ -15,9 +15,12 @@ import shutil
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final
 
+from blake3 import blake3
+
 from raftlog.conf import Settings
 from raftlog.operations.backup.errors import DamagedFile, KeyUnavailable
 from raftlog.raft.log.large_files import temporary_file
+from raftlog.raft.log.markers import ENCRYPTED_BACKUPS, is_marked
 from raftlog.snapshots.file import AGE_HEADER
 
 _SETTING: Final = "RAFTLOG['BACKUP_ENCRYPTION_KEYS']"
@@ -39,12 +42,31 @@ def load_identities(settings: Settings) -> list[Any]:
     return identities
 
 
+def key_fingerprints(settings: Settings) -> list[str]:
+    """Return a hash of each key, by which hosts compare their keys without revealing them."""
+    return [
+        blake3(key.upper().encode(), derive_key_context="raftlog backup key fingerprint").hexdigest(8)
+        for key in settings.backup_encryption_keys
+    ]
+
+
+def refuse_unencrypted(settings: Settings) -> None:
+    """Raise KeyUnavailable if this process has no key, although a member has (member_keys.py)."""
+    if not settings.backup_encryption_keys and is_marked(settings.data_dir, ENCRYPTED_BACKUPS):
+        raise KeyUnavailable(
+            f"nothing is stored, because this cluster encrypts its backups, but this process has no {_SETTING}. Give "
+            "it the nodes' keys, for example in RAFTLOG_BACKUP_ENCRYPTION_KEYS. To stop encrypting, restart every "
+            "member's node without keys"
+        )
+
+
 @contextlib.contextmanager
 def encrypted(source: BinaryIO, settings: Settings) -> Iterator[BinaryIO]:
-    """Yield an encrypted copy of `source`, or `source` itself if no key is set. Raises KeyUnavailable, OSError.
+    """Yield an encrypted copy of `source`, or `source` itself if no member has a key. Raises KeyUnavailable, OSError.
 
     The copy is a file rather than a pipe, because storages seek in what they upload.
     """
+    refuse_unencrypted(settings)
     if not settings.backup_encryption_keys:
         yield source
         return

@@ -17,5 +17,9 @@ class KeyUnavailable(BackupError):
     """This host cannot encrypt or decrypt a file. That says nothing about whether the file is complete."""
 
 
+class StaleHost(BackupError):
+    """No backup was made, because this host's database may lack writes that the cluster has committed."""
+
+
 class BackupInProgress(BackupError):
     """Another process or thread is making a backup on this host."""

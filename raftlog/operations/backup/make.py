@@ -5,6 +5,7 @@ This code runs on a subcommand's main thread, or on one of the threads in schedu
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -19,6 +20,7 @@ from raftlog.operations.ask import ask
 from raftlog.operations.backup.choose_store import StoredCluster
 from raftlog.operations.backup.cluster_ids import database_origin, own_cluster_id
 from raftlog.operations.backup.download import fetch_snapshot
+from raftlog.operations.backup.encryption import refuse_unencrypted
 from raftlog.operations.backup.errors import BackupError, BackupInProgress
 from raftlog.operations.backup.histories import history_to_restore
 from raftlog.operations.backup.names import LogPosition, StoredSnapshot
@@ -119,11 +121,15 @@ def back_up_to_storage(
     contains: Contains,
     on_progress: Progress,
     keep: int | None,
+    *,
+    confirm_up_to_date: Callable[[], None],
 ) -> StoredBackup:
     """Create a snapshot in DATA_DIR, move it to the storage, and keep the newest `keep` backups (all if None).
 
-    Raises BackupError, SnapshotError, OSError, DatabaseError.
+    `confirm_up_to_date` makes a fresh read, or raises StaleHost. It is called directly before the snapshot, because the
+    storage may be slow. Raises BackupError, SnapshotError, OSError, DatabaseError.
     """
+    refuse_unencrypted(settings)  # the storage would only refuse after the snapshot has been made
     store = _own_store(settings, storage)
     directory = settings.data_dir / OUTGOING
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -139,6 +145,7 @@ def back_up_to_storage(
         stack.callback(remove_in_steps, path)
         for left in directory.glob("snapshot-*"):
             remove_in_steps(left)
+        confirm_up_to_date()
         header = make_snapshot(settings.database, path, describe, on_progress=on_progress)
         if settings.backup_encryption_keys:
             require_space("encrypting the backup", [(settings.data_dir, header.content_bytes)])

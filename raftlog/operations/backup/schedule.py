@@ -61,6 +61,7 @@ class BackupSchedule(Component):
         self._problems = {"archive": "", "backup": ""}
         self._has_failed = {"archive": False, "backup": False}  # unlike `_problems`, never for a large log alone
         self.on_listing: Callable[[Listing], None] = lambda listing: None  # the node sets it once, before start()
+        self.refresh_member_keys: Callable[[], None] = lambda: None  # likewise
         self._archive_thread: NodeThread | None = None
         self._backup_thread: NodeThread | None = None
         if settings.archive_interval:
@@ -144,6 +145,7 @@ class BackupSchedule(Component):
                 self._archiver.observe(listing)
 
     def _archive_last_entries(self) -> None:
+        self.refresh_member_keys()
         with closing(BackupStorage(self._settings, self._settings.backup_storage)) as storage:
             if store := self._store_in(storage):
                 self._archiver.archive(store, self._list(store), lambda: False)
@@ -163,6 +165,7 @@ class BackupSchedule(Component):
                 self._log.contains,
                 self._stop_if_asked,
                 settings.backup_keep,
+                confirm_up_to_date=partial(self._log.confirm_up_to_date, settings.proposal_timeout),
             )
         except BackupInProgress:
             return
@@ -201,6 +204,7 @@ class BackupSchedule(Component):
             while not self.stopping.wait(interval):
                 set_status(f"bringing the {what} up to date")
                 try:
+                    self.refresh_member_keys()  # also on a follower, which may have to succeed a member with keys
                     work(storage)
                     self._has_failed[what] = False
                     self._problems[what] = ""

@@ -261,6 +261,12 @@ CONDITIONS: Final[dict[str, Condition]] = {
         (f"{{member}}$ {_RAFT} run",),
         is_up=True,
     ),
+    "backup_keys_differ": Condition(
+        "The members have different keys for backups: {detail}.",
+        "Give every node all the keys in RAFTLOG['BACKUP_ENCRYPTION_KEYS'], and restart it. Until then, a node without "
+        "any key stores nothing.",
+        is_up=True,
+    ),
     "archive_gap": Condition(
         "The archive lacks some entries after the newest backup, so nothing later can be restored.",
         "Make a new backup:",

@@ -43,6 +43,7 @@ def diagnose(report: ClusterReport, here: str) -> list[Found]:
     found += [each for each in _of_cluster(report) if not (is_any_alive and each["name"] == "no_majority")]
     found += _of_primary(report)
     found += _of_backups(report)
+    found += _of_backup_keys(report)
     found += _of_elections(report)
     # Encryption matters only if there is no other trouble.
     if not found and (addresses := readable_on_the_wire(row.address for row in rows)):
@@ -239,6 +240,18 @@ def _of_backups(report: ClusterReport) -> Iterator[Found]:
         yield describe_condition("several_histories", member=member, detail=stored["storage"])
     if stored["unrestored_clusters"]:
         yield describe_condition("founded_empty", detail=", ".join(stored["unrestored_clusters"]))
+
+
+def _of_backup_keys(report: ClusterReport) -> Iterator[Found]:
+    """Only the first key encrypts, so the lists may differ in other ways, as they do during a rotation."""
+    members = [row for row in report.members if row.logged_address and row.cluster_id == report.cluster_id]
+    keys = {row.node_id: row.backup_keys for row in members if row.backup_keys is not None}
+    details = []
+    for reader, known in keys.items():
+        if writers := [writer for writer, used in keys.items() if used and used[0] not in known]:
+            details.append(f"{reader} cannot decrypt the files of {' and '.join(writers)}")
+    if details:
+        yield describe_condition("backup_keys_differ", detail="; ".join(details))
 
 
 def _of_cluster(report: ClusterReport) -> Iterator[Found]:

@@ -129,6 +129,7 @@ class NodeStatus(Struct, kw_only=True):
     differing_peers: dict[str, str] = {}
     backup: Section | None = None
     last_backup: Section | None = None
+    backup_keys: list[str] | None = None  # the fingerprints of BACKUP_ENCRYPTION_KEYS, in their order
 
 
 class SelfReported(Struct, kw_only=True):
@@ -165,6 +166,7 @@ class SelfReported(Struct, kw_only=True):
     elections: dict[str, int] | None = None
     backup: Section | None = None
     last_backup: Section | None = None
+    backup_keys: list[str] | None = None
     certificate_expiry: dict[str, float] | None = None
     feature_version: int | None = None
     supported_feature_version: int | None = None

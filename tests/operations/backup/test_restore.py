@@ -27,6 +27,7 @@ from raftlog.raft.consensus.state import Role
 from raftlog.raft.log import open_storage
 from raftlog.raft.log.raft_log import load_raft_log
 from raftlog.uploads.catalog import locked
+from raftlog.utils import clock
 from tests.apply.log import CLUSTER, START, apply_all, batch, opened
 from tests.apply.machines import new_machine
 from tests.apply.warehouse.models import Item
@@ -260,11 +261,36 @@ def test_the_leader_makes_due_backups_and_keeps_the_newest(backup, storage, tmp_
         verify_file(conf.load_settings(raw), path, lambda done, total: None)
 
 
+def test_a_deposed_leader_makes_no_backup(backup, storage, tmp_path):
+    raw = {"DATA_DIR": tmp_path / "new", "BACKUP_STORAGE": "default", "BACKUP_INTERVAL": 3600}
+    node = FakeNode(conf.load_settings(raw), 6, describe=lambda index: LogBase(*position(index), 1, MEMBERS))
+    node.has_majority = False
+    with pytest.raises(BackupError, match="no majority has confirmed"):
+        node.schedule.back_up_if_due(storage)
+    assert BackupStore(storage, "raftlog", CLUSTER).listing().snapshots == []
+
+
+def test_a_slow_backup_is_dated_by_its_start(backup, tmp_path):
+    times = []
+    header = back_up_to_file(
+        "default", tmp_path / "slow", LogBase, lambda done, total: times.append(clock.wall_microseconds())
+    )
+    assert header.created_at <= times[0]
+
+
 def test_a_second_backup_is_refused_while_one_is_under_way_on_this_host(backup, settings, storage):
     """Cron and the leader's schedule may meet. Both would write the same file in DATA_DIR."""
 
     def back_up(describe):
-        return back_up_to_storage(settings, storage, describe, lambda position: None, lambda done, total: None, None)[0]
+        return back_up_to_storage(
+            settings,
+            storage,
+            describe,
+            lambda position: None,
+            lambda done, total: None,
+            None,
+            confirm_up_to_date=lambda: None,
+        )[0]
 
     def describe(index, term):
         return LogBase(index=index, term=term)
@@ -280,5 +306,7 @@ def test_a_second_backup_is_refused_while_one_is_under_way_on_this_host(backup, 
 
 def test_a_later_backup_that_may_be_a_copys_does_not_displace_a_new_one(backup, settings, storage):
     store_backup(BackupStore(storage, "raftlog", CLUSTER), 20)
-    made = back_up_to_storage(settings, storage, LogBase, lambda position: None, lambda done, total: None, 1)
+    made = back_up_to_storage(
+        settings, storage, LogBase, lambda position: None, lambda done, total: None, 1, confirm_up_to_date=lambda: None
+    )
     assert made.deleted == []
