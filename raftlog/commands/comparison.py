@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import enum
-import functools
 from datetime import datetime
 from decimal import Decimal
 from typing import Any, Final
-
-from django.utils.functional import cached_property
 
 from raftlog.commands import named
 from raftlog.commands.codec import CannotEncode, try_to_encode
@@ -50,9 +47,8 @@ def _compare_attributes(sent: Any, arrived: Any, path: str, depth: int) -> None:
     fields = named.declared_fields(type(sent))
     for name in fields:
         compare(getattr(sent, name), getattr(arrived, name), f"{path}.{name}", depth)
-    for name, value in named.attributes_of(sent).items():
-        is_cache = isinstance(getattr(type(sent), name, None), cached_property | functools.cached_property)
-        if name in fields or is_cache or name == "__orig_class__":
+    for name, value in named.other_attributes(sent, fields).items():
+        if name == "__orig_class__":
             continue
         if not (hasattr(arrived, name) and named.is_same(value, getattr(arrived, name))):
             raise CannotEncode(f"{path}.{name}", f"would be lost; declare it as a field of {type(sent).__qualname__}")

@@ -11,6 +11,7 @@ import contextlib
 import enum
 import sys
 from collections.abc import Callable, Collection
+from dataclasses import dataclass
 from functools import reduce
 from typing import Any, Final
 
@@ -18,8 +19,8 @@ from django.apps import apps
 from django.core.exceptions import ValidationError
 from django.db import models
 
-from raftlog.apply.failures import MAX_TEXT, message_of, storable
-from raftlog.commands import codec, named
+from raftlog.apply.failures import MAX_TEXT, storable
+from raftlog.commands import codec, incidental, named
 
 MAX_STATE_BYTES: Final = 64 << 10  # each node stores the state until its caller has acknowledged the result
 MAX_MESSAGES_BYTES: Final = 1 << 20  # of a ValidationError, which is useless without them
@@ -30,33 +31,33 @@ _COLLECTIONS: Final[dict[str, type]] = {kind.__name__: kind for kind in (list, t
 Tagged = list[Any]  # a tag, followed by the arguments of the tag's function in _BUILDERS
 
 
-def encode_state(error: BaseException) -> bytes:
-    """Return what rebuild() needs. A value that cannot be encoded, or that no longer fits, is left out."""
-    attributes = named.attributes_of(error)
+def encode_state(error: BaseException, package: str) -> bytes:
+    """Return what rebuild() needs. A value that cannot be encoded, or that no longer fits, is left out.
+
+    `package` is the top-level package of the command.
+    """
+    encoder = _Encoder(package, incidental.is_raised_by_library(error, package))
+    attributes = incidental.attributes_to_store(error)
     if isinstance(error, ValidationError):
         attributes = {name: value for name, value in attributes.items() if name not in _PARTS_OF_VALIDATION_ERROR}
-        arguments = [_try_to_encode(error, MAX_STATE_BYTES) or _try_to_shorten(error)]
+        arguments = [encoder.try_to_encode(error, MAX_STATE_BYTES) or encoder.try_to_shorten(error)]
     elif isinstance(error, ExceptionGroup):  # its members have no declared class, so they become text
-        arguments = [_try_to_encode(value, MAX_STATE_BYTES) for value in (error.message, _members_as_text(error))]
+        arguments = [
+            encoder.try_to_encode(value, MAX_STATE_BYTES) for value in (error.message, _members_as_text(error))
+        ]
     else:
         given = _builtin_base(type(error)).__reduce__(error)[1]  # unlike `args`, this has the file name of an OSError
-        arguments = [_try_to_encode(value, MAX_STATE_BYTES // len(given)) for value in given]
+        given = incidental.arguments_to_store(error, given)
+        arguments = [encoder.try_to_encode(value, MAX_STATE_BYTES // len(given)) for value in given]
     if None in arguments:
-        arguments = [_try_to_encode(storable(message_of(error)[:MAX_TEXT]), MAX_STATE_BYTES)]
+        arguments = [encoder.try_to_encode(storable(incidental.message_to_store(error)[:MAX_TEXT]), MAX_STATE_BYTES)]
 
     room, kept = MAX_STATE_BYTES, {}
     for name, value in attributes.items():
-        if (encoded := _try_to_encode(value, room)) is not None:
+        if (encoded := encoder.try_to_encode(value, room)) is not None:
             kept[name] = encoded
             room -= len(encoded)
     return codec.encode([_path_of(type(error)), arguments, kept])
-
-
-def _try_to_shorten(error: ValidationError) -> bytes | None:
-    try:
-        return _try_to_encode(_shortened(error), MAX_MESSAGES_BYTES)
-    except Exception:  # noqa: BLE001  (a message may not fit its parameters)
-        return None
 
 
 def _shortened(error: ValidationError) -> ValidationError:
@@ -71,7 +72,9 @@ def _shortened(error: ValidationError) -> ValidationError:
 
 
 def _members_as_text(group: ExceptionGroup[Exception]) -> list[str]:
-    return [storable(f"{type(each).__name__}: {message_of(each)}"[:MAX_TEXT]) for each in group.exceptions]
+    return [
+        storable(f"{type(each).__name__}: {incidental.message_to_store(each)}"[:MAX_TEXT]) for each in group.exceptions
+    ]
 
 
 def rebuild(declared: type[Exception], state: bytes, text: str) -> Exception:
@@ -118,32 +121,71 @@ def _builtin_base(kind: type[BaseException]) -> Any:
 # Encoding
 
 
-def _try_to_encode(value: Any, max_bytes: int) -> bytes | None:
-    try:
-        encoded = codec.encode(_tag(value))
-    except Exception:  # noqa: BLE001  (the project's objects may raise anything, which must not stop a node)
-        return None
-    return encoded if len(encoded) <= max_bytes else None
+@dataclass(frozen=True, slots=True)
+class _Encoder:
+    """Encodes the values of one exception."""
 
+    package: str  # the top-level package of the command
+    is_from_library: bool  # if so, only the primary key of a model instance is stored
 
-def _tag(value: Any) -> Tagged:
-    if isinstance(value, enum.Enum):
-        return ["enum", _path_of(type(value)), value]
-    if isinstance(value, ValidationError):
-        return _tag_validation_error(value)
-    if isinstance(value, models.Model):
-        names = [field.attname for field in value._meta.concrete_fields if field.attname in vars(value)]
-        loaded = _only_supported({name: vars(value)[name] for name in names})
-        return ["model", value._meta.label, value._state.db, value._state.adding, _tag(loaded)]
-    if named.is_record_class(type(value)) and not _is_anonymous_tuple(value):
-        return _tag_record(value)
-    if isinstance(value, dict):
-        return ["dict", [[_tag(key), _tag(item)] for key, item in value.items()]]
-    if isinstance(value, set | frozenset):
-        return ["collection", type(value).__name__, sorted(map(_tag, value), key=codec.encode)]
-    if isinstance(value, list | tuple):
-        return ["collection", "list" if isinstance(value, list) else "tuple", [_tag(item) for item in value]]
-    return ["plain", value]
+    def try_to_encode(self, value: Any, max_bytes: int) -> bytes | None:
+        try:
+            encoded = codec.encode(self._tag(value))
+        except Exception:  # noqa: BLE001  (the project's objects may raise anything, which must not stop a node)
+            return None
+        return encoded if len(encoded) <= max_bytes else None
+
+    def try_to_shorten(self, error: ValidationError) -> bytes | None:
+        try:
+            return self.try_to_encode(_shortened(error), MAX_MESSAGES_BYTES)
+        except Exception:  # noqa: BLE001  (a message may not fit its parameters)
+            return None
+
+    def _tag(self, value: Any) -> Tagged:
+        if isinstance(value, enum.Enum):
+            return ["enum", _path_of(type(value)), value]
+        if isinstance(value, ValidationError):
+            return self._tag_validation_error(value)
+        if isinstance(value, models.Model):
+            return self._tag_model(value)
+        if named.is_record_class(type(value)) and not _is_anonymous_tuple(value):
+            return self._tag_record(value)
+        if isinstance(value, dict):
+            return ["dict", [[self._tag(key), self._tag(item)] for key, item in value.items()]]
+        if isinstance(value, set | frozenset):
+            return ["collection", type(value).__name__, sorted(map(self._tag, value), key=codec.encode)]
+        if isinstance(value, list | tuple):
+            return ["collection", "list" if isinstance(value, list) else "tuple", [self._tag(item) for item in value]]
+        return ["plain", value]
+
+    def _tag_model(self, instance: models.Model) -> Tagged:
+        fields = instance._meta.pk_fields if self.is_from_library else instance._meta.concrete_fields
+        names = [field.attname for field in fields if field.attname in vars(instance)]
+        loaded = self._only_supported({name: vars(instance)[name] for name in names})
+        return ["model", instance._meta.label, instance._state.db, instance._state.adding, self._tag(loaded)]
+
+    def _tag_record(self, instance: Any) -> Tagged:
+        record = named.record_of(instance)
+        tagged = {name: self._tag(value) for name, value in record.items()}
+        fields = named.Record(tagged, record.at_default, record.is_tuple, {})
+        return ["record", _path_of(type(instance)), fields, _other_attributes(instance, record)]
+
+    def _tag_validation_error(self, error: ValidationError) -> Tagged:
+        nothing = self._tag(None)
+        if hasattr(error, "error_dict"):
+            return ["validation", self._tag(error.error_dict), nothing, nothing]
+        if not hasattr(error, "message"):
+            return ["validation", self._tag(error.error_list), nothing, nothing]
+        (text,) = error.messages
+        # full_clean() raises the errors of the project's clean() again, so each error has an origin of its own.
+        encoder = _Encoder(self.package, incidental.is_raised_by_library(error, self.package))
+        params = encoder._only_supported(incidental.parameters_to_store(error, self.package))
+        # The text is complete, but Django will format the text again if there are parameters.
+        message = text.replace("%", "%%") if params else text
+        return ["validation", self._tag(message), self._tag(error.code), encoder._tag(params or None)]
+
+    def _only_supported(self, values: dict[str, Any]) -> dict[str, Any]:
+        return {name: value for name, value in values.items() if self.try_to_encode(value, MAX_STATE_BYTES) is not None}
 
 
 def _is_anonymous_tuple(value: Any) -> bool:
@@ -155,35 +197,13 @@ def _is_anonymous_tuple(value: Any) -> bool:
     return False
 
 
-def _tag_record(instance: Any) -> Tagged:
-    record = named.record_of(instance)
-    fields = named.Record({name: _tag(value) for name, value in record.items()}, record.at_default, record.is_tuple, {})
-    return ["record", _path_of(type(instance)), fields, _other_attributes(instance, record)]
-
-
 def _other_attributes(instance: Any, fields: Collection[str]) -> dict[str, Any]:
     """Return the attributes with plain values. Any other could refer back to `instance`."""
     found = {}
-    for name, value in named.attributes_of(instance).items():
-        if name not in fields:
-            with contextlib.suppress(codec.CannotEncode, named.Mismatch):
-                found[name] = named.plain(codec.decode(codec.encode(value)), strict=True)
+    for name, value in named.other_attributes(instance, fields).items():
+        with contextlib.suppress(codec.CannotEncode, named.Mismatch):
+            found[name] = named.plain(codec.decode(codec.encode(value)), strict=True)
     return found
-
-
-def _only_supported(values: dict[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in values.items() if _try_to_encode(value, MAX_STATE_BYTES) is not None}
-
-
-def _tag_validation_error(error: ValidationError) -> Tagged:
-    if hasattr(error, "error_dict"):
-        return ["validation", _tag(error.error_dict), _tag(None), _tag(None)]
-    if not hasattr(error, "message"):
-        return ["validation", _tag(error.error_list), _tag(None), _tag(None)]
-    (text,) = error.messages
-    params = _only_supported(error.params) if isinstance(error.params, dict) else {}
-    # The text is complete, but Django will format the text again if there are parameters.
-    return ["validation", _tag(text.replace("%", "%%") if params else text), _tag(error.code), _tag(params or None)]
 
 
 def _path_of(kind: type) -> str:

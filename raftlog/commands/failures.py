@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import textwrap
 import traceback
 from collections.abc import Callable, Iterable
 from functools import partial
@@ -17,8 +18,9 @@ import msgspec
 from django.db import DataError, IntegrityError
 from msgspec.structs import replace
 
-from raftlog.apply.failures import Failure, describe_failure, read_failure, storable, type_name
+from raftlog.apply.failures import MAX_TEXT, Failure, describe_failure, read_failure, storable, type_name
 from raftlog.commands.exception_state import encode_state, rebuild
+from raftlog.commands.incidental import message_to_store
 from raftlog.commands.transient import is_transient
 from raftlog.conf import load_settings
 from raftlog.exceptions import CommandFailed, CommandNotSupported, CommandTimedOut, IdempotencyKeyReused
@@ -73,11 +75,11 @@ def describe(
 ) -> tuple[bytes, Callable[[], None] | None]:
     """Return the result of a call that has raised `error`, and a function that logs an unexpected error."""
     if isinstance(error, command.raises) and not is_scheduled:
-        return encode_failure(error, command.raises), None
-    failure = describe_failure(error, command.raises)
+        return encode_failure(error, command.raises, command.function.__module__.partition(".")[0]), None
+    failure = _name_and_text(error, command.raises)
     frames = _frames_from(command.function, error.__traceback__)
     if frames is not None:
-        text = "".join(traceback.format_exception(type(error), error, frames))
+        text = _format_traceback(error, frames)
         failure = replace(failure, traceback=storable(text[-MAX_TRACEBACK:]))
     elif isinstance(error, CommandNotSupported):
         failure = replace(failure, is_transient=True)
@@ -121,11 +123,38 @@ def _frames_from(function: Callable[..., Any], frames: TracebackType | None) -> 
     return frames
 
 
-def encode_failure(error: BaseException, declared: tuple[type[Exception], ...] = ()) -> bytes:
-    """Return the result for `error`, without a traceback."""
-    failure = describe_failure(error, declared)
+def _format_traceback(error: BaseException, frames: TracebackType | None) -> str:
+    """Chained exceptions appear without their messages, which may quote data that the function did not raise."""
+    lines = [*_format_frames(frames), f"{type_name(type(error))}: {message_to_store(error)}\n"]
+    lines += [f"{note}\n" for note in getattr(error, "__notes__", ())]
+    for member in error.exceptions if isinstance(error, BaseExceptionGroup) else ():
+        lines.append(textwrap.indent(_format_traceback(member, member.__traceback__), "    "))
+    seen = {id(error)}
+    while (earlier := _chained_to(error)) is not None and id(earlier) not in seen:
+        seen.add(id(earlier))
+        ending = f"{type_name(type(earlier))}\n\nThe above exception led to the following exception:\n\n"
+        lines = [*_format_frames(earlier.__traceback__), ending, *lines]
+        error = earlier
+    return "".join(lines)
+
+
+def _format_frames(frames: TracebackType | None) -> list[str]:
+    return ["Traceback (most recent call last):\n", *traceback.format_tb(frames)] if frames else []
+
+
+def _chained_to(error: BaseException) -> BaseException | None:
+    return error.__cause__ if error.__suppress_context__ else error.__context__
+
+
+def _name_and_text(error: BaseException, declared: tuple[type[Exception], ...]) -> Failure:
+    return replace(describe_failure(error, declared), text=storable(message_to_store(error)[:MAX_TEXT]))
+
+
+def encode_failure(error: BaseException, declared: tuple[type[Exception], ...] = (), package: str = "") -> bytes:
+    """Return the result for `error`, without a traceback. `package` is the top-level package of the command."""
+    failure = _name_and_text(error, declared)
     if isinstance(error, declared):
-        failure = replace(failure, state=encode_state(error))
+        failure = replace(failure, state=encode_state(error, package))
     elif isinstance(error, CommandNotSupported):
         failure = replace(failure, is_transient=True)
     return msgspec.msgpack.encode(failure)

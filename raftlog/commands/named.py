@@ -9,6 +9,7 @@ from __future__ import annotations
 import dataclasses
 import datetime
 import enum
+import functools
 import inspect
 from collections.abc import Callable, Collection, Mapping
 from decimal import Decimal
@@ -16,6 +17,7 @@ from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import msgspec
+from django.utils.functional import cached_property
 
 SCALARS: Final = frozenset({type(None), bool, int, str, bytes})
 _BUILT_IN: Final = SCALARS | {float, Decimal, UUID, datetime.datetime, datetime.date, datetime.time, datetime.timedelta}
@@ -118,9 +120,18 @@ def record_of(instance: Any) -> Record:
     declared = declared_fields(type(instance))
     fields = {name: getattr(instance, name) for name in declared}
     at_default = [name for name, value in fields.items() if _is_at_default(value, declared[name])]
-    others = {name: value for name, value in attributes_of(instance).items() if name not in fields}
-    attributes = {name: value for name, value in others.items() if is_built_in(value)}
+    attributes = {name: value for name, value in other_attributes(instance, fields).items() if is_built_in(value)}
     return Record(fields, at_default, isinstance(instance, tuple), attributes)
+
+
+def other_attributes(instance: Any, fields: Collection[str]) -> dict[str, Any]:
+    """Return what a record holds besides its fields. A cached property is left out: the receiver computes it."""
+    return {
+        name: value
+        for name, value in attributes_of(instance).items()
+        if name not in fields
+        and not isinstance(getattr(type(instance), name, None), cached_property | functools.cached_property)
+    }
 
 
 def is_built_in(value: Any) -> bool:
