@@ -54,6 +54,7 @@ from raftlog.management.raft.log import parse_time
 from raftlog.operations.backup.archive import Keys
 from raftlog.operations.backup.choose_store import cluster_to_restore, describe_cluster
 from raftlog.operations.backup.cluster_ids import DRILL_NOTICE, find_metadata, is_drill
+from raftlog.operations.backup.discarded_writes import discarded_writes
 from raftlog.operations.backup.download import fetch_entries, fetch_snapshot, fetched_entries
 from raftlog.operations.backup.empty import move_directory, now_stamp
 from raftlog.operations.backup.errors import BackupError
@@ -119,7 +120,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         if options["replace"]:
             output.line("Checking the old database for rows that would be lost")
         replaced = () if options["drill"] else incarnations_to_replace(settings, header)
-        make_room(settings, header, options, output)
+        make_room(settings, header, entries, options, output)
         with output.progress("restore") as on_progress:
             made = restore(
                 settings,
@@ -213,7 +214,9 @@ def refuse_drill_over_member(settings: Settings) -> None:
         )
 
 
-def make_room(settings: Settings, header: SnapshotHeader, options: dict[str, Any], output: Output) -> None:
+def make_room(
+    settings: Settings, header: SnapshotHeader, entries: Entries, options: dict[str, Any], output: Output
+) -> None:
     is_repeated = is_installed(settings, header)
     if is_repeated and has_restored_log(settings, header):
         for text in move_directory(settings, now_stamp()):
@@ -226,7 +229,14 @@ def make_room(settings: Settings, header: SnapshotHeader, options: dict[str, Any
         refuse_data(settings)
         return
     question = f"Move the data directory and database of {settings.node_id} aside and restore them from the backup?"
-    confirm_loss(output, question, Loss() if is_repeated else rows_that_no_log_holds(settings), options)
+    rows = Loss() if is_repeated else rows_that_no_log_holds(settings)
+    writes = discarded_writes(settings, header, entries(), rows)
+    if count := writes.applied:
+        output.line(f"The restore undoes {count:,} write{'s' * (count != 1)} of the old database.", style="yellow")
+    loss = rows.plus(writes.only_in_log)
+    if is_repeated and isinstance(options["move_aside"], int):  # it includes the rows that the interrupted run moved
+        options = options | {"move_aside": min(options["move_aside"], loss.count)}
+    confirm_loss(output, question, loss, options)
 
 
 def show_result(settings: Settings, made: Restored, output: Output) -> None:

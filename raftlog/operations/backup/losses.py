@@ -38,6 +38,9 @@ class Loss(NamedTuple):
     count: int = 0  # type: ignore[assignment]  # shadows tuple.count(), which is not needed
     description: str = ""
 
+    def plus(self, other: Loss) -> Loss:
+        return Loss(self.count + other.count, ", and ".join(each.description for each in (self, other) if each.count))
+
 
 def rows_that_no_log_holds(settings: Settings, storage: Storage | None = None) -> Loss:
     """Count the rows in this host's database that are not in any log. The node must be stopped.
@@ -173,7 +176,7 @@ def lost_by_leaving(settings: Settings) -> Loss:
     if not calls:
         return unapplied
     text = f"{calls:,} scheduled call{'s' * (calls != 1)}, which will be deleted and never run"
-    return Loss(unapplied.count + calls, f"{unapplied.description}, and {text}" if unapplied.count else text)
+    return unapplied.plus(Loss(calls, text))
 
 
 def count_writes_after(log: LogSource, index: int) -> int:

@@ -4,6 +4,7 @@ import fcntl
 import io
 import sqlite3
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 from django.core.management import CommandError, call_command
@@ -15,8 +16,10 @@ from raftlog.apply.metadata.former_clusters import Origin
 from raftlog.apply.metadata.position import check_position
 from raftlog.exceptions.storage import IdentityMismatch, SnapshotError
 from raftlog.operations.backup.cluster_ids import database_origin
-from raftlog.operations.backup.empty import empty_database
+from raftlog.operations.backup.discarded_writes import discarded_writes
+from raftlog.operations.backup.empty import empty_database, moved_aside
 from raftlog.operations.backup.errors import BackupError
+from raftlog.operations.backup.losses import Loss
 from raftlog.operations.backup.make import back_up_to_file, back_up_to_storage, describe_from_directory, verify_file
 from raftlog.operations.backup.restore import refuse_data, restore
 from raftlog.operations.backup.storage import BackupStorage
@@ -26,6 +29,8 @@ from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.log import open_storage
 from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.snapshots.file import read_header
+from raftlog.snapshots.make import install_snapshot
 from raftlog.uploads.catalog import locked
 from raftlog.utils import clock
 from tests.apply.log import CLUSTER, START, apply_all, batch, opened
@@ -188,6 +193,61 @@ def test_a_restored_database_that_was_edited_is_not_a_leftover(backup, settings)
             call_command(*arguments)
         with pytest.raises(CommandError, match="pass --move-aside 1"):
             call_command(*arguments, "--replace")
+
+
+@pytest.fixture
+def old_log(backup, settings):
+    """The arguments of a restore on a host whose log has two writes after the backup."""
+    path, entries = backup
+    with closing(open_storage(settings.data_dir, node_id="a", cluster="raftlog", cluster_id=CLUSTER)) as storage:
+        storage.log.reset_to(read_header(path).base)
+        for each in entries:
+            storage.log.append(each)
+        storage.log.sync()
+    with override_settings(RAFTLOG={"NODE_ID": "a", "DATA_DIR": settings.data_dir}):
+        yield ["raft", "restore", str(path), "--replace", "--noinput"]
+
+
+def test_writes_that_only_the_log_has_are_moved_aside_only_with_their_number(old_log, settings):
+    empty_database(settings, "lost")
+    with pytest.raises(CommandError, match=r"2 writes in the log, after entry 4, .* pass --move-aside 2"):
+        call_command(*old_log, stdout=io.StringIO())
+    assert not moved_aside(settings.data_dir)
+    call_command(*old_log, "--move-aside", "2", stdout=io.StringIO())
+    assert moved_aside(settings.data_dir)
+
+
+def test_writes_that_the_database_has_are_named_and_counted_as_its_rows(old_log, monkeypatch):
+    monkeypatch.setattr("raftlog.operations.backup.losses._is_only_member", lambda settings: True)
+    output = io.StringIO()
+    with pytest.raises(CommandError, match="pass --move-aside 3"):
+        call_command(*old_log, stdout=output)
+    assert "undoes 2 writes" in output.getvalue()
+
+
+def test_a_database_that_equals_the_backup_does_not_hide_the_later_writes(old_log, backup, settings):
+    """An interrupted restore leaves this state, and its number has included the old rows."""
+    connection.close()
+    install_snapshot("default", backup[0], lambda done, total: None, lambda: None)
+    with pytest.raises(CommandError, match="pass --move-aside 2"):
+        call_command(*old_log, stdout=io.StringIO())
+    call_command(*old_log, "--move-aside", "3", stdout=io.StringIO())
+
+
+def test_an_unreadable_log_requires_consent(old_log, settings, monkeypatch):
+    empty_database(settings, "lost")
+    monkeypatch.setattr("raftlog.operations.backup.discarded_writes.open_for_reading", Mock(side_effect=OSError("EIO")))
+    with pytest.raises(CommandError, match=r"log that cannot be read.* pass --move-aside 1"):
+        call_command(*old_log, stdout=io.StringIO())
+
+
+@pytest.mark.parametrize(("archived", "is_of_a_copy", "expected"), [(1, False, 1), (2, False, 0), (2, True, 2)])
+def test_archived_writes_are_not_discarded(old_log, backup, settings, archived, is_of_a_copy, expected):
+    path, entries = backup
+    empty_database(settings, "lost")
+    if is_of_a_copy:
+        entries = [batch(each.payloads, each.first_index, log_time=START + 77) for each in entries]
+    assert discarded_writes(settings, read_header(path), entries[:archived], Loss()).only_in_log.count == expected
 
 
 def test_copying_the_old_database_reports_its_progress(backup, settings):
