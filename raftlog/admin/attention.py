@@ -35,6 +35,7 @@ BY_CONDITION: Final = {
     "election": ELECTIONS,
     "write_lock_held": ACTIVITY,
     "apply_fails": LOG,
+    "entry_held": LOG,
     "unknown_entry": LOG,
     "time_ahead": LOG,
     "diverged": CONSISTENCY,

@@ -207,9 +207,13 @@ class Dispatcher:
             self._effects.statement_index = entry.index
         cause = report.unexplained
         if cause is not None and result.status == FAILED:
-            self._hold_until_confirmed(entry, result, cause, self._primary_of(entry, report))
+            is_repetition = report.has_replays or (entry.payload[0] == SCHEMA and report.has_origin)
+            primary = self._primary_of(entry, report)
+            self._hold_until_confirmed(entry, result, cause, primary, is_repetition=is_repetition)
         elif cause is not None and self._watch.has_peers():
             raise NeedsSnapshot(entry.index, f"entry {entry.index}: {cause.summary}; this node pulls a snapshot")
+        elif cause is not None and self._watch.is_replayed(entry.index):
+            self._hold_until_confirmed(entry, result, cause)
 
     def _primary_of(self, entry: Entry, report: ApplyReport) -> EntryPrimary | None:
         """Return the primary that has run the entry's transaction, if there is one."""
@@ -219,15 +223,28 @@ class Dispatcher:
         return EntryPrimary(transactions.primary_id(), has_committed_here=transactions.has_committed(entry.index))
 
     def _hold_until_confirmed(
-        self, entry: Entry, failure: Result, cause: Unexplained, primary: EntryPrimary | None = None
+        self,
+        entry: Entry,
+        result: Result,
+        cause: Unexplained,
+        primary: EntryPrimary | None = None,
+        *,
+        is_repetition: bool = False,
     ) -> None:
-        """Return only if `failure` may be recorded. Until the other hosts have confirmed the failure, raise Held."""
+        """Return only if `result` may be recorded. Until the other hosts or the operator confirm it, raise Held."""
         if not self._watch.must_hold(entry.index):
             return
         if self._effects.mode is not Mode.SINGLE:
             raise RetryBatch(Mode.SINGLE)
-        self._effects.extend_hash(entry, failure, b"")
-        raise Held(entry.index, self._effects.running_hash, cause, primary)
+        self._effects.extend_hash(entry, result, b"")
+        raise Held(
+            entry.index,
+            self._effects.running_hash,
+            cause,
+            primary,
+            has_failed=result.status == FAILED,
+            is_repetition=is_repetition,
+        )
 
 
 def _report_of_rejection(entry: Entry, rejection: Exception) -> ApplyReport:

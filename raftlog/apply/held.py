@@ -3,7 +3,8 @@
 An entry is *held* if it fails on this host for a reason that the log does not explain: the database rejects the entry,
 or no longer matches the log. The result must still be the same on all nodes, so apply waits, outside any transaction,
 until the running hash of a majority is known. If PostgreSQL's primary has run the entry's transaction, only the
-primary's result counts (rule: the primary's result is final).
+primary's result counts (rule: the primary's result is final). A single voter also holds a replayed entry that succeeds
+with another result than it first had (rule: replayed entries).
 
 All methods are thread-safe unless stated otherwise.
 """
@@ -33,14 +34,27 @@ class EntryPrimary(NamedTuple):
 class Held(Exception):
     """Raised by apply at a held entry.
 
-    `value` is the running hash after that entry, assuming this node's result is right.
+    `value` is the running hash after that entry, assuming this node's result is right. `has_failed` is False if the
+    entry can be applied, but with another result than on its origin. `is_repetition` is whether the entry repeats a
+    statement that has succeeded there.
     """
 
-    def __init__(self, index: int, value: bytes, cause: Unexplained, primary: EntryPrimary | None = None) -> None:
+    def __init__(
+        self,
+        index: int,
+        value: bytes,
+        cause: Unexplained,
+        primary: EntryPrimary | None = None,
+        *,
+        has_failed: bool = True,
+        is_repetition: bool = False,
+    ) -> None:
         self.index = index
         self.value = value
         self.cause = cause
         self.primary = primary
+        self.has_failed = has_failed
+        self.is_repetition = is_repetition
         super().__init__(cause.summary)
 
 
@@ -58,6 +72,8 @@ class Watch:
         self.is_compared = False
         # Whether the cluster has other voters. Set with is_compared.
         self.has_peers: Callable[[], bool] = lambda: False
+        # Whether a single voter had the entry with this index in its log when it started. Set with is_compared.
+        self.is_replayed: Callable[[int], bool] = lambda index: False
         # A schema entry applied here whose caller is waiting for the other nodes, or 0. Changes: confirm().
         self.unconfirmed = 0
         # The (index, reason) of an entry whose effects only a snapshot can provide, or None.
@@ -71,8 +87,8 @@ class Watch:
         # The applied index at the first of them; 0: none since take_changed_at() or start_over().
         self.changed_at = 0
         self._unhashed: Unhashed = {}  # what note_unhashed() has noted since take_unhashed()
-        # Its lock guards every write to a field except is_compared and has_peers. A single field is read without the
-        # lock.
+        # Its lock guards every write to a field except is_compared and those set with it. A single field is read
+        # without the lock.
         self._condition = threading.Condition()
         # The latest held entry, which may have been applied since (see `held`). Changes: hold(), start_over().
         self._held: Held | None = None
@@ -88,12 +104,13 @@ class Watch:
 
     def hold(self, held: Held) -> None:
         """Wait until the entry is accepted, this database has diverged or needs a snapshot, or the node stops."""
+        is_retried = held.cause.is_refusal or self.is_replayed(held.index)
         with self._condition:
             self._held = held
             self._condition.notify_all()
             while self.must_hold(held.index) and not (self.diverged or self._stopping or self._snapshot_wanted):
-                self._condition.wait(REFUSAL_RETRY if held.cause.is_refusal else None)
-                if held.cause.is_refusal:  # this host may have been repaired meanwhile
+                self._condition.wait(REFUSAL_RETRY if is_retried else None)
+                if is_retried:  # this host may have been repaired meanwhile
                     return
 
     def raise_if_snapshot_wanted(self) -> None:

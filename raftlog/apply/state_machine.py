@@ -200,7 +200,9 @@ class DatabaseStateMachine:
                 mode = retry.mode
                 self._guarded_left = GUARDED_BATCHES
             except Held as held:
-                self._unhealthy(f"entry {held.index}, which is held until the other hosts' results are known: {held}")
+                is_replayed = self.watch.is_replayed(held.index)
+                why = "while the log is replayed" if is_replayed else "until the other hosts' results are known"
+                self._unhealthy(f"entry {held.index}, which is held {why}: {held}")
                 self.watch.hold(held)
                 self._stop_if_diverged()
                 if self._stopping.is_set():

@@ -28,7 +28,7 @@ def test_every_condition_has_a_link_and_keeps_the_banner_from_being_green():
     assert "rl-well" in above_the_diagram()
     assert set(BY_CONDITION) <= set(CONDITIONS)
     for name in CONDITIONS:
-        markup = above_the_diagram(describe_condition(name, "a", pid=1))
+        markup = above_the_diagram(describe_condition(name, "a", pid=1, index=9, restore_options=""))
         assert "rl-warned" in markup, name
         assert len(links_in(markup)) == 1, name
 

@@ -6,7 +6,7 @@ import pytest
 from django.db import connection
 
 from raftlog.apply.metadata.tables import read_diverged
-from raftlog.apply.transactions.results import ApplyStatus, decode_apply_result
+from raftlog.apply.transactions.results import ApplyStatus, Unexplained, decode_apply_result
 from raftlog.apply.transactions.write_set import Inserts, Updates
 from raftlog.exceptions.apply import ApplyStopped
 from tests.apply.log import apply_all, batch
@@ -101,3 +101,22 @@ def test_another_connections_commit_is_noticed(replicated_sqlite):
         assert machine.watch.changes == before + 1
         assert machine.watch.take_changed_at() == 4
         machine.close()
+
+
+@pytest.mark.parametrize("is_replayed", [True, False])
+def test_a_single_voter_holds_another_result_only_while_it_replays(replicated_sqlite, monkeypatch, is_replayed):
+    def accept(held):
+        seen.append((held.index, held.has_failed, machine.last_applied))
+        machine.watch.accept(held.index)
+
+    with replicated_sqlite():
+        machine, log, seen = new_machine("default"), Log(), []
+        log.transaction(Inserts(0, [[1, "a", 1]]), base=3)
+        apply_all(machine, log.writer.payloads[:3])
+        machine.watch.is_compared, machine.watch.hold = True, accept
+        machine.watch.is_replayed = lambda index: is_replayed
+        cause = Unexplained(ITEM, None, "the rows differ", is_refusal=True)
+        monkeypatch.setattr("raftlog.backends.sqlite3.apply.entry.TransactionEntry.other_result", lambda self: cause)
+        apply_all(machine, log.writer.payloads[3:])
+        machine.close()
+    assert (seen, machine.last_applied) == ([(4, False, 3)] * is_replayed, 4)

@@ -1,16 +1,19 @@
 """The recipes of test_disaster.py on PostgreSQL, where each new cluster also needs a primary and its sequences."""
 
 import json
+import shlex
 import time
 from datetime import UTC, datetime
 
 import pytest
 
+from raftlog.exceptions import RaftlogError
 from tests.backends.postgresql import connect
 from tests.hosts import HostCluster
 from tests.processes.postgresql_databases import assert_equal, cluster_of, node_databases
 from tests.processes.postgresql_hosts import run_sql
 from tests.processes.recipes import follow
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios"), pytest.mark.postgresql]
 
@@ -81,12 +84,94 @@ def test_a_restored_node_waits_at_an_archived_migration_that_its_server_refuses(
 
             def has_stopped_applying(found):
                 status = found["a"]
-                return status and (status["last_applied"] > written or "citext" in str(status["warnings"]))
+                return status and (status["last_applied"] > written or "citext" in str(status["held_entry"]))
 
             a.start()
             status = cluster.wait_for(has_stopped_applying, TIMEOUT, "the archive is replayed or held")["a"]
-            assert 'extension "citext" already exists' in str(status["warnings"])
+            assert 'extension "citext" already exists' in str(status["held_entry"])
             with connect(server | {"NAME": f"{prefix}_a"}) as admin:
                 admin.execute("DROP EXTENSION citext")
                 cluster.wait_all_applied(TIMEOUT, index=written + 1)
                 assert admin.execute("SELECT name, nextval('invoice') FROM customer").fetchall() == [("Ada", 2)]
+
+
+PARTITIONS = """
+CREATE TABLE event (id int, day int) PARTITION BY LIST (day);
+CREATE TABLE event_1 PARTITION OF event FOR VALUES IN (1);
+CREATE TABLE event_2 PARTITION OF event FOR VALUES IN (2);
+INSERT INTO event VALUES (1, 1), (2, 2);
+CREATE FUNCTION drop_expired(expiry timestamptz) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    DROP TABLE event_1;
+    IF expiry < now() THEN DROP TABLE event_2; END IF;
+END $$
+"""
+EDITED_TABLES = """
+from django.db import connections
+from raftlog.apply.port import port_of
+from raftlog.operations.divergence.table_sums import remainders
+reader = port_of(connections["default"]).table_reader()
+print([table for table, _, found in remainders(reader, lambda: None) if found.is_edit])
+"""
+
+
+@pytest.mark.timeout(300)
+def test_a_restored_node_waits_at_a_call_that_has_another_result_and_both_ways_on_work(tmp_path):
+    module = "tests.processes.backup_postgresql_settings"
+    options = {"BACKUP_STORAGE": "backups", "ARCHIVE_INTERVAL": 3600}
+    with node_databases() as (server, prefix):
+        environment = {
+            "TEST_POSTGRESQL": json.dumps(server),
+            "TEST_POSTGRESQL_PREFIX": prefix,
+            "TEST_BACKUPS": str(tmp_path / "backups"),
+        }
+
+        def query(sql):
+            with connect(server | {"NAME": f"{prefix}_a"}) as admin:
+                return admin.execute(sql).fetchall()
+
+        def restore_and_start(*arguments):
+            a.stop(TIMEOUT)
+            a.manage(*arguments, "--move-aside", "all")
+            a.start()
+
+        def wait_until_held():
+            found = cluster.wait_for(lambda found: found["a"] and found["a"]["held_entry"], TIMEOUT, "an entry is held")
+            return found["a"]["held_entry"]
+
+        with HostCluster(1, tmp_path, settings_module=module, options=options, environment=environment) as cluster:
+            a = cluster["a"]
+            cluster.begin("contenttypes")
+            run_sql(a, PARTITIONS, "CREATE TABLE expiry (at timestamptz)")
+            a.manage("raft", "backup", "--storage", "backups")
+            run_sql(
+                a,
+                "INSERT INTO expiry VALUES (now() + interval '5 seconds')",
+                "SELECT drop_expired(at) FROM expiry",
+            )
+            written = cluster.wait_all_applied(TIMEOUT)
+            assert query("SELECT id FROM event") == [(2,)]
+            wait_until(lambda: query("SELECT at < now() FROM expiry") == [(True,)], "the second partition has expired")
+
+            restore = ["raft", "restore", "--storage", "backups", "--replace"]
+            restore_and_start(*restore)
+            held = wait_until_held()
+            with pytest.raises(RaftlogError) as raised:
+                a.manage("raft", "status")
+            text = " ".join(str(raised.value).split())
+            assert f"entry {held['index']} has another result" in text
+            assert f"raft repair --accept {held['index']}" in text
+            way_back = (
+                f"raft restore --storage backups --cluster-id {held['cluster_id']} --to-index {held['index'] - 1}"
+            )
+            assert way_back in text
+
+            a.manage("raft", "repair", "--accept", str(held["index"]), "--noinput")
+            cluster.wait_all_applied(TIMEOUT, index=written + 1)
+            assert query("SELECT id FROM event") == []
+            a.manage("raft", "status")
+            assert a.shell(EDITED_TABLES).endswith("[]")
+
+            restore_and_start(*shlex.split(way_back), "--replace")
+            cluster.wait_all_applied(TIMEOUT, index=held["index"])
+            assert query("SELECT id FROM event ORDER BY id") == [(1,), (2,)]

@@ -16,12 +16,16 @@ snapshot. The old database is kept, as a renamed SQLite file or a pg_dump file. 
 would do so again when the log is replayed, use --from-peers. A snapshot is fetched and test-restored first; if that
 fails, the old database stays in place.
 
+If `raft status` says that a restored node waits at an entry, --accept lets it continue. Leave the node running for
+this. It keeps the entry's new result, or skips an entry that fails, and saves the entry in DATA_DIR/lost-writes.
+
 examples:
   manage.py raft repair                     dry run
   manage.py raft repair --execute           confirm and repair; then `raft run`
   manage.py raft repair --execute --noinput --json
   manage.py raft repair --database
   manage.py raft repair --database --from-peers
+  manage.py raft repair --accept 120345
 
 exit codes:
   0  nothing is damaged, or the repair succeeded; start the node
@@ -44,12 +48,13 @@ from raftlog.exceptions.storage import DirectoryInUse, StorageError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss
 from raftlog.management.output import Output
 from raftlog.management.raft.check_integrity import finding_as_data, verify_data_directory
-from raftlog.operations.ask import fetch_status
+from raftlog.operations.ask import ask, fetch_status
 from raftlog.operations.backup.empty import empty_database, now_stamp
 from raftlog.operations.backup.losses import rows_that_no_log_holds
 from raftlog.operations.backup.recover import can_elect
 from raftlog.operations.backup.replacement import fetch_replacement
 from raftlog.operations.backup.survivors import other_members, read_directory
+from raftlog.operations.divergence.compare import ACCEPT_ENTRY
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.log import Storage, open_storage
 from raftlog.raft.log.data_directory import LOCK
@@ -59,6 +64,7 @@ from raftlog.raft.log.repair import REPLACE, RepairPlan, execute_plan, plan_repa
 from raftlog.snapshots.unreplicated import inspect_database
 
 DONE, DAMAGED, IMPOSSIBLE = 0, 1, 2
+ACCEPT_TIMEOUT: Final = 60.0  # seconds for the node to save the entry
 NO_OTHER_COPY: Final = (
     "No other node has the lost entries. The database has everything that was applied, so either continue with it "
     "(`manage.py raft init --adopt`) or restore the latest backup (`manage.py raft restore`)."
@@ -78,6 +84,7 @@ def add_arguments(parser: CommandParser) -> None:
     what.add_argument("--database", action="store_true", help="rebuild the database")
     parser.add_argument("--from-peers", action="store_true", help="rebuild from a peer instead of this node's log")
     what.add_argument("--execute", action="store_true", help="repair the log, after confirmation")
+    what.add_argument("--accept", type=int, metavar="N", help="let the running node continue past the held entry N")
     add_confirm_arguments(parser)
     parser.add_argument("--timeout", type=float, default=2.0, help="seconds to wait for each peer (default: 2)")
 
@@ -89,6 +96,9 @@ def run(options: dict[str, Any], output: Output) -> int:
         return DONE
     if options["from_peers"]:
         raise CommandError("--from-peers requires --database. To repair the log, omit both.")
+    if options["accept"] is not None:
+        accept_entry(settings, options["accept"], output, options)
+        return DONE
     directory, filesystem = os.fspath(settings.data_dir), RealFileSystem()
     if not os.path.isdir(directory):
         raise CommandError(f"{directory} does not exist, so this host has no log to repair. Check DATA_DIR.")
@@ -99,6 +109,16 @@ def run(options: dict[str, Any], output: Output) -> int:
         raise CommandError(f"{error}. Run the command again to resume the repair.") from error
     finally:
         lock.release()
+
+
+def accept_entry(settings: Settings, index: int, output: Output, options: dict[str, Any]) -> None:
+    held = fetch_status(settings).held_entry
+    if held is None or held.index != index:
+        raise CommandError(f"The node is not waiting at entry {index}. See `manage.py raft status`.")
+    confirm(output, f"The node waits because {held.reason}. Accept that, although rows may be lost?", options)
+    ask(settings, ACCEPT_ENTRY, {"index": index}, timeout=ACCEPT_TIMEOUT)
+    output.result({"accepted": index})
+    output.line(f"The node continues after entry {index}. Check `manage.py raft status` again.", style="green")
 
 
 # The log

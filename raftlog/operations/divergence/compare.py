@@ -32,6 +32,7 @@ from raftlog.operations.divergence.diagnosis import Diagnoser, Divergence
 from raftlog.operations.divergence.lost_writes import RESULTS, SaveLostWrites, answer_results, find_lost_writes
 from raftlog.operations.divergence.row_requests import ANSWERS
 from raftlog.operations.divergence.table_reader import TableReader
+from raftlog.operations.status.report import HeldEntry
 from raftlog.raft.server.component import Component, Request, request
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
@@ -45,6 +46,7 @@ QUIET_INTERVAL: Final = 10.0  # the same, while nothing is applied and all peers
 HELD_INTERVAL: Final = 0.05  # the same, while an entry is waiting for the result
 DIAGNOSIS_TIME: Final = 3.0  # seconds allowed for finding the rows that differ
 
+ACCEPT_ENTRY: Final = "accept_entry"  # the request of `raft repair --accept`
 REPAIR_ADVICE: Final = (
     "Stop the node, run `manage.py raft repair --database` on its host, and start it again to rebuild its database"
     " from the log"
@@ -64,6 +66,16 @@ class OverruledEntry(NamedTuple):
     history: History  # identifies the database that applied the entry
     entry_index: int
     peer: str  # a member of that majority
+
+
+def _has_succeeded_before(held: Held) -> bool:
+    """Whether the entry's origin is known to have had another result, as when PostgreSQL's primary has run it."""
+    return not held.has_failed or held.is_repetition or (held.primary is not None and held.cause.is_refusal)
+
+
+def _describe_replayed(held: Held) -> str:
+    what = "fails" if held.has_failed else "has another result"
+    return f"entry {held.index} {what} while the log is replayed: {held.cause.summary}"
 
 
 class Comparison(Component):
@@ -104,6 +116,7 @@ class Comparison(Component):
         self.add_thread("compare", self._compare_main)
         self._watch.is_compared = True
         self._watch.has_peers = lambda: not self.is_alone()
+        self._watch.is_replayed = self._is_replayed
         if self._watch.diverged:  # from before a restart
             service.state.stop_serving(self._watch.diverged)
 
@@ -126,9 +139,22 @@ class Comparison(Component):
             },
             "divergence": msgspec.to_builtins(self.divergence) if self.divergence is not None else None,
             "differing_peers": dict(self.differing),
+            "held_entry": self._held_entry(),
             **warning_fields(warnings),
             "problems": problems,
         }
+
+    def _held_entry(self) -> HeldEntry | None:
+        if (held := self._awaiting_operator()) is None:
+            return None
+        return HeldEntry(held.index, _describe_replayed(held), cluster_id=self._machine.position()[0])
+
+    @request(ACCEPT_ENTRY)
+    def _accept_entry(self, arguments: dict[str, Any]) -> None:
+        held = self._awaiting_operator()
+        if held is None or held.index != arguments["index"]:
+            raise RaftlogError(f"the node is not waiting at entry {arguments['index']}. See `manage.py raft status`")
+        self._accept_replayed(held)
 
     def requests(self) -> dict[str, Request]:
         return super().requests() | {name: partial(self._answer_from_tables, name) for name in ANSWERS}
@@ -220,7 +246,7 @@ class Comparison(Component):
             self._judge(history, suspicious, self._ask_all(suspicious))
 
     def _decide_held(self, history: History, held: Held) -> None:
-        if self.is_alone() and held.index <= self._replayed_index:
+        if self._is_replayed(held.index):
             self._judge_replayed(held)
         elif held.primary is None or self.is_alone():
             self._judge_held(history, held)
@@ -230,17 +256,24 @@ class Comparison(Component):
     def _judge_replayed(self, held: Held) -> None:
         """Decide a held entry that a single voter may have acknowledged with another database (rule: replayed entries).
 
-        PostgreSQL's primary has run the entry's statements, so a refusal is this server's fault and can be fixed.
-        Nothing could end the wait for any other entry, which may have failed the first time too.
+        An entry that may have failed the first time too is skipped and saved. The operator decides about any other.
         """
-        text = f"entry {held.index} fails while the log is replayed: {held.cause.summary}"
-        if held.primary is not None and held.cause.is_refusal:
-            advice = "Fix that on this host's PostgreSQL server. The node retries, and applies nothing else until then"
-            self.undecided = f"{text}. {advice}", WarningTopic.FAILED_ENTRY
-        elif self._watch.must_hold(held.index):
-            self._watch.accept(held.index)
-            with suppress(OSError):  # save_lost_writes() has logged the error, and the entry is still in the log
-                self.save_lost_writes([held.index], text)
+        if not _has_succeeded_before(held) and self._watch.must_hold(held.index):
+            self._accept_replayed(held)
+
+    def _accept_replayed(self, held: Held) -> None:
+        self._watch.accept(held.index)
+        with suppress(OSError):  # save_lost_writes() has logged the error, and the entry is still in the log
+            self.save_lost_writes([held.index], _describe_replayed(held))
+
+    def _awaiting_operator(self) -> Held | None:
+        held = self._watch.held
+        if held is None or not (self._is_replayed(held.index) and self._watch.must_hold(held.index)):
+            return None
+        return held if _has_succeeded_before(held) else None
+
+    def _is_replayed(self, index: int) -> bool:
+        return self.is_alone() and index <= self._replayed_index
 
     def _judge_held(self, history: History, held: Held) -> None:
         watch, voters = self._watch, self._service.state.raft.configuration.all_voters

@@ -161,6 +161,12 @@ CONDITIONS: Final[dict[str, Condition]] = {
         "is not responding to the leader: {detail}", "Check the network between them, and whether either is overloaded."
     ),
     "cut_off": Condition("is not receiving messages from the leader, {member}", "Check the network between them."),
+    "entry_held": Condition(
+        "applies nothing more, because {detail}",
+        "It retries, in case you can fix the cause on its database server. To continue with this result, or without an "
+        "entry that fails, run `manage.py raft repair --accept {index}`. Or restore to the entry before:",
+        (_STOP, f"{{node}}$ {_RAFT} restore {{restore_options}} --replace", _RUN),
+    ),
     # Problems that a node reports itself. The first matching expression wins.
     "cluster_replaced": Condition(
         "{detail}",

@@ -7,9 +7,11 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
 
+from raftlog.conf import load_settings
+from raftlog.operations.backup.cluster_ids import is_drill
 from raftlog.operations.status.conditions import CONDITIONS, describe_condition, readable_on_the_wire
 from raftlog.operations.status.reach import SILENCE, cause_of, reason_of
-from raftlog.operations.status.report import ClusterReport, MemberReport
+from raftlog.operations.status.report import ClusterReport, HeldEntry, MemberReport
 from raftlog.raft.consensus import extension
 from raftlog.raft.consensus.clocks import describe_clock_error, format_duration
 
@@ -56,11 +58,20 @@ def _of_node(row: MemberReport, report: ClusterReport, here: str) -> Iterator[Fo
     able = [each.node_id for each in report.members if each.reachable and each.kind == "voter"]
     others = [each for each in able if each != node_id]
     fields = {"address": row.address, "member": leader_id or next(iter(others), node_id)}
+    if row.held_entry:
+        fields |= _ways_past(row.held_entry, row.cluster_id or "")
     for name, detail in _causes(row, report, fields["member"], here):
         match = re.search(CONDITIONS[name].reported_as, detail, re.DOTALL)
         reported = match.groupdict() if match else {}
         topic = (row.warning_topics or {}).get(detail, "")
         yield describe_condition(name, node_id, topic=topic, detail=detail, **(fields | reported))
+
+
+def _ways_past(held: HeldEntry, cluster_id: str) -> dict[str, str]:
+    """Return the fields of the condition `entry_held`. `cluster_id` is that of the restored cluster."""
+    storage = load_settings().backup_storage or "NAME"
+    options = f"--storage {storage} --cluster-id {held.cluster_id} --to-index {held.index - 1}"
+    return {"index": str(held.index), "restore_options": options + " --drill" * is_drill(cluster_id)}
 
 
 def _causes(row: MemberReport, report: ClusterReport, member: str, here: str) -> Iterator[Cause]:
@@ -102,6 +113,9 @@ def _seen_by_others(row: MemberReport) -> Iterator[Cause]:
 def _reported_by_itself(row: MemberReport, leader_id: str | None) -> Iterator[Cause]:
     """Conditions that follow from the problems, warnings and numbers in the node's own status."""
     names = set()
+    if row.held_entry:
+        yield "entry_held", row.held_entry.reason
+        names.add("apply_fails")
     for problem in row.problems or []:
         if not problem.startswith("no leader"):
             if (name := name_of(problem)) not in names:  # a node may report one problem in two ways

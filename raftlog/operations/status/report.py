@@ -65,6 +65,14 @@ class CommitFailure(Struct):
     others_can_commit: bool = False  # whether the leader has found a voter that can
 
 
+class HeldEntry(Struct, frozen=True):
+    """An entry at which a single voter waits for the operator (rule: replayed entries)."""
+
+    index: int
+    reason: str
+    cluster_id: str  # of the cluster that has committed the entry
+
+
 class NodeStatus(Struct, kw_only=True):
     """A node's response to the request "status"."""
 
@@ -130,6 +138,7 @@ class NodeStatus(Struct, kw_only=True):
     backup: Section | None = None
     last_backup: Section | None = None
     backup_keys: list[str] | None = None  # the fingerprints of BACKUP_ENCRYPTION_KEYS, in their order
+    held_entry: HeldEntry | None = None
 
 
 class SelfReported(Struct, kw_only=True):
@@ -151,6 +160,7 @@ class SelfReported(Struct, kw_only=True):
     warnings: list[str] | None = None
     warning_topics: dict[str, str] | None = None
     divergence: Section | None = None
+    held_entry: HeldEntry | None = None
     commit_failure: CommitFailure | None = None
     server_failure: str | None = None
     disk: dict[str, int] | None = None

@@ -37,7 +37,7 @@ def made(voters, peers, value=A, monkeypatch=None, last_index=START):
     """
     history = History(START, b"0" * 16)
     history.extend([Link(11, value, b"")], 11)
-    machine = types.SimpleNamespace(watch=Watch(history, ""), alias="default")
+    machine = types.SimpleNamespace(watch=Watch(history, ""), alias="default", position=lambda: ("old", START, 1))
     reported = []
 
     def ask(peer, name, arguments):

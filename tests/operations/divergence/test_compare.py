@@ -7,8 +7,9 @@ import pytest
 from raftlog.apply.held import EntryPrimary, Held, Watch
 from raftlog.apply.metadata.running_hash import History, Link
 from raftlog.apply.transactions.results import Unexplained
+from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.apply import NeedsSnapshot
-from raftlog.operations.divergence.compare import Comparison
+from raftlog.operations.divergence.compare import ACCEPT_ENTRY, Comparison
 from tests.operations.divergence.nodes import START, A, B, C, Service, made
 
 
@@ -156,7 +157,22 @@ def test_a_single_voter_never_skips_a_replayed_entry_silently(monkeypatch, last_
     comparison.compare()
     comparison.compare()
     assert saved == ([[11]] if expected == "saved" else [])
-    assert watch.must_hold(11) == ("the cause" in str(comparison.status()["warnings"])) == (expected == "held")
+    assert watch.must_hold(11) == ("the cause" in str(comparison.status()["held_entry"])) == (expected == "held")
+
+
+@pytest.mark.parametrize("kind", [{"has_failed": False}, {"is_repetition": True}])
+def test_only_the_operator_accepts_another_result_of_a_replayed_entry(monkeypatch, kind):
+    comparison, _ = made("a", {}, monkeypatch=monkeypatch, last_index=11)
+    watch, saved = holding(comparison), []
+    watch._held = Held(11, A, Unexplained("", None, "the cause"), **kind)
+    comparison.save_lost_writes = lambda indexes, reason: saved.append(indexes)
+    comparison.compare()
+    accept = comparison.requests()[ACCEPT_ENTRY]
+    with pytest.raises(RaftlogError, match="not waiting at entry 12"):
+        accept({"index": 12})
+    assert (watch.must_hold(11), comparison.status()["held_entry"].index) == (True, 11)
+    accept({"index": 11})
+    assert (watch.must_hold(11), comparison.status()["held_entry"], saved) == (False, None, [[11]])
 
 
 @pytest.mark.parametrize(("passed", "takes_snapshot"), [("bc", True), ("b", False)])

@@ -19,7 +19,7 @@ from raftlog.management.output import Output, render_condition
 from raftlog.management.raft.status import show
 from raftlog.operations.backup.found_restores import FoundRestore
 from raftlog.operations.status.conditions import CONDITIONS, STOP, describe_condition
-from raftlog.operations.status.report import NodeStatus
+from raftlog.operations.status.report import HeldEntry, NodeStatus
 from raftlog.operations.status.status import collect, health, sentence
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import EntryBatch, Run
@@ -90,6 +90,11 @@ DIVERGED = "this node's database has diverged since entry 5: "
             [f"c$ {STOP}", "c$ repair --database", "c$ run"],
         ),
         ({"problems": ["apply: OperationalError: no such table"]}, "apply_fails", []),
+        (
+            {"problems": ["apply: entry 9, which is held"], "held_entry": HeldEntry(9, "entry 9 fails", "old")},
+            "entry_held",
+            [f"c$ {STOP}", "c$ restore --storage NAME --cluster-id old --to-index 8 --replace", "c$ run"],
+        ),
         ({"problems": ["no leader is known"]}, "cut_off", []),
         ({"problems": ["something new"]}, "problem", []),
     ],
@@ -261,7 +266,8 @@ def test_a_member_that_only_the_leader_knows_is_asked():
 @pytest.mark.slow
 @pytest.mark.parametrize("name", CONDITIONS)
 def test_each_command_of_a_condition_exists_and_has_its_own_line(name):
-    found = describe_condition(name, "c", address="ws://h:3", member="a", detail="x", pid=12)
+    fields = {"pid": 12, "index": 9, "restore_options": "--storage backups"}
+    found = describe_condition(name, "c", address="ws://h:3", member="a", detail="x", **fields)
     text = io.StringIO()
     report = report_of(settings(), a=status("a"), b=status("b", role="leader"), c=status("c"))
     show(replace(report, conditions=[found]), Output(text))

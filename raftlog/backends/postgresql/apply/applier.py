@@ -437,6 +437,10 @@ class TransactionEntry(BaseEntry):
             versions.leave_unhashed(name, index)
         for altered in self.write_set.altered:
             self._record_altered(altered, has_rows=has_rows)
+        if self._differences:
+            # Only an accepted result is committed (rule: replayed entries), which the scan must not take for an edit.
+            for name in sorted({*versions.tables(), *self.schema.table_names()}):
+                versions.leave_unhashed(name, index)
         versions.open().last_data = index
         if self.write_set.is_schema:
             versions.open().last_schema = index
