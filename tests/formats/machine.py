@@ -14,10 +14,10 @@ def shift_clock(seconds):
 
 def anonymize():
     """Client sessions record the host's name, and a failed call keeps its traceback."""
-    format_exception = traceback.format_exception
+    format_tb = traceback.format_tb
 
     def with_relative_paths(*arguments, **options):
-        return [line.replace(f"{ROOT}/", "") for line in format_exception(*arguments, **options)]
+        return [line.replace(f"{ROOT}/", "") for line in format_tb(*arguments, **options)]
 
-    traceback.format_exception = with_relative_paths
+    traceback.format_tb = with_relative_paths
     socket.gethostname = lambda: "example"
