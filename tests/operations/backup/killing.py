@@ -319,7 +319,7 @@ def main():
     find_subcommands()  # import everything before the forks
     load_command_class("django.core", "migrate")
     for module in pkgutil.walk_packages(raftlog.backends.__path__, "raftlog.backends."):
-        if "spatialite" not in module.name:
+        if "spatialite" not in module.name and "postgis" not in module.name:  # these need GDAL
             import_module(module.name)
     for name in (
         "raftlog.node.one_voter",
