@@ -234,7 +234,7 @@ def make_room(
     if count := writes.applied:
         output.line(f"The restore undoes {count:,} write{'s' * (count != 1)} of the old database.", style="yellow")
     loss = rows.plus(writes.only_in_log)
-    if is_repeated and isinstance(options["move_aside"], int):  # it includes the rows that the interrupted run moved
+    if not rows.count and isinstance(options["move_aside"], int):  # an interrupted run may have moved the rows already
         options = options | {"move_aside": min(options["move_aside"], loss.count)}
     confirm_loss(output, question, loss, options)
 
