@@ -18,6 +18,8 @@ from raftlog.apply.failures import message_of
 from raftlog.commands import named
 
 _LIBRARY_PATHS: Final = (f"{sysconfig.get_path('stdlib')}/", "/site-packages/", "/dist-packages/")
+# The parameters in which Django's validators put the value. In `show_value`, some put its length instead.
+_VALIDATED: Final = ("value", "show_value")
 
 
 def is_raised_by_library(error: BaseException, package: str) -> bool:
@@ -58,14 +60,16 @@ def parameters_to_store(error: ValidationError, package: str) -> dict[str, Any]:
     # Django returns the error of a uniqueness check instead of raising it, so that one has no traceback.
     if "model_name" in params and isinstance(params.get("model"), models.Model):
         del params["model"]
-    if is_raised_by_library(error, package) and "value" in params and not _quotes_value(error, params):
-        del params["value"]
+    if is_raised_by_library(error, package) and "value" in params:
+        for name in _VALIDATED:
+            if name in params and params[name] is error.params["value"] and not _quotes(name, error, params):
+                del params[name]
     return params
 
 
-def _quotes_value(error: ValidationError, params: dict[str, Any]) -> bool:
+def _quotes(name: str, error: ValidationError, params: dict[str, Any]) -> bool:
     try:
-        error.message % {name: value for name, value in params.items() if name != "value"}
+        error.message % {other: value for other, value in params.items() if other != name}
     except KeyError:
         return True
     return False

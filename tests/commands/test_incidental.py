@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 from django.core.exceptions import ValidationError
+from django.core.validators import MaxValueValidator
 from django.db import models
 from django.db.models import ProtectedError
 
@@ -48,6 +49,10 @@ def too_long():
     Item(name=SECRET * 10).clean_fields()
 
 
+def too_large():
+    MaxValueValidator("A")(SECRET)
+
+
 def protected():
     models.PROTECT(None, Order._meta.get_field("item"), [loaded_item()], "default")
 
@@ -81,7 +86,17 @@ def result_of(function, raises=DECLARED):
 @pytest.mark.parametrize("raises", [DECLARED, ()], ids=["declared", "undeclared"])
 @pytest.mark.parametrize(
     "function",
-    [duplicate, duplicate_for_date, too_long, protected, invalid_json, invalid_text, handled, with_reference],
+    [
+        duplicate,
+        duplicate_for_date,
+        too_long,
+        too_large,
+        protected,
+        invalid_json,
+        invalid_text,
+        handled,
+        with_reference,
+    ],
 )
 def test_a_failure_stores_no_data_by_accident(function, raises):
     assert SECRET.encode() not in result_of(function, raises)
