@@ -32,6 +32,7 @@ from raftlog.client.waits import reporter
 from raftlog.conf import load_settings
 from raftlog.exceptions import InsideTransaction
 from raftlog.exceptions.apply import ChangeFeedOff
+from raftlog.exceptions.database import ReadNotConfirmed
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.feed.keys import as_python
 from raftlog.utils import clock, staleness
@@ -154,6 +155,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         self._ends_at: float | None = None
         # Why the last read failed, or "" if it succeeded.
         self._read_error = ""
+        self._unreadable_since = 0.0  # while there is a _read_error
         # When the feed was first found missing, or None if the feed exists.
         self._without_feed_since: float | None = None
 
@@ -184,6 +186,11 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
 
     def _confirm(self) -> None:
         """Wait until this host has every earlier commit (rule: fresh reads). Raises ReadNotConfirmed."""
+        if self._read_error and clock.monotonic() - self._unreadable_since > self.settings.proposal_timeout:
+            raise ReadNotConfirmed(
+                f"the change feed cannot be read, so changes may be missing ({self._read_error}). "
+                "See `manage.py raft status`"
+            )
         log_for(self.settings.database).read_index()
         self._is_confirmed = True
 
@@ -268,6 +275,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
 
     def _note_read_error(self, text: str) -> None:
         if not self._read_error:
+            self._unreadable_since = clock.monotonic()
             logger.warning(
                 "the change feed cannot be read, retrying: %s",
                 text,
@@ -338,8 +346,8 @@ def changes(
     Raises:
         PermanentError: The change feed is disabled on this host.
         InsideTransaction: The feed was read inside `atomic()`.
-        ReadNotConfirmed: A `FeedProgress` is due, but no leader has confirmed within `PROPOSAL_TIMEOUT` that this host
-            is up to date. You can continue with the same iterator.
+        ReadNotConfirmed: A `FeedProgress` is due, but for `PROPOSAL_TIMEOUT` no leader has confirmed that this host
+            is up to date, or its database has been unreadable. You can continue with the same iterator.
     """
     of_models = (name for model in models for each in (model, *model._meta.all_parents) for name in names_in_feed(each))
     feed = ChangeFeed(since, frozenset(tables).union(of_models), timeout, progress)

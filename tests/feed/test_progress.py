@@ -4,6 +4,7 @@ import asyncio
 import io
 import math
 import threading
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -52,6 +53,20 @@ def test_an_unreadable_database_yields_no_progress(node, monkeypatch):
     feed = raftlog.changes(progress=0, timeout=0.05)
     monkeypatch.setattr(reading, "read_feed", fail)
     assert list(feed) == []
+
+
+def test_a_database_that_stays_unreadable_raises_once_progress_is_due(node, monkeypatch):
+    def fail(*arguments):
+        raise OperationalError("the server is down")
+
+    feed, quiet = raftlog.changes(progress=0, timeout=1), raftlog.changes(timeout=0.3)
+    feed.settings = quiet.settings = replace(feed.settings, proposal_timeout=0.1)
+    with monkeypatch.context() as outage:
+        outage.setattr(reading, "read_feed", fail)
+        assert list(quiet) == []
+        with pytest.raises(ReadNotConfirmed, match="the server is down"):
+            next(feed)
+    assert isinstance(next(feed), FeedProgress)
 
 
 def test_waiting_for_a_leader_does_not_block_other_synchronous_code(node, monkeypatch):
