@@ -1,5 +1,8 @@
 """A host that may be stale makes no backup, and a process without the cluster's keys stores nothing."""
 
+import sqlite3
+from contextlib import closing
+
 import pytest
 from pyrage.x25519 import Identity
 
@@ -29,6 +32,11 @@ def stored_files(directory):
     return [path for path in directory.glob("backups/**/*") if path.is_file()]
 
 
+def copy_database(source, target):
+    with closing(sqlite3.connect(source)) as reader, closing(sqlite3.connect(target)) as writer:
+        reader.backup(writer)
+
+
 def test_a_stopped_removed_or_isolated_host_makes_only_a_rescue_copy(tmp_path):
     def assert_only_rescued(host, name):
         change_settings(host, PROPOSAL_TIMEOUT=1, MAX_STALENESS=3600)
@@ -51,6 +59,21 @@ def test_a_stopped_removed_or_isolated_host_makes_only_a_rescue_copy(tmp_path):
         assert_only_rescued(a, "stopped")
         assert_only_rescued(b, "isolated")
         assert len(list(tmp_path.glob("backups/**/snapshot-*"))) == 1
+
+
+def test_a_stopped_single_host_applies_its_log_before_a_backup(tmp_path):
+    with new_cluster(tmp_path, 1) as cluster:
+        a = cluster["a"]
+        cluster.begin("--run-syncdb")
+        database = a.shell("from django.db import connection; print(connection.settings_dict['NAME'])").split()[-1]
+        copy_database(database, tmp_path / "earlier")
+        a.shell("from benchmarks.site.models import Row; Row.objects.create(value=1)")
+        a.stop()
+        copy_database(tmp_path / "earlier", database)  # as after a power failure
+        a.manage("raft", "backup", str(tmp_path / "backup"))
+    with closing(sqlite3.connect(f"file:{tmp_path}/backup?immutable=1", uri=True)) as backup:
+        (table,) = backup.execute("SELECT name FROM sqlite_master WHERE name LIKE '%_row'").fetchone()
+        assert backup.execute(f"SELECT value FROM {table}").fetchall() == [(1,)]
 
 
 def test_a_shell_needs_the_key_of_a_single_node_even_after_that_has_stopped(tmp_path):

@@ -7,15 +7,18 @@ from raftlog.conf import Settings
 from raftlog.exceptions.database import ReadNotConfirmed
 from raftlog.operations.ask import is_listening
 from raftlog.operations.backup.errors import StaleHost
+from raftlog.operations.backup.losses import entries_not_applied
 from raftlog.operations.backup.survivors import SurvivorError, read_directory
 
 
 def confirm_up_to_date(settings: Settings) -> None:
     """Wait until this host's database has every earlier commit, whatever MAX_STALENESS allows. Raises StaleHost."""
-    if not is_listening(settings) and _is_only_member(settings):
-        return
+    if not is_listening(settings) and _is_only_member(settings) and not entries_not_applied(settings).count:
+        return  # nothing newer exists, so no node need be started
+    log = log_for(settings.database)
     try:
-        log_for(settings.database).read_index()
+        log.wake_node()  # a single voter's read does not wait until its node has applied the log
+        log.read_index()
     except ReadNotConfirmed as error:
         raise StaleHost(
             f"no backup was made, because no leader has confirmed that the database of {settings.node_id} is up to "
