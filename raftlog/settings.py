@@ -13,7 +13,7 @@ import sys
 from importlib import import_module
 from typing import Any
 
-from django.conf import LazySettings, global_settings
+from django.conf import LazySettings
 from django.core.exceptions import AppRegistryNotReady, ImproperlyConfigured
 from django.db.utils import load_backend
 
@@ -23,7 +23,6 @@ from raftlog.conf.aliases import same_database
 from raftlog.django_internals.handlers import forget_database_settings
 
 _APPS = ("raftlog", "raftlog.contrib.locks")  # `raft singleton` and `raft lock` need the second
-_LOCAL_STORAGE = "django.core.files.storage.FileSystemStorage"
 _POSTGIS = "django.contrib.gis.db.backends.postgis"
 
 
@@ -60,10 +59,8 @@ def _wrap(name: str) -> dict[str, Any]:
             else each
             for name, each in databases.items()
         }
-    storages = found.get("STORAGES", global_settings.STORAGES)
-    if found.get("MEDIA_ROOT") and storages.get("default", {}).get("BACKEND") == _LOCAL_STORAGE:
-        replicated = {**storages["default"], "BACKEND": "raftlog.files.ReplicatedStorage"}
-        found["STORAGES"] = {**storages, "default": replicated}
+    if silenced := os.environ.get("RAFTLOG_SILENCED_SYSTEM_CHECKS", "").replace(",", " ").split():
+        found["SILENCED_SYSTEM_CHECKS"] = [*found.get("SILENCED_SYSTEM_CHECKS", []), *silenced]
     _change_replaced_settings(name, found, alias)
     return found
 
@@ -77,7 +74,7 @@ def _change_replaced_settings(name: str, found: dict[str, Any], alias: str) -> N
         "INSTALLED_APPS",
         "MIDDLEWARE",
         "DATABASES",
-        "STORAGES",
+        "SILENCED_SYSTEM_CHECKS",
         "RAFTLOG_WRAPPED_ENGINE",
         *ENGINE_BASE_SETTINGS.values(),
     ):

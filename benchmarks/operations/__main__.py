@@ -29,7 +29,6 @@ from benchmarks.turns import ROOT, checkout_of, ratio_of
 STEPS: Final = {
     "sqlite3": "copy,adopt,start,settle,learner,backup,replace,start,check",
     "postgresql": "copy,adopt,scan,backup,replace,start,check",
-    "files": "copy,adopt,backup,restore,start,check",
 }
 LONG_TIMEOUTS: Final = {"ELECTION_TIMEOUT": 5, "HEARTBEAT_INTERVAL": 0.5, "PROPOSAL_TIMEOUT": 120}
 # Figure -> its heading, how the rounds are combined, and its decimal places.
@@ -100,8 +99,8 @@ def main(arguments: list[str] | None = None) -> int:
     add(
         "--scenarios",
         type=comma_separated(str),
-        default="sqlite3:600,postgresql:100,files:5000",
-        help="each with its megabytes or its number of files (default: %(default)s)",
+        default="sqlite3:600,postgresql:100",
+        help="each with its megabytes (default: %(default)s)",
     )
     add("--steps", help=f"methods of turn.py, in order. `add` adds two voters (default on SQLite: {STEPS['sqlite3']})")
     add("--baseline", help="a commit, or the directory of another checkout")

@@ -1,10 +1,9 @@
-"""The stock database and the uploaded files, of which each turn gets a copy."""
+"""The stock database, of which each turn gets a copy."""
 
 from __future__ import annotations
 
 import json
 import os
-import random
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -15,11 +14,10 @@ from benchmarks.large.remote import Client
 
 SETTINGS: Final = "benchmarks.operations.shop.settings"
 APPLICATION: Final = "benchmarks.operations.shop.client"
-MEAN_FILE_BYTES: Final = 30_000
 
 
 class Original(NamedTuple):
-    directory: str  # has the SQLite file and MEDIA_ROOT
+    directory: str  # has the SQLite file
     database: str  # the name on PostgreSQL, or ""
     rows: int  # as the application counts them
     megabytes: float
@@ -45,7 +43,7 @@ def server_database(suffix: str, template: str = "template0") -> Iterator[str]:
 
 
 def create_original(stack: ExitStack, directory: Path, kind: str, size: int) -> Original:
-    """`size` is in megabytes, or the number of files. `stack` drops a PostgreSQL database."""
+    """`size` is in megabytes. `stack` drops a PostgreSQL database."""
     directory.mkdir()
     name = stack.enter_context(server_database("original")) if kind == "postgresql" else ""
     database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(directory / "db.sqlite3")}
@@ -53,18 +51,8 @@ def create_original(stack: ExitStack, directory: Path, kind: str, size: int) -> 
         database = {"ENGINE": "django.db.backends.postgresql", "NAME": name, **SERVER}
     environment = os.environ | {"DJANGO_SETTINGS_MODULE": SETTINGS, "RAFTLOG_BENCH_DATABASE": json.dumps(database)}
     with Client(environment, module=APPLICATION) as application:
-        application.call("fill", 1 if kind == "files" else size)
+        application.call("fill", size)
         rows = application.call("count")
-    if kind == "files":
-        _create_files(directory / "media", size)
     in_files = sum(path.stat().st_size for path in directory.rglob("*"))
     on_server = run_on_server(f"SELECT pg_database_size('{name}')") if name else 0
     return Original(str(directory), name, rows, (in_files + on_server) / 1e6)
-
-
-def _create_files(root: Path, count: int) -> None:
-    rng = random.Random(1)
-    for number in range(count):
-        path = root / f"uploads/{2020 + number % 5}/{1 + number % 12:02}/{number}.jpg"
-        path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(rng.randbytes(int(rng.expovariate(1 / MEAN_FILE_BYTES))))

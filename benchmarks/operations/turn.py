@@ -33,11 +33,7 @@ class Turn:
         self._original = original
         self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftlog-operations-")))
         self._backup = str(self._directory / "backup")
-        self._media = Path(original.directory, "media")
-        variables = {"SHOP_HAS_UPLOADS": "1"} if self._media.exists() else {}
-        self._cluster = ProcessCluster(
-            3, self._directory, settings_module=SETTINGS, options=options, environment=variables
-        )
+        self._cluster = ProcessCluster(3, self._directory, settings_module=SETTINGS, options=options)
         self._first = self._cluster["a"]
         shutil.copytree(original.directory, self._first.directory)
         for node in self._cluster if original.database else ():
@@ -180,8 +176,6 @@ class Turn:
         with Client(node.environment, module=APPLICATION) as application:
             if (rows := application.call("count")) != self._original.rows:
                 raise SystemExit(f"{node.node_id} has {rows:,} of {self._original.rows:,} rows")
-        if self._media.exists():
-            subprocess.run(["diff", "-rq", self._media, node.directory / "media"], stdout=sys.stderr, check=True)
 
 
 def main() -> None:

@@ -26,7 +26,7 @@ from raftlog.apply.transactions.write_set import Addition, Outline, actor_of, de
 from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.feed.changes import names_in_feed
 from raftlog.operations.inspection.entries import FAILED, REJECTED, ROLLED_BACK, SUCCEEDED, Visibility
-from raftlog.raft.consensus.entries import FILE, HEADER_BYTES, SCHEMA, TRANSACTION
+from raftlog.raft.consensus.entries import HEADER_BYTES, SCHEMA, TRANSACTION
 from raftlog.raft.server import ports
 
 ALL: Final = "all"
@@ -35,7 +35,6 @@ KINDS: Final = {
     "command": _("Commands"),
     "transaction": _("Transactions"),
     "schema": _("Schema changes"),
-    "file": _("Files"),
     ALL: _("Everything, with bookkeeping"),
 }
 # The entries that can have an item of each kind. A command that changes the schema is in a schema entry.
@@ -44,7 +43,6 @@ _ENTRY_KINDS: Final = {
     "command": {TRANSACTION, SCHEMA},
     "transaction": {TRANSACTION},
     "schema": {SCHEMA},
-    "file": {FILE},
 }
 FILTERED_OUTCOMES: Final = (SUCCEEDED, FAILED, ROLLED_BACK, REJECTED)
 # A transaction that changes only these tables is bookkeeping.
@@ -113,7 +111,7 @@ class LogFilter:
             return True
         if item["kind"] not in ([self._kind] if self._kind else ["command", "transaction"]):
             return False
-        is_asked_for = self._command or self._tables or self._outcome == REJECTED or self._kind in ("schema", "file")
+        is_asked_for = self._command or self._tables or self._outcome == REJECTED or self._kind == "schema"
         return bool(is_asked_for) or not is_bookkeeping(item)
 
     def _is_wanted_row(self, change: dict[str, Any]) -> bool:
@@ -191,7 +189,6 @@ def _stored_forms(model: type[Model], key: str) -> list[Any]:
 def _searched_values(item: dict[str, Any]) -> Iterator[Any]:
     for name in ("command", "actor", "arguments", "idempotency_key", "result", "exception", "message", "tables"):
         yield from _leaves(item.get(name))
-    yield item.get("file", {}).get("name")
     for change in item.get("changes", ()):
         yield from _leaves([change.get("key"), change.get("values"), change.get("sql")])
 

@@ -31,7 +31,6 @@ from raftlog.raft.consensus.entries import (
     COMMAND,
     CONFIGURATION,
     FEATURE_VERSION,
-    FILE,
     HEADER_BYTES,
     KEY,
     NO_OP,
@@ -97,7 +96,7 @@ class Dispatcher:
             effects.sessions.set_time_back(entry.log_time, effects.applied.log_time - entry.log_time)
         elif kind == FEATURE_VERSION:
             self._raise_feature_version(entry)
-        elif kind not in (NO_OP, FILE):
+        elif kind != NO_OP:
             raise UnknownEntry(
                 f"entry {entry.index} is of kind {kind}, which this version of raftlog cannot apply. Install the "
                 "version that the other hosts run and restart the node"

@@ -36,7 +36,7 @@ from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.operations.ask import made_certificates
 from raftlog.operations.backup.encryption import load_identities
 from raftlog.operations.backup.errors import KeyUnavailable
-from raftlog.operations.backup.local_state import IN_PROCESS_CACHES
+from raftlog.operations.backup.local_state import IN_PROCESS_CACHES, local_media_root
 from raftlog.operations.status.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE, READABLE, readable_on_the_wire
 from raftlog.raft.transport.certificates import HOW_TO_MAKE
 from raftlog.snapshots.published import HOW_TO_KEEP_PRIVATE, why_path_is_published, why_storage_is_published
@@ -401,17 +401,18 @@ def check_sessions(settings: Settings) -> Iterator[CheckMessage]:
 @check(multi_node=True)
 def check_media(settings: Settings) -> Iterator[CheckMessage]:
     """W001: uploaded files stay on the host that received them."""
-    fields = [
+    places = [
         f"{model._meta.label}.{field.name}"
         for model in apps.get_models()
         for field in model._meta.get_fields()
-        if isinstance(field, models.FileField)
-        and isinstance(field.storage, FileSystemStorage)
-        and not getattr(field.storage, "is_replicated", False)
+        if isinstance(field, models.FileField) and isinstance(field.storage, FileSystemStorage)
     ]
-    if fields:
-        message = f"Files of {', '.join(fields)} are stored on one host and are not replicated."
-        yield warning("W001", message, "Use raftlog.files.ReplicatedStorage, or storage that all hosts can reach.")
+    if local_media_root():
+        places.append("MEDIA_ROOT")
+    if places:
+        message = f"Files of {', '.join(places)} are stored on one host, and are neither replicated nor backed up."
+        hint = "Use an object store, or mount a shared volume on all hosts and silence this warning."
+        yield warning("W001", message, hint)
 
 
 @check(multi_node=True)

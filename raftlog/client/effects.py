@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any, Final, Self
 
 from raftlog.client.handling import Retry, handling_of, is_retried, is_unavailable
@@ -27,9 +27,6 @@ ATTEMPTS: Final = 10
 class History:
     """What the attempts at one unit of work pass on to the next one."""
 
-    # The arguments of ReplicatedStorage.save() -> each name that save() has returned, and the last attempt that got
-    # that name.
-    saved_files: dict[object, dict[str, int]] = field(default_factory=dict)
     # Which transaction of an attempt conflicted last, counted from 1.
     conflicted_transaction: int | None = None
 
@@ -60,8 +57,6 @@ class Effects:
         self.has_conflicted = False
         # On SQLite, the model instances that got an auto-increment key (new_instances.py).
         self.inserted: list[Any] = []
-        # Whether a stored file may have been deleted or overwritten. This does not prevent a retry after a conflict.
-        self.has_destroyed_file = False
         # The most recent failure of a proposal or a read, if any, even if the exception was caught.
         self.failure: BaseException | None = None
         # Whether that failure, or an earlier one, may have taken effect.
@@ -128,12 +123,6 @@ def restart_if_conflicted() -> None:
     """Called before a write. Raises Restart if to_retry() finds any work."""
     if (effects := to_retry()) is not None:
         raise Restart(effects)
-
-
-def note_destroyed_file() -> None:
-    """Record that a stored file may have been deleted or overwritten."""
-    for effects in _enclosing():
-        effects.has_destroyed_file = True
 
 
 def note_conflict() -> None:

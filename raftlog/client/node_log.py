@@ -34,7 +34,6 @@ from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest
 from raftlog.raft.log.running import has_node_died
 from raftlog.raft.server.lease_page import Lease
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome, RequiredSpace
-from raftlog.raft.server.table_marks import UPLOADS
 from raftlog.utils import clock, forks
 
 TRANSACTION_SUFFIX = ":transaction"  # marks the proposal ID of a transaction, whose stored result is an ApplyResult
@@ -191,7 +190,7 @@ class NodeLog:
 
     def _epoch_by_lease(self) -> int:
         lease = self.read_lease()
-        return 0 if lease is None or lease.marks & UPLOADS else lease.epoch
+        return 0 if lease is None else lease.epoch
 
     def has_node_died(self) -> bool:
         return has_node_died(self._data_dir)

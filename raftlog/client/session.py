@@ -24,7 +24,7 @@ from raftlog.apply.metadata.sessions import MAX_PROGRAM_BYTES, this_program
 from raftlog.client.answer import PendingAnswer, Result
 from raftlog.exceptions import Overloaded
 from raftlog.exceptions.proposals import NoLeader
-from raftlog.raft.consensus.entries import COMMAND, FILE, OPEN_SESSION, client_payload, proposal_key
+from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, client_payload, proposal_key
 from raftlog.raft.server.ports import APPLIED, UNKNOWN, Outcome, Proposer
 from raftlog.utils import clock, forks
 
@@ -153,8 +153,7 @@ class ClientSession:
                 sequence = reserved or self._take_sequence()
                 pending = self._waiting[sequence] = Pending(self, sequence)
                 below = self._acknowledged_below()
-                if kind != FILE:  # which does not keep the session from expiring
-                    self.used_at = clock.monotonic()
+                self.used_at = clock.monotonic()
             self.proposer.propose([client_payload(kind, self.session_id, sequence, below, body)], timeout, self._done)
         except BaseException:
             self.forget(sequence)

@@ -89,8 +89,7 @@ class TransactionLog(Protocol):
     def confirm_primary(self) -> int:
         """Return the epoch whose primary has every commit that any host can have seen, or 0 if none is known to.
 
-        It confirms that the leader still leads, if possible by this host's lease, and waits for this host's files. It
-        does not wait for this host's rows.
+        It confirms that the leader still leads, if possible by this host's lease, and does not wait for any rows.
 
         After 0, the caller needs a read index. Raises ReadNotConfirmed (rule: primary first).
         """

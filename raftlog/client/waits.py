@@ -51,7 +51,6 @@ class WaitEvent(enum.StrEnum):
     LOCK = "lock"
     COMMIT = "commit"
     APPLY = "apply"
-    FILES = "files"
     PRIMARY = "primary"
     HOOKS = "hooks"
 

@@ -1,4 +1,4 @@
-"""The options with which a FileSystemStorage was created."""
+"""The permissions with which a FileSystemStorage was created."""
 
 from __future__ import annotations
 
@@ -8,11 +8,7 @@ from django.core.files.storage import FileSystemStorage
 
 from raftlog.utils.upstream import require
 
-require(FileSystemStorage, "_allow_overwrite", "_file_permissions_mode")
-
-
-def allows_overwrite(storage: Any) -> bool:
-    return bool(storage._allow_overwrite)
+require(FileSystemStorage, "_file_permissions_mode")
 
 
 def own_file_mode(storage: Any) -> int:

@@ -172,7 +172,7 @@ def without_error_page(request: HttpRequest, failure: BaseException, effects: Ef
 def unavailable(request: HttpRequest, error: BaseException, effects: Effects) -> HttpResponse:
     """Return the response to a request that failed with an error for which is_unavailable() is true."""
     effects.record_failure(error)
-    is_undone = not (effects.has_unknown_outcome or effects.count or effects.has_destroyed_file)
+    is_undone = not (effects.has_unknown_outcome or effects.count)
     if is_undone:
         title, detail = _("Service temporarily unavailable"), _("Nothing was changed. Please try again.")
     elif request.method in REPEATABLE:

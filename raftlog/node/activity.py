@@ -136,8 +136,6 @@ class ActivityMonitor(Component):
                 return None, f"the disk of {node} is slow: its latest write to the log has taken {sync:.1f} s"
             if not raft.leader_id:
                 return WaitEvent.LEADER, f"{node} knows no leader"
-            if not state.files.has(raft.commit_index):
-                return WaitEvent.FILES, f"{node} is storing uploaded files"
             if (lag := state.measures.apply.longest(now)) >= SLOW:
                 behind = f"{node} is {raft.commit_index - raft.last_applied} entries and {lag:.1f} s behind in applying"
                 return WaitEvent.APPLY, f"{behind} the log{', because ' * bool(blocker)}{blocker}"

@@ -86,7 +86,6 @@ from raftlog.raft.transport.refusals import Refusals
 from raftlog.snapshots.component import Snapshots
 from raftlog.snapshots.make import resume_install
 from raftlog.snapshots.unreplicated import refuse_unreplicated
-from raftlog.uploads.component import Files
 from raftlog.utils import clock, staleness
 from raftlog.utils.log_fields import log_fields
 
@@ -432,11 +431,9 @@ class Node:
     ) -> Iterator[Component]:
         settings, node_id = self.settings, self.settings.node_id
         machine.on_unknown_entry = service.stop_serving
-        files = Files(settings, service, machine.last_applied)
-        yield files
         self.disk_space = DiskSpace(settings, service, self._peers.ask)
         yield self.disk_space
-        service.is_applying = lambda: machine.healthy and not (machine.waits_for() or files.problem)
+        service.is_applying = lambda: machine.healthy and not machine.waits_for()
         service.state.proposals.keeps_committed = True
         self._count_sessions = lambda: machine.session_count
         state = service.state
@@ -458,11 +455,11 @@ class Node:
         yield Digests(
             node_id, service.died, comparison.open_reader, lambda: machine.watch.diverged or state.not_serving
         )
-        snapshots = Snapshots(settings, storage, service, machine, self._peers.ask, scanner.find_edits, files)
+        snapshots = Snapshots(settings, storage, service, machine, self._peers.ask, scanner.find_edits)
         if backups is not None:
             snapshots.compactor.floors.append(backups.log_must_keep_after)
         yield snapshots
-        yield Upkeep(service, machine, files)
+        yield Upkeep(service, machine)
         self._features = Features(service, machine)
         yield self._features
         yield JoinRequests(settings, service, machine, self.peer_addresses)

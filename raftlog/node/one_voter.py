@@ -242,10 +242,6 @@ class HostProposer(Proposer):
         finally:
             self._write_lock_is_over(use)
 
-    def note_upload(self, upload: int, state: str) -> None:
-        """See ports.Proposer. A node in this process would end together with the upload, so only `raft run` is told."""
-        self._client.tell("note_upload", {"upload": upload, "state": state})
-
     def has_raft_run(self) -> bool:
         """Return whether the node is a process of its own. Otherwise nobody can ask for its metrics or activity."""
         return not self._client.may_block() or not self.is_alone()

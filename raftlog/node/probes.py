@@ -14,13 +14,10 @@ import math
 from collections.abc import Callable
 from typing import Any, Final, Generic, TypeVar
 
-from raftlog.client.answer import PendingAnswer
-from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.node.metrics import CONTENT_TYPE
 from raftlog.node.readiness import NotReadyReason, reasons_in
-from raftlog.operations.status.probe_paths import FRESH, HEALTHZ, LIVEZ, METRICS, PATHS, READYZ
+from raftlog.operations.status.probe_paths import HEALTHZ, LIVEZ, METRICS, PATHS, READYZ
 from raftlog.operations.status.report import NodeStatus
-from raftlog.raft.coordinator.reads import ReadDone
 from raftlog.raft.server.threads import in_background
 from raftlog.raft.transport.consumers import ASGIApplication, Receive, Send
 from raftlog.utils import clock
@@ -42,9 +39,9 @@ Response = tuple[int, str, str]  # status, content type, body
 class Probes:
     """An ASGI application that serves PATHS and passes all others to `fallback`. Runs on one event loop.
 
-    `status`, `not_ready_reasons`, `not_live_reasons` and `metrics` may block, and are called in other threads. `read`
-    starts a fresh read without blocking, and raises NodeUnavailable. `allowed_delay` does not block, and returns for
-    how many seconds a probe may repeat its previous answer while a check is late.
+    `status`, `not_ready_reasons`, `not_live_reasons` and `metrics` may block, and are called in other threads.
+    `allowed_delay` does not block, and returns for how many seconds a probe may repeat its previous answer while a
+    check is late.
     """
 
     def __init__(
@@ -57,7 +54,6 @@ class Probes:
         not_live_reasons: Callable[[], list[NotReadyReason]],
         allowed_delay: Callable[[], float],
         metrics: Callable[[], str],
-        read: Callable[[ReadDone], None],
     ) -> None:
         self._fallback = fallback
         self._token = token.encode()
@@ -67,7 +63,6 @@ class Probes:
             READYZ: SharedCall(not_ready_reasons),
         }
         self._metrics = SharedCall(metrics)
-        self._read = read
         self._allowed_delay = allowed_delay
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -76,7 +71,7 @@ class Probes:
             return
         headers = [(b"cache-control", b"no-store")]
         if scope["method"] in ("GET", "HEAD", "OPTIONS"):  # HAProxy's default is OPTIONS
-            answer = {METRICS: self._scrape, FRESH: self._wait_until_fresh}.get(scope["path"], self._probe)
+            answer = self._scrape if scope["path"] == METRICS else self._probe
             status, content_type, text = await answer(scope)
         else:
             status, content_type, text = 405, TEXT, ""
@@ -109,15 +104,6 @@ class Probes:
             return 200, CONTENT_TYPE, await self._metrics.result(METRICS_TIMEOUT)
         except TimeoutError:
             return 503, TEXT, f"The node did not respond within {METRICS_TIMEOUT:g} s.\n"
-
-    async def _wait_until_fresh(self, scope: Scope) -> Response:
-        """Answer once this host has every row and file that was committed when the request arrived."""
-        refusal: PendingAnswer[str] = PendingAnswer()
-        try:
-            self._read(lambda index, reason: refusal.set(reason))
-        except NodeUnavailable:
-            return 503, TEXT, ""
-        return 200 if await refusal.wait_async(math.inf) == "" else 503, TEXT, ""
 
     def _may_see_details(self, scope: Scope) -> bool:
         headers = dict(scope["headers"])

@@ -9,7 +9,6 @@ import signal
 import socket
 import threading
 from collections.abc import Callable, Mapping
-from functools import partial
 from typing import Any
 
 from django.db import connections
@@ -101,7 +100,6 @@ def _run(
         not_live_reasons=node.readiness.not_live_reasons,
         allowed_delay=node.readiness.allowed_delay,
         metrics=lambda: answers.metrics({}),
-        read=partial(node.service.read, settings.proposal_timeout),
     )
     daphne = DaphneServer(
         raft_application(inbound, probes),
@@ -170,14 +168,8 @@ def _report_end(node: Node) -> int:
 
 
 def _inbound(node: Node, answers: NodeRequests, requests: dict[str, Request]) -> Inbound:
-    # These keep something for each client, until its connection ends.
-    handlers = [each for each in (LeaderRequests(node.service.state), node.disk_space) if each is not None]
-    deferred = {name: handler for each in handlers for name, handler in each.deferred().items()}
-
-    def client_gone(client: object) -> None:
-        for each in handlers:
-            each.client_gone(client)
-
+    leader_requests = LeaderRequests(node.service.state)
+    deferred = leader_requests.deferred() | (node.disk_space.deferred() if node.disk_space else {})
     return Inbound(
         node.service,
         node.identity,
@@ -187,7 +179,7 @@ def _inbound(node: Node, answers: NodeRequests, requests: dict[str, Request]) ->
         refusals=node.refusals,
         requests=node.requests() | requests_of(answers) | requests,
         deferred_requests={"read_index": answers.read_index, "cluster_time": answers.cluster_time} | deferred,
-        client_gone=client_gone,
+        client_gone=leader_requests.client_gone,
     )
 
 

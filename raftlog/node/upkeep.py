@@ -14,7 +14,6 @@ from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.server.component import Component, request
 from raftlog.raft.server.server import RaftServer
 from raftlog.snapshots.engine import snapshot_engine
-from raftlog.uploads.component import Files
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
@@ -25,10 +24,10 @@ VACUUMING: Final = "its database is being vacuumed"
 class Upkeep(Component):
     """A vacuum runs on the apply thread, which has to pause for it anyway. Statements run on the `upkeep` thread."""
 
-    def __init__(self, service: RaftServer, machine: DatabaseStateMachine, files: Files) -> None:
+    def __init__(self, service: RaftServer, machine: DatabaseStateMachine) -> None:
         super().__init__(service.state.raft.node_id, service.died)
         self._state = service.state
-        self._machine, self._files = machine, files
+        self._machine = machine
         self._engine = snapshot_engine(machine.alias)
         self._lock = threading.Lock()  # guards the two fields below
         self._due: dict[UpkeepStatement, None] = {}  # in order. A node that catches up runs each only once
@@ -57,7 +56,6 @@ class Upkeep(Component):
         self._state.prefer_other_leader("busy", VACUUMING)
         try:
             before, after, problem = self._engine.vacuum(self._machine.alias, self._on_progress)
-            self._files.vacuum()
             result = {"bytes_before": before, "bytes": after, "error": problem}
             fields = log_fields("database_vacuumed", node=self._node_id, bytes=after)
             logger.info("%s: vacuumed the database from %d to %d bytes", self._node_id, before, after, extra=fields)

@@ -11,8 +11,7 @@ from __future__ import annotations
 from raftlog.apply.transactions.well_formed import check_write_set
 from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.exceptions.consensus import MalformedEntry
-from raftlog.raft.consensus.entries import FILE, HEADER_BYTES, PLAIN, WRITE_SET_KINDS, client_header
-from raftlog.uploads.change import decode_change
+from raftlog.raft.consensus.entries import HEADER_BYTES, PLAIN, WRITE_SET_KINDS, client_header
 
 
 def check_entry(payload: bytes, *, vendor: str) -> None:
@@ -20,7 +19,5 @@ def check_entry(payload: bytes, *, vendor: str) -> None:
     header, body = client_header(payload), memoryview(payload)[HEADER_BYTES:]
     if header.kind in WRITE_SET_KINDS:
         check_write_set(decode_write_set(body), vendor)
-    elif header.kind == FILE:
-        decode_change(body)
     elif header.kind == PLAIN:
         raise MalformedEntry("a plain entry cannot be decoded by a node with a database. Propose a command instead")

@@ -26,7 +26,6 @@ from raftlog.snapshots.pull import Puller
 from raftlog.snapshots.serve import SnapshotServer
 from raftlog.snapshots.tally import Tally
 from raftlog.snapshots.unreplicated import refuse_unreplicated
-from raftlog.uploads.component import Files
 
 
 class Snapshots(Component):
@@ -44,7 +43,6 @@ class Snapshots(Component):
         machine: DatabaseStateMachine,
         ask: AskPeer,
         find_edits: Callable[[], str],
-        files: Files,
     ) -> None:
         state = service.state
         raft = state.raft
@@ -56,7 +54,7 @@ class Snapshots(Component):
         self.tally = Tally()
         self.healing = service.maintenance = Healing(
             machine,
-            partial(install_into, machine, install_files=files.install, may_move=True),
+            partial(install_into, machine, may_move=True),
             raft,
             partial(refuse_unreplicated, settings),
             check,
@@ -81,7 +79,6 @@ class Snapshots(Component):
             self.stopping,
             partial(storage.filesystem.free_space, storage.directory),
         )
-        self.compactor.floors.append(files.log_must_keep_after)
         if not (directory / "snapshot").exists():  # otherwise an installation was interrupted, and is resumed now
             refuse_lost(raft, machine.last_applied)
         self.add_thread("snapshots", self.server.main)

@@ -11,7 +11,7 @@ from django.db import connections
 from raftlog.apply.administration import engine_module
 from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader
-from raftlog.snapshots.space import Need, Size
+from raftlog.snapshots.space import Need
 
 
 class SnapshotEngine(Protocol):
@@ -41,9 +41,9 @@ class SnapshotEngine(Protocol):
     def make_durable(self, alias: str) -> int:
         """Sync the database, and return the applied index that would survive a power failure."""
 
-    def estimated_size(self, alias: str) -> Size: ...
+    def estimated_size(self, alias: str) -> int: ...
 
-    def space_to_install(self, alias: str, size: Size) -> list[Need]: ...
+    def space_to_install(self, alias: str, size: int) -> list[Need]: ...
 
     def vacuum(self, alias: str, on_progress: Progress) -> tuple[int, int, str]:
         """Rewrite the database compactly. Returns its size in bytes before and afterwards, and why old rows remain."""

@@ -1,6 +1,6 @@
 """The snapshot file format: the database, followed by a header that describes the database.
 
-- content: the database in its vendor's format, then the uploaded files (uploads/snapshot.py)
+- content: the database in its vendor's format
 - header: SnapshotHeader, encoded with msgpack
 - tail: magic, length and signature of the header, BLAKE2b (16 bytes) of header and signature
 
@@ -29,10 +29,9 @@ from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature
-from raftlog.uploads.snapshot import FilesSection
 
 BLOCK_BYTES: Final = 256 << 10  # read at once
-MAGIC: Final = b"raftlogM"
+MAGIC: Final = b"raftlogN"
 TAIL: Final = struct.Struct(f">8sI{SIGNATURE_BYTES}s16s")
 AGE_HEADER: Final = b"age-encryption.org/v1\n"  # the beginning of a file that was encrypted for a storage
 MAX_HEADER_BYTES: Final = 16 << 20
@@ -52,7 +51,6 @@ class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):
     created_at: int  # when the copy began: wall clock, microseconds since the epoch
     rows: dict[str, int]  # row count of each table, including raftlog's own
     database_bytes: int  # from the beginning of the file
-    content_bytes: int  # the database and the uploaded files
     digest: bytes  # BLAKE3, 32 bytes, of the content
     feature_version: int = FIRST  # of the cluster, as of `base`
 
@@ -63,10 +61,6 @@ class SnapshotHeader(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def term(self) -> int:
         return self.base.term
-
-    @property
-    def files(self) -> FilesSection:
-        return FilesSection(self.index, self.database_bytes, self.content_bytes - self.database_bytes)
 
     @property
     def total_rows(self) -> int:
@@ -118,14 +112,14 @@ def part_of(on_progress: Progress, number: int, parts: int) -> Progress:
     return lambda done, total: on_progress((number * total + done) // parts, total)
 
 
-def digest_content(file: IO[bytes], content_bytes: int, on_progress: Progress) -> bytes:
-    """Compute SnapshotHeader.digest from the first `content_bytes` of `file`."""
+def digest_content(file: IO[bytes], database_bytes: int, on_progress: Progress) -> bytes:
+    """Compute SnapshotHeader.digest from the first `database_bytes` of `file`."""
     digest, done = blake3(), 0
     file.seek(0)
-    while block := file.read(min(BLOCK_BYTES, content_bytes - done)):
+    while block := file.read(min(BLOCK_BYTES, database_bytes - done)):
         digest.update(block)
         done += len(block)
-        on_progress(done, content_bytes)
+        on_progress(done, database_bytes)
     return digest.digest()
 
 
@@ -133,7 +127,7 @@ def seal(file: IO[bytes], header: SnapshotHeader, key: bytes) -> None:
     """Append the header and the tail, signed with `key`. The caller must sync the file."""
     encoded = msgspec.msgpack.encode(header)
     signed = signature(key, encoded)
-    file.seek(header.content_bytes)
+    file.seek(header.database_bytes)
     file.write(encoded + TAIL.pack(MAGIC, len(encoded), signed, _tail_digest(encoded, signed)))
     file.flush()
 
@@ -172,7 +166,7 @@ def verify_snapshot(path: str | Path, on_progress: Progress = ignore_progress) -
     """Read the whole file and check its digest. Raises the same errors as read_header()."""
     header = read_header(path)
     with Path(path).open("rb") as file:
-        if digest_content(file, header.content_bytes, on_progress) != header.digest:
+        if digest_content(file, header.database_bytes, on_progress) != header.digest:
             raise SnapshotError(f"{path} does not match its checksum; {_ADVICE}")
     return header
 

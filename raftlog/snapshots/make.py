@@ -10,7 +10,6 @@ import logging
 from collections.abc import Callable
 from pathlib import Path
 
-from django.conf import settings
 from django.db import connections
 
 import raftlog
@@ -35,9 +34,7 @@ from raftlog.snapshots.file import (
     verify_snapshot,
 )
 from raftlog.snapshots.signing import signing_keys
-from raftlog.snapshots.space import Need, Size, require_space
-from raftlog.uploads.media import Media
-from raftlog.uploads.snapshot import FilesSection, contents_kept, pack_files, total_bytes
+from raftlog.snapshots.space import Need
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -46,8 +43,6 @@ logger = logging.getLogger("raftlog.snapshots")
 # Maps the (index, term) of the last applied entry to the base of a log that continues from that entry. Called
 # before each attempt to copy the database. If the function raises, no snapshot is created.
 Describe = Callable[[int, int], LogBase]
-# Replaces the uploaded files with the ones of the verified snapshot at a path.
-InstallFiles = Callable[[Path, FilesSection, Progress], None]
 
 
 def make_snapshot(
@@ -61,7 +56,6 @@ def make_snapshot(
     engine, target = snapshot_engine(alias), Path(path)
     part = target.with_name(f"{target.name}.part")
     begun: list[tuple[Position, LogBase]] = []
-    data_dir = load_settings().data_dir
     created_at = clock.wall_microseconds()  # the snapshot lacks what is committed while it is being written
 
     def started(position: Position) -> None:
@@ -80,15 +74,9 @@ def make_snapshot(
 
     create_private(part)
     try:
-        with contextlib.ExitStack() as stack:
-            stack.enter_context(contents_kept(data_dir))
-            rows, server = engine.make(alias, part, started, lambda done, total: on_progress(done, 2 * total))
-            position, base = begun[-1]
-            file = stack.enter_context(open_flushed(part, "r+b"))
-            database_bytes = file.seek(0, 2)
-            if files_bytes := total_bytes(data_dir):
-                require_space("adding the uploaded files to a snapshot", [(part, files_bytes)])
-            pack_files(Media(data_dir, settings.MEDIA_ROOT), position.index, file)
+        rows, server = engine.make(alias, part, started, lambda done, total: on_progress(done, 2 * total))
+        position, base = begun[-1]
+        with open_flushed(part, "r+b") as file:
             size = file.seek(0, 2)
             header = SnapshotHeader(
                 vendor=connections[alias].vendor,
@@ -100,8 +88,7 @@ def make_snapshot(
                 raftlog=raftlog.__version__,
                 server=server,
                 rows=rows,
-                database_bytes=database_bytes,
-                content_bytes=size,
+                database_bytes=size,
                 digest=digest_content(file, size, lambda done, total: on_progress(total + done, 2 * total)),
                 created_at=created_at,
             )
@@ -119,15 +106,13 @@ def install_snapshot(
     path: str | Path,
     on_progress: Progress = ignore_progress,
     move_aside: Callable[[], None] | None = None,
-    install_files: InstallFiles | None = None,
     *,
     may_move: bool = False,
 ) -> SnapshotHeader:
     """Verify a snapshot and replace the contents of `DATABASES[alias]` with the snapshot's, in a single transaction.
 
     Nothing may be applied concurrently, so call this from the apply thread or before the node starts, with no
-    transaction open on `alias`. The files come first, because after a crash between the two steps nothing would
-    unpack them for a database that is already installed.
+    transaction open on `alias`.
 
     `move_aside` preserves the old database on a host whose node is stopped. On SQLite `move_aside` must move the file
     away, and is called once the new file is complete. On PostgreSQL `move_aside` must make a copy.
@@ -139,18 +124,11 @@ def install_snapshot(
     engine, source = snapshot_engine(alias), Path(path)
     header = verify_snapshot(source, lambda done, total: on_progress(0, total))  # a small part of the time
     check_installable(alias, source, header)
-    files_bytes = header.files.size if install_files else 0
-    all_bytes = files_bytes + header.database_bytes
 
-    def on_database_progress(done: int, total: int) -> None:
-        on_progress(files_bytes + header.database_bytes * done // total, all_bytes)
-
-    if install_files:
-        install_files(source, header.files, lambda done, total: on_progress(done, all_bytes))
     if move_aside:
-        position = engine.replace(alias, source, header, on_database_progress, move_aside)
+        position = engine.replace(alias, source, header, on_progress, move_aside)
     else:
-        position = engine.install(alias, source, header, on_database_progress, may_move=may_move)
+        position = engine.install(alias, source, header, on_progress, may_move=may_move)
     if (position.cluster_id, position.index, position.term) != (header.cluster_id, header.index, header.term):
         raise SnapshotError(
             f"{path} was installed, but the database is at entry {position.index} of term {position.term} instead "
@@ -184,7 +162,6 @@ def install_into(
     machine: DatabaseStateMachine,
     path: str | Path,
     on_progress: Progress = ignore_progress,
-    install_files: InstallFiles | None = None,
     *,
     may_move: bool = False,
 ) -> SnapshotHeader:
@@ -194,9 +171,7 @@ def install_into(
     """
     machine.disconnect()
     may_move = may_move and not machine.last_applied  # resume_install() replaces no database that has data
-    header = install_snapshot(
-        machine.alias, path, on_progress=on_progress, install_files=install_files, may_move=may_move
-    )
+    header = install_snapshot(machine.alias, path, on_progress=on_progress, may_move=may_move)
     machine.database_replaced()
     return header
 
@@ -225,15 +200,11 @@ def make_durable(alias: str) -> int:
     return snapshot_engine(alias).make_durable(alias)
 
 
-def estimated_size(alias: str) -> Size:
-    """Estimate the size of a snapshot of `DATABASES[alias]`. Thread-safe. Raises SnapshotError, OSError."""
-    size = snapshot_engine(alias).estimated_size(alias)
-    files = total_bytes(load_settings().data_dir)
-    return size._replace(bytes=size.bytes + files, files=files)
+def estimated_size(alias: str) -> int:
+    """Estimate the bytes of a snapshot of `DATABASES[alias]`. Thread-safe. Raises SnapshotError, OSError."""
+    return snapshot_engine(alias).estimated_size(alias)
 
 
-def space_to_install(alias: str, size: Size) -> list[Need]:
+def space_to_install(alias: str, size: int) -> list[Need]:
     """Return the space that install_snapshot() takes besides the snapshot's own file, as far as it can be known."""
-    needs = snapshot_engine(alias).space_to_install(alias, size._replace(bytes=max(size.bytes - size.files, 0)))
-    growth = size.files - total_bytes(load_settings().data_dir)
-    return [*needs, (Path(settings.MEDIA_ROOT), growth)] if growth > 0 else needs
+    return snapshot_engine(alias).space_to_install(alias, size)

@@ -40,7 +40,7 @@ from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.heal import Healing
 from raftlog.snapshots.incoming import About, Incoming
 from raftlog.snapshots.serve import KEEP
-from raftlog.snapshots.space import Need, Size, require_space
+from raftlog.snapshots.space import Need, require_space
 from raftlog.snapshots.tally import DONE, FAILED, GIVEN_UP, Tally
 from raftlog.utils.backoff import RateLimit
 from raftlog.utils.log_fields import log_fields
@@ -76,7 +76,7 @@ class Puller:
         directory: Path,
         bytes_per_second: float,
         tally: Tally,
-        space_to_install: Callable[[Size], list[Need]],
+        space_to_install: Callable[[int], list[Need]],
     ) -> None:
         self._space_to_install = space_to_install
         self._state = state
@@ -130,8 +130,8 @@ class Puller:
     @request("snapshot_fits")
     def check_space(self, arguments: dict[str, Any]) -> None:
         """Raise SnapshotError if this host lacks the space to pull and install a snapshot of "bytes"."""
-        size = Size(int(arguments["bytes"]), int(arguments.get("files", 0)))
-        needs = [(self._incoming.snapshot, size.bytes - self._incoming.received), *self._space_to_install(size)]
+        size = int(arguments["bytes"])
+        needs = [(self._incoming.snapshot, size - self._incoming.received), *self._space_to_install(size)]
         require_space("receiving and installing a snapshot", needs)
 
     def main(self, set_status: Callable[[str], None]) -> None:

@@ -20,7 +20,7 @@ from raftlog.raft.server.component import request
 from raftlog.snapshots import tally
 from raftlog.snapshots.file import Progress, SnapshotHeader
 from raftlog.snapshots.make import Describe
-from raftlog.snapshots.space import Size, require_space
+from raftlog.snapshots.space import require_space
 from raftlog.snapshots.tally import Tally
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
@@ -72,7 +72,7 @@ class SnapshotServer:
     """
 
     def __init__(
-        self, directory: Path, make: MakeSnapshot, describe: Describe, size: Callable[[], Size], tally: Tally
+        self, directory: Path, make: MakeSnapshot, describe: Describe, size: Callable[[], int], tally: Tally
     ) -> None:
         self._directory = directory
         self._make_snapshot = make
@@ -101,13 +101,13 @@ class SnapshotServer:
 
     @request("snapshot_size")
     def _check_size(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """Return the fields of Size. If a snapshot "is_needed", raise SnapshotError unless there is room for one."""
+        """Return a snapshot's "bytes". If one "is_needed", raise SnapshotError unless there is room for one."""
         size = self._size()
         with self._lock:
             has_one = self._is_making or bool(self._snapshots)
         if arguments["is_needed"] and not has_one:
-            require_space("making a snapshot", [(self._directory, size.bytes)])
-        return size._asdict()
+            require_space("making a snapshot", [(self._directory, size)])
+        return {"bytes": size}
 
     @request("snapshot_open")
     def _open(self, arguments: dict[str, Any]) -> dict[str, Any]:
@@ -232,7 +232,7 @@ class SnapshotServer:
                 surplus.append(self._snapshots.pop(oldest.id))
         for snapshot in surplus:
             self._remove_file(snapshot)
-        require_space("making a snapshot", [(self._directory, self._size().bytes)])
+        require_space("making a snapshot", [(self._directory, self._size())])
 
     def _remove_unread(self) -> None:
         now = clock.monotonic()

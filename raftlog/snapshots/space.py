@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftlog.exceptions.storage import SnapshotError
 
@@ -13,17 +13,10 @@ from raftlog.exceptions.storage import SnapshotError
 RESERVE: Final = 64 << 20
 
 
-class Size(NamedTuple):
-    """The estimated size of a database's snapshot."""
-
-    bytes: int
-    files: int = 0  # the part of `bytes` that is uploaded files
-
-
 Need = tuple[Path, int]  # a file or directory, which need not exist yet, and the bytes that will be written to it
 
 
-def existing_directory(path: Path) -> Path:
+def _existing_directory(path: Path) -> Path:
     """Return `path` or its nearest parent that exists, which is on the disk that `path` will be on."""
     return next(each for each in (path.absolute(), *path.absolute().parents) if each.is_dir())
 
@@ -32,7 +25,7 @@ def require_space(purpose: str, needs: Iterable[Need]) -> None:
     """Raise SnapshotError unless each disk has room for the sum of its needs and the reserve. Also raises OSError."""
     disks: dict[int, Need] = {}
     for path, size in needs:
-        directory = existing_directory(path)
+        directory = _existing_directory(path)
         device = directory.stat().st_dev
         disks[device] = directory, disks.get(device, (directory, 0))[1] + size
     for directory, size in disks.values():

@@ -13,7 +13,6 @@ INSTALLED_APPS = ["raftlog", "django.contrib.sessions"]  # sessions provide a ta
 DATABASES = {
     "default": {"ENGINE": "raftlog.backends.sqlite3", "NAME": os.environ.get("RAFTLOG_SQLITE_FILE", "node.sqlite3")}
 }
-MEDIA_ROOT = os.path.join(os.path.dirname(DATABASES["default"]["NAME"]), "media")  # each node needs its own
 CACHES = {"default": {"BACKEND": "django.core.cache.backends.dummy.DummyCache"}}
 USE_TZ = True
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"

@@ -34,10 +34,12 @@ SECRET_KEY = "the same on every host, and it protects nothing"
 ALLOWED_HOSTS = ["127.0.0.1"]
 PASSWORD_HASHERS = ["django.contrib.auth.hashers.MD5PasswordHasher"]  # every round logs in
 DATABASES["default"] |= json.loads(os.environ["HOST_DATABASE"])
+MEDIA_ROOT = str(HOST.parent / "media")  # which all hosts share
 if "RAFTLOG_OPTIONS" in os.environ:
     RAFTLOG = json.loads(os.environ["RAFTLOG_OPTIONS"])
     if "RAFTLOG_WRAPPED_SETTINGS" not in os.environ:
         INSTALLED_APPS = [*INSTALLED_APPS, "raftlog"]
+        SILENCED_SYSTEM_CHECKS = [*globals().get("SILENCED_SYSTEM_CHECKS", []), "raftlog.W001"]
         DATABASES["default"]["ENGINE"] = "raftlog.backends.{engine}"
 """
 # A response with status 500 does not say why, and the applications log in different ways or not at all.
@@ -108,6 +110,7 @@ class Hosts:
         module, environment = application.wrapped_settings or "host_settings", dict(application.environment)
         if application.wrapped_settings and replicated:
             module, environment["RAFTLOG_WRAPPED_SETTINGS"] = "raftlog.settings", module
+            environment["RAFTLOG_SILENCED_SYSTEM_CHECKS"] = "raftlog.W001"
         self.cluster = ProcessCluster(3, directory, settings_module=module, command=command, environment=environment)
         *self.ports, self._redis_port = free_ports(4)
         self.worker_restarts = 0

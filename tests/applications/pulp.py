@@ -14,7 +14,6 @@ SETTINGS = """
 DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql"}}
 ENABLED_PLUGINS = ["pulp_file"]
 DB_ENCRYPTION_KEY = str(pathlib.Path(__file__).with_name("fields.key"))
-MEDIA_ROOT = str(HOST.parent / "media")  # Pulp's own storage class, which all hosts must share
 WORKING_DIRECTORY = FILE_UPLOAD_TEMP_DIR = str(HOST)
 WORKER_TTL = 9  # Pulp looks for dead workers once in 100 heartbeats, each of which is a third of this
 ANALYTICS = False

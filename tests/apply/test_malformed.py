@@ -19,7 +19,6 @@ from raftlog.node.validation import check_entry
 from raftlog.raft.consensus.entries import (
     CLIENT_KINDS,
     COMMAND,
-    FILE,
     FRAGMENT,
     HEADER_BYTES,
     OPEN_SESSION,
@@ -29,13 +28,11 @@ from raftlog.raft.consensus.entries import (
     client_payload,
 )
 from raftlog.raft.server.ports import APPLIED, FAILED
-from raftlog.uploads.change import FileChange
 from tests.apply.log import SESSION, apply_all, opened
 from tests.apply.machines import new_machine
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item
 from tests.seeds import FIRST_SEED
-from tests.uploads.hosts import Host, Log
 
 encode = msgspec.msgpack.encode
 ODD_VALUES = (None, True, 0, 1, -1, 99, 2**63, 2**64 - 1, 1.5, "", "5x", b"", b"\xff", [], [[]], [0], {}, {"a": 1})
@@ -198,22 +195,3 @@ def test_a_large_transaction_with_a_malformed_part_changes_nothing(database, app
     entries = [(TRANSACTION, encode(each)) for each in fragments.cut(whole, fragments.encode_rest(whole), b"stream")]
     assert applied.statuses(*entries) == [APPLIED, FAILED]
     assert not Item.objects.exists()
-
-
-def test_a_mutated_file_entry_gets_a_result_or_is_left_to_a_newer_release(tmp_path, monkeypatch):
-    monkeypatch.setattr("os.fsync", lambda descriptor: None)
-    rng, log = random.Random(FIRST_SEED), Log(Host(tmp_path))
-    log.do("write", data=b"one")
-    changes = [
-        FileChange("write", upload=1, offset=3, data=b"two", file_mode=0o600),
-        FileChange("save", b"new/name", data=b"one", overwrite=True, directory_mode=0o700),
-        FileChange("discard", upload=2),
-        FileChange("delete", b"new/name"),
-    ]
-    for sequence in [*range(2, 200), 2**63]:
-        payload = client_payload(FILE, bytes(16), sequence, 0, mutated(rng.choice(changes), rng))
-        if not may_be_newer(payload, "sqlite"):
-            log.apply(log.add(payload))
-    assert log.apply(log.add(bytes([FILE]))).result == b"EINVAL"
-    with pytest.raises(InvalidEntry, match="Install the version"):
-        log.apply(log.add(client_payload(FILE, bytes(16), 200, 0, encode({"action": "rename"}))))

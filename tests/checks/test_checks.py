@@ -4,14 +4,13 @@ import io
 
 import pytest
 from django.core.checks import run_checks
-from django.core.files.storage import FileSystemStorage
+from django.core.files.storage import FileSystemStorage, InMemoryStorage
 from django.core.management import call_command
 from django.db import connections, models
 from django.test import override_settings
 from django.test.utils import isolate_apps
 
 from raftlog import checks
-from raftlog.files import ReplicatedStorage
 from raftlog.middleware import IdempotencyMiddleware
 
 MEMBERS = {"a": "ws://127.0.0.1:8001", "b": "ws://127.0.0.1:8002"}
@@ -121,7 +120,7 @@ def test_an_in_process_cache_gives_no_warning_with_one_node():
 def test_uploaded_files_on_one_host_give_a_warning_with_several_nodes(settings, expected, monkeypatch):
     class Photo(models.Model):  # noqa: DJ008 (never shown)
         image = models.FileField(storage=FileSystemStorage())
-        copied = models.FileField(storage=ReplicatedStorage())
+        remote = models.FileField(storage=InMemoryStorage())
 
         class Meta:
             app_label = "surface"
@@ -130,7 +129,15 @@ def test_uploaded_files_on_one_host_give_a_warning_with_several_nodes(settings, 
     with override_settings(RAFTLOG=settings):
         messages = checks.check_media(None)
     assert ids(messages) == expected
-    assert all("Photo.image" in message.msg and "copied" not in message.msg for message in messages)
+    assert all("Photo.image" in message.msg and "remote" not in message.msg for message in messages)
+
+
+@pytest.mark.parametrize(("backend", "count"), [("FileSystemStorage", 1), ("InMemoryStorage", 0)])
+def test_a_local_media_root_gives_a_warning_without_any_file_field(settings, monkeypatch, backend, count):
+    monkeypatch.setattr(checks.apps, "get_models", list)
+    settings.RAFTLOG, settings.MEDIA_ROOT = TWO_NODES, "/srv/media"
+    settings.STORAGES = {"default": {"BACKEND": f"django.core.files.storage.{backend}"}}
+    assert ["MEDIA_ROOT" in message.msg for message in checks.check_media(None)] == [True] * count
 
 
 @pytest.mark.parametrize(("alias", "found"), [("default", []), ("", []), ("none-such", ["raftlog.E004"])])

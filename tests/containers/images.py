@@ -18,7 +18,6 @@ SECURE_SSL_REDIRECT = False
 if "STOCK" in os.environ:  # the site before it used raftlog
     DATABASES["default"]["ENGINE"] = "django.db.backends.sqlite3"
     INSTALLED_APPS, MIDDLEWARE = ["django.contrib.sessions", "shop"], []
-    STORAGES["default"]["BACKEND"] = "django.core.files.storage.FileSystemStorage"
 if "KUBERNETES_SERVICE_HOST" in os.environ:
     options = dict(endpoint_url="http://{S3_ADDRESS}", bucket_name="backups", access_key="shop", secret_key="unused")
     STORAGES["backups"] = dict(BACKEND="storages.backends.s3.S3Storage", OPTIONS=options)

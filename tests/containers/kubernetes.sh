@@ -89,3 +89,16 @@ spec:
   nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: Exists}]}]}}
 END
 done | kubectl apply -f -
+
+# The volume for uploads, which all pods share.
+mkdir -p /var/lib/volumes/media
+kubectl apply -f - <<END
+apiVersion: v1
+kind: PersistentVolume
+metadata: {name: media}
+spec:
+  capacity: {storage: 10Gi}
+  accessModes: [ReadWriteMany]
+  local: {path: /var/lib/volumes/media}
+  nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: Exists}]}]}}
+END

@@ -186,6 +186,7 @@ class Kubernetes(Site):
         self.run(f"mkdir old; {stock} migrate; {stock} shell --command {shlex.quote(ADD_FIRST_CUSTOMER)}")
         self.acknowledged.add("first")
         self.run(_commands("existing-database"))
+        self.run("cp -rT old/media /var/lib/volumes/media; chown -R 1000:1000 /var/lib/volumes/media")
         self.follow("prepare")
         self.restore()
 
@@ -204,7 +205,9 @@ class Kubernetes(Site):
         wait_until(is_archived, "the archive has every entry")
 
     def lose_all_volumes(self) -> None:
-        self.run("kubectl delete statefulset/shop --cascade=foreground; kubectl delete pvc --all")
+        """The shared volume for uploads stays, because no backup has it."""
+        self.run("kubectl delete statefulset/shop --cascade=foreground")
+        self.run("kubectl delete pvc -l app.kubernetes.io/component=voter")
 
     def is_ready(self, pod: str) -> bool:
         return self.get(f"pod/{pod}")["status"]["containerStatuses"][0]["ready"]

@@ -86,7 +86,7 @@ class TestCompose(OnEachPlatform):
         with site.under_load():
             pass
         site.follow("backup")
-        site.run("docker compose down --volumes")
+        site.run("docker compose down; docker volume rm shop_data-0 shop_data-1 shop_data-2")
         site.restore()
         site.check_data()
 

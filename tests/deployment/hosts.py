@@ -121,7 +121,10 @@ class Host(Machine):
     def install(self, release: str) -> None:
         ignore = shutil.ignore_patterns("__pycache__")
         shutil.copytree(Path(__file__).with_name(release), self.site, dirs_exist_ok=True, ignore=ignore)
-        subprocess.run(["chown", "-R", f"{USER}:", self.site], check=True)
+        (shared := self.directory.parent / "media").mkdir(exist_ok=True)
+        if not (self.site / "media").exists():
+            (self.site / "media").symlink_to(shared)
+        subprocess.run(["chown", "-R", f"{USER}:", self.site, shared], check=True)
 
     def set_secret_keys(self, *keys: str) -> None:
         (self.site / "secret-keys").write_text("\n".join(keys))

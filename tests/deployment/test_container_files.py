@@ -137,11 +137,30 @@ def test_only_sqlite_is_supported(refusal, monkeypatch, target):
     assert "uses PostgreSQL, but the files for Kubernetes and Compose support only SQLite" in refusal(target)
 
 
+def test_all_containers_share_one_volume_for_a_local_media_root(deploy, settings):
+    settings.MEDIA_ROOT = "/data/media"
+    files = deploy("--kubernetes", "--output=kubernetes")
+    *_, claim, voters = yaml.safe_load_all(files["shop.yaml"])
+    assert (claim["metadata"]["name"], claim["spec"]["accessModes"]) == ("shop-media", ["ReadWriteMany"])
+    for workload in (voters, yaml.safe_load(files["shop-web.yaml"]), yaml.safe_load(files["shop-job.yaml"])):
+        pod = workload["spec"]["template"]["spec"]
+        assert {"name": "media", "persistentVolumeClaim": {"claimName": "shop-media"}} in pod["volumes"]
+        assert {"name": "media", "mountPath": "/data/media"} in pod["containers"][0]["volumeMounts"]
+
+    compose = yaml.safe_load(deploy("--compose")["compose.yaml"])
+    mounts = [compose["services"][f"shop-{number}"]["volumes"][1] for number in range(3)]
+    assert [(mount["source"], mount["target"]) for mount in mounts] == [("media", "/data/media")] * 3
+    assert "media" in compose["volumes"]
+    assert "MEDIA_ROOT (/data/media) is neither" in raft("deploy", "--compose", "--image=a:1", "--output=other")[1]
+
+
 def test_data_that_a_container_would_lose_is_refused(refusal, settings):
     assert "['NAME'] is /data/db.sqlite3, but" in refusal("--compose", "--volume-path=/dat")
-    settings.STORAGES = {**settings.STORAGES, "default": {"BACKEND": "raftlog.files.ReplicatedStorage"}}
     settings.MEDIA_ROOT = "/data/../media"
-    assert "MEDIA_ROOT is /data/../media, but" in refusal("--kubernetes")
+    assert "MEDIA_ROOT is /media, but" in refusal("--kubernetes")
+    settings.MEDIA_ROOT = "/data/raft"
+    assert "['DATA_DIR'] is inside MEDIA_ROOT" in refusal("--compose")
+    settings.MEDIA_ROOT = ""
     settings.RAFTLOG = {"DATA_DIR": "/data"}
     assert "['DATA_DIR'] is /data, but" in refusal("--kubernetes")
 

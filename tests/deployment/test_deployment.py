@@ -149,7 +149,7 @@ def test_the_services_run_as_the_user_and_the_public_sees_only_the_site(site):
     assert site.status_of("127.0.0.1", 443, "/media/orders/none.png") == 404
     assert site.status_of(site.addresses["b"], 8000, "/raft/readyz") == 200
     assert site.status_of(site.addresses["b"], 8000, "/raft/metrics") == 403
-    for path in ("/raft/peer/", "/raft/client/", "/raft/page/", "/raft/metrics", "/raft/readyz", "/raft/fresh"):
+    for path in ("/raft/peer/", "/raft/client/", "/raft/page/", "/raft/metrics", "/raft/readyz"):
         assert site.status_of("127.0.0.1", 443, path) == site.status_of(site.addresses["b"], 8080, path) == 404
     assert site.status_of("127.0.0.1", 443, "/raft/tours") == 404
     asked = re.findall("Not Found: (/raft/.*)", "".join(each.log("shop-web") for each in site.hosts.values()))
@@ -200,15 +200,14 @@ def test_a_host_whose_web_server_is_down_gets_no_requests(site):
     assert site.take_failures() == []
 
 
-def test_nginx_does_not_call_a_picture_missing_that_its_host_has_yet_to_receive(site):
+def test_nginx_serves_new_pictures_from_the_shared_directory_while_its_node_is_stopped(site):
     host, customer, address = site.hosts["c"], site.customers[0], site.addresses["c"]
     host.manage("raft", "drain")
     host.systemctl("stop", *UNITS)
     site.wait_until_served_by("ab")
     pictures = list(customer.pictures)
-    assert [site.status_of(address, 8080, url) for url in (pictures[0], pictures[-1])] == [200, 503]
+    assert [site.status_of(address, 8080, url) for url in (pictures[0], pictures[-1])] == [200, 200]
     host.systemctl("start", "shop-node")
-    assert site.status_of(address, 8080, pictures[-1]) == 200
     host.systemctl("start", "shop-web")
     host.manage("raft", "drain", "--undo")
     site.wait_until_served_by("abc")

@@ -30,7 +30,6 @@ def render(settings, tmp_path):
     settings.ALLOWED_HOSTS, settings.ROOT_URLCONF = [".shop.example"], __name__
     settings.STATIC_URL, settings.STATIC_ROOT = "static/", tmp_path / "static files"
     settings.MEDIA_URL, settings.MEDIA_ROOT = "media/", tmp_path / "media"
-    settings.STORAGES = {**settings.STORAGES, "default": {"BACKEND": "raftlog.files.ReplicatedStorage"}}
 
     def render(members=MEMBERS, environment=None, shutdown_timeout=20, **choices):
         options = {"NODE_ID": "a", "MEMBERS": members, "DATA_DIR": tmp_path / "raft"}
@@ -162,6 +161,12 @@ def test_the_balancer_probes_each_node_and_asks_the_web_server_for_an_allowed_ho
 def test_nginx_serves_uploads_unless_the_project_or_another_site_does(render, settings, url, choice, is_served):
     settings.MEDIA_URL = url
     assert (str(settings.MEDIA_ROOT) in render(serve_media=choice)["my-shop-nginx.conf"]) is is_served
+
+
+def test_the_web_server_does_not_start_without_the_volume_of_its_uploads(render, settings):
+    assert f'\nRequiresMountsFor="{settings.MEDIA_ROOT}"\n' in render()["my-shop-web.service"]
+    settings.STORAGES = {**settings.STORAGES, "default": {"BACKEND": "django.core.files.storage.InMemoryStorage"}}
+    assert "RequiresMountsFor" not in render()["my-shop-web.service"]
 
 
 def test_uploads_inside_the_static_files_are_refused(render, settings):

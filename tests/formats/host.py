@@ -28,12 +28,8 @@ OPTIONS = {
 ROWS = "SELECT session_key, length(session_data) FROM django_session WHERE session_key NOT LIKE 'call %'"
 WRITE = """
 from django.contrib.sessions.models import Session
-from django.core.files.base import ContentFile
-from django.core.files.storage import default_storage
 for key in {keys!r}:
     Session.objects.create(pk=key, session_data=key * 30_000, expire_date="2030-01-01 00:00Z")
-    default_storage.save("uploads/" + key, ContentFile(key))
-default_storage.delete("uploads/" + {keys!r}[1])
 Session.objects.filter(pk={keys!r}[0]).update(session_data="é")
 Session.objects.filter(pk={keys!r}[1]).delete()
 """
@@ -60,15 +56,14 @@ class Host:
         self.node.shell("from tests.formats import pending_work; pending_work.finish()")
 
     def contents(self, index):
-        """The rows, the files, and the running hash, which covers the result and the changed rows of every entry.
+        """The rows and the running hash, which covers the result and the changed rows of every entry.
 
         The hash is that after entry `index`, because a node that starts may add entries, such as a new primary's.
         """
         with contextlib.closing(self._connect()) as raw:
             rows = raw.execute(ROWS).fetchall()
         running_hash = self.node.client().request("fingerprint", {"index": index}, timeout=BOUND)["at"]
-        files = {path.name: path.read_text() for path in self.node.directory.glob("media/uploads/*")}
-        return {"rows": dict(rows), "files": files, "index": index, "running hash": running_hash.hex()}
+        return {"rows": dict(rows), "index": index, "running hash": running_hash.hex()}
 
 
 @contextlib.contextmanager

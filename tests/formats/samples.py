@@ -21,7 +21,6 @@ from raftlog.operations.inspection.entries import ALL_VALUES, KIND_NAMES, descri
 from raftlog.raft.consensus import entries as kinds
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.transport import frames, handshake
-from raftlog.uploads.change import FileChange, encode_change
 
 # Structs that never leave a process. Every other struct needs a fixture, and so does each type in its fields.
 IN_MEMORY = {
@@ -209,7 +208,6 @@ def payloads():
         writes(kinds.RESERVE, sample(inspect.type_info(write_set.Checksum), "", {})),
         kinds.TIME_SET_BACK_PAYLOAD,
         writes(kinds.FRAGMENT, write_set.Fragment(b"stream", 1, 2, b"data")),
-        proposed(kinds.FILE, encode_change(FileChange("save", b"a/b.txt", 6, 4, b"data", file_mode=0o644))),
         features.encode(2),
         proposed(kinds.PLAIN, b"text"),
     ]

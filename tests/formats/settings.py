@@ -13,7 +13,6 @@ INSTALLED_APPS = ["raftlog", "raftlog.contrib.locks", "django.contrib.sessions",
 if os.environ["TEST_POSTGRESQL"]:
     DATABASES = {"default": json.loads(os.environ["TEST_POSTGRESQL"])}
 STORAGES = {
-    "default": {"BACKEND": "raftlog.files.ReplicatedStorage"},
     "backups": {
         "BACKEND": "django.core.files.storage.FileSystemStorage",
         "OPTIONS": {"location": os.environ["TEST_BACKUPS"]},

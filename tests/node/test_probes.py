@@ -10,7 +10,7 @@ import pytest
 from raftlog.node import probes
 from raftlog.node.probes import Probes
 from raftlog.node.readiness import NotReadyReason
-from raftlog.operations.status.probe_paths import FRESH, HEALTHZ, METRICS, READYZ
+from raftlog.operations.status.probe_paths import HEALTHZ, METRICS, READYZ
 from raftlog.operations.status.report import NodeStatus
 
 DISK_FULL = "the disk is full: no room for /srv/shop/raft/log-0000000001.segment"
@@ -21,7 +21,7 @@ async def project(scope, receive, send):
     await send({"body": b"the project"})
 
 
-def make(token="", problems=(), not_ready_reasons=list, read=None, allowed_delay=float):
+def make(token="", problems=(), not_ready_reasons=list, allowed_delay=float):
     parts = {
         "status": lambda: NodeStatus(problems=problems),
         "not_ready_reasons": not_ready_reasons,
@@ -29,7 +29,7 @@ def make(token="", problems=(), not_ready_reasons=list, read=None, allowed_delay
         "allowed_delay": allowed_delay,
         "metrics": lambda: "metrics",
     }
-    return Probes(project, token=token, read=read, **parts)
+    return Probes(project, token=token, **parts)
 
 
 async def request(application, path, client="10.9.8.7", method="GET", **headers):
@@ -109,12 +109,6 @@ def test_probes_share_one_check_that_hangs_and_recover_when_it_ends(monkeypatch)
 
     asyncio.run(main())
     assert len(calls) <= 2
-
-
-@pytest.mark.parametrize(("refusal", "status"), [("", 200), ("no leader confirmed its leadership in time", 503)])
-def test_a_web_server_can_wait_for_a_fresh_read(refusal, status):
-    application = make(read=lambda done: threading.Timer(0.01, done, (7, refusal)).start())
-    assert get(application, FRESH)[0] == status
 
 
 @pytest.mark.parametrize(("previous", "status"), [([], 200), ([NotReadyReason("disk_full", DISK_FULL)], 503)])

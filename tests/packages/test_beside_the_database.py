@@ -11,8 +11,8 @@ import pytest
 from raftlog.exceptions import RaftlogError
 from tests import services
 from tests.hosts import HostCluster
-from tests.processes.media import Shell, same_media
 from tests.processes.postgresql_databases import node_databases
+from tests.processes.shell import Shell
 
 pytestmark = pytest.mark.long("scenarios")
 
@@ -20,7 +20,7 @@ SETTINGS = """
 from raftlog.testing.node_settings import *
 INSTALLED_APPS = ["raftlog", "django.contrib.contenttypes", "shop", "tests.processes.shelf", *{apps!r}]
 MIGRATION_MODULES = {{"shelf": None}}
-STORAGES = {{"default": {{"BACKEND": "raftlog.files.ReplicatedStorage"}}}}
+STORAGES = {{"default": {{"BACKEND": "django.core.files.storage.FileSystemStorage"}}}}
 """
 
 
@@ -63,6 +63,8 @@ class Photo(models.Model):
 """
 HELPERS = """
 import io, PIL.Image, sorl.thumbnail
+from django.core.files.base import ContentFile
+from django.core.files.storage import default_storage as storage
 from shop.models import Photo
 
 def upload(photo, colour):
@@ -76,9 +78,14 @@ def thumbnails(photo):
 """
 
 
-def test_thumbnails_and_cleanup_work_on_three_hosts_of_which_one_is_down_for_a_while(project):
+def files_in(root):
+    return {str(path.relative_to(root)): path.stat().st_mtime_ns for path in root.rglob("*") if path.is_file()}
+
+
+def test_thumbnails_and_cleanup_work_on_three_hosts_of_which_one_is_down_for_a_while(project, tmp_path):
     requirements = "sorl-thumbnail==13.5.0 easy-thumbnails==2.10.1 django-cleanup==9.0.0"
-    cluster = project(requirements, ["sorl.thumbnail", "easy_thumbnails", "django_cleanup.apps.CleanupConfig"], PHOTOS)
+    apps, media = ["sorl.thumbnail", "easy_thumbnails", "django_cleanup.apps.CleanupConfig"], tmp_path / "shared"
+    cluster = project(requirements, apps, PHOTOS, f"MEDIA_ROOT = {str(media)!r}\n")
     begin(cluster)
     a, b, c = map(cluster.shell, "abc")
     assert [shell(HELPERS) for shell in (a, b, c)] == [None] * 3
@@ -86,9 +93,9 @@ def test_thumbnails_and_cleanup_work_on_three_hosts_of_which_one_is_down_for_a_w
     assert a("upload(Photo(), 'red'), upload(Photo(), 'green')") is None
     red = b(show)
     assert [each[1:] for each in red] == [[40, True], [80, True]]
-    files = same_media(cluster)
+    files = files_in(media)
     assert a(show) == c(show) == red
-    assert same_media(cluster) == files  # no host has made the thumbnails again
+    assert files_in(media) == files  # no host has made the thumbnails again
 
     cluster["c"].kill()
     assert b("upload(Photo.objects.get(pk=1), 'blue')") is None
@@ -98,9 +105,9 @@ def test_thumbnails_and_cleanup_work_on_three_hosts_of_which_one_is_down_for_a_w
     cluster["c"].start()
     cluster.wait_for_leader(120)
     assert c(show) == blue
-    names = set(same_media(cluster))
+    names = set(files_in(media))
     assert {"photos/blue.png", blue[0][0], blue[1][0]} <= names
-    assert not {"photos/red.png", "photos/green.png"} & names  # django-cleanup has removed them everywhere
+    assert not {"photos/red.png", "photos/green.png"} & names  # django-cleanup has removed them
     cluster["c"].manage("raft", "check-replicas")
 
 

@@ -12,8 +12,8 @@ import pytest
 from tests import services
 from tests.architecture.source import ROOT
 from tests.hosts import HostCluster
-from tests.processes.media import Shell
 from tests.processes.postgresql_databases import node_databases
+from tests.processes.shell import Shell
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.long("scenarios"), pytest.mark.timeout(600)]

@@ -50,7 +50,7 @@ def manage(request, tmp_path):
         )
         output = ended.stdout + ended.stderr
         assert ended.returncode == status, output
-        assert [*tmp_path.glob("raft*"), *tmp_path.glob("replicated*"), *tmp_path.glob("media")] == []
+        assert [*tmp_path.glob("raft*"), *tmp_path.glob("replicated*")] == []
         return output
 
     return run

@@ -20,15 +20,12 @@ SITE = """
 import os, threading
 from raftlog.testing.node_settings import *
 ROOT_URLCONF, ALLOWED_HOSTS = "site_urls", ["*"]
-STORAGES = {"default": {"BACKEND": "raftlog.files.ReplicatedStorage"}}
 MIDDLEWARE = ["raftlog.middleware.ServiceUnavailableMiddleware", "django.contrib.sessions.middleware.SessionMiddleware"]
 DATABASES["default"]["OPTIONS"] = {"transaction_mode": "IMMEDIATE", "timeout": 30}
 """
 URLS = """
 import threading
 from django.contrib.sessions.models import Session
-from django.core.files.base import ContentFile
-from django.core.files.storage import default_storage
 from django.db import connection, transaction
 from django.http import HttpResponse
 from django.urls import path
@@ -38,9 +35,7 @@ def count():
     connection.close()
 
 def view(request, number):
-    if number % 50 == 0:
-        default_storage.delete(default_storage.save("upload", ContentFile(bytes(5000))))
-    elif number % 50 == 1:
+    if number % 50 == 1:
         (thread := threading.Thread(target=count)).start()
         thread.join()
     elif number % 4 == 0:

@@ -19,6 +19,7 @@ SECRET_KEY = "protects nothing"
 INSTALLED_APPS = ("django.contrib.contenttypes",)
 ROOT_URLCONF = "app_urls"
 MEDIA_ROOT = __file__.removesuffix("app.py") + "media"
+SILENCED_SYSTEM_CHECKS = ["models.W042"]
 ALLOWED_HOSTS = ["*"]
 DATABASES = {{"default": {database!r} | {{"ENGINE": "own", "OPTIONS": {{"own_option": 1}}}}}}
 """
@@ -57,7 +58,8 @@ ContentType.objects.filter(app_label="new").update(model="changed")
 assert any(str(query).startswith('UPDATE "django_content_type"') for query in seen), seen
 assert connection.ops.is_own
 assert connection.ops.compiler_module.startswith("raftlog." if connection.vendor == "sqlite" else "django.")
-assert settings.STORAGES["default"]["BACKEND"] == "raftlog.files.ReplicatedStorage"
+assert settings.STORAGES["default"]["BACKEND"] == "django.core.files.storage.FileSystemStorage"
+assert settings.SILENCED_SYSTEM_CHECKS == ["models.W042", "raftlog.W001", "raftlog.W002"]
 assert settings.MIDDLEWARE == ["raftlog.middleware.ServiceUnavailableMiddleware"]
 """
 
@@ -80,6 +82,7 @@ def test_existing_data_is_adopted_and_writes_pass_through_both_backends(tmp_path
     def manage(*arguments, **variables):
         command = [sys.executable, "-m", "django", *arguments]
         environment = os.environ | {"DJANGO_SETTINGS_MODULE": "raftlog.settings", "RAFTLOG_WRAPPED_SETTINGS": "app"}
+        environment["RAFTLOG_SILENCED_SYSTEM_CHECKS"] = "raftlog.W001, raftlog.W002"
         done = subprocess.run(
             command, cwd=tmp_path, env=environment | variables, capture_output=True, text=True, check=False, umask=0o22
         )

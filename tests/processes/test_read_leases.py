@@ -6,8 +6,8 @@ import pytest
 
 from tests.hosts import HostCluster
 from tests.marks import VENDORS
-from tests.processes.media import Shell
 from tests.processes.postgresql_databases import cluster_of, node_databases
+from tests.processes.shell import Shell
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]

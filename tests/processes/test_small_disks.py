@@ -3,6 +3,7 @@
 The disks are tmpfs mounts, so the test runs this file again in a mount namespace of its own.
 """
 
+import contextlib
 import os
 import shutil
 import subprocess
@@ -12,21 +13,13 @@ import pytest
 
 from tests import services
 from tests.hosts import HostCluster
-from tests.processes.media import SETTINGS, running
-from tests.waiting import wait_until
+from tests.processes.shell import Shell
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios")]
 
 IS_IN_NAMESPACE = "RAFTLOG_TEST_IN_NAMESPACE" in os.environ
 MIB = 1 << 20
-STREAM = """
-class Stream:
-    def chunks(self):
-        for number in range({chunks}):
-            yield bytes(1 << 20)
-        {then}
-result = storage.save("stream", Stream())
-"""
+ADD_ROWS = "Book.objects.bulk_create([Book(title=os.urandom(50_000).hex()) for _ in range({})])"  # of 100 kB each
 
 
 def in_namespace(test):
@@ -53,7 +46,12 @@ def cluster(tmp_path):
     for disk in disks:
         disk.mkdir()
         subprocess.run(["mount", "-t", "tmpfs", "-o", "size=100m", "tmpfs", disk], check=True)
-    with running(HostCluster(3, tmp_path, settings_module=SETTINGS, options={"PROPOSAL_TIMEOUT": 30})) as made:
+    made = HostCluster(3, tmp_path, settings_module="tests.processes.shelf_settings", options={"PROPOSAL_TIMEOUT": 30})
+    with made, contextlib.ExitStack() as stack:
+        made.start()
+        made.shells = {node.node_id: Shell(node, stack) for node in made}
+        made.wait_for_leader(timeout=120)
+        made["a"].manage("migrate", "shelf", "0001", timeout=120)
         yield made
     for disk in disks:
         subprocess.run(["umount", "--lazy", disk], check=True)
@@ -61,43 +59,27 @@ def cluster(tmp_path):
 
 def assert_available(cluster):
     for shell in cluster.shells.values():
-        assert shell("Book.objects.create(title=os.urandom(8).hex()); result = bool(save('small', b'x'))") is True
-
-
-def wait_for_no_uploads(cluster):
-    directories = [host.settings.data_dir / "files/contents" for host in cluster]
-    wait_until(lambda: not any(any(each.iterdir()) for each in directories), timeout=30)
+        assert shell("Book.objects.create(title=os.urandom(8).hex())") is None
 
 
 @in_namespace
 def test_what_would_fill_a_majority_is_refused(cluster):
-    a, b, c = cluster.shells.values()
+    a, b, _ = cluster.shells.values()
     for shell in (a, b):
-        assert "No space left on device: host" in shell("save('film', bytes(60 << 20))")
-    assert "No space left on device" in a(STREAM.format(chunks=200, then=""))
-    wait_for_no_uploads(cluster)
-    assert_available(cluster)
-
-    rows = "Book.objects.bulk_create([Book(title=f'{n:100000}') for n in range(300)])"
-    assert a(rows).startswith("TransactionTooLarge: database or disk is full")
+        assert shell(ADD_ROWS.format(300)).startswith("TransactionTooLarge: database or disk is full")
     copy = "CREATE TABLE large AS WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 600) "
     copy += "SELECT i, zeroblob(100000) AS data FROM n"
     assert a(f"connection.cursor().execute({copy!r})").startswith("TransactionTooLarge")
     assert_available(cluster)
 
-    # A process is killed in the middle of its upload.
-    c.send(STREAM.format(chunks=10, then="os.kill(os.getpid(), 9)"))
-    assert c.process.wait(60) == -9
-    del cluster.shells["c"]
-    wait_for_no_uploads(cluster)
-
     # The log takes in several times the size of the disk, because it is compacted when space runs short.
     for _ in range(60):
-        assert a("storage.delete(save('short-lived', bytes(4 << 20)))") is None
-    # Many uploads that each fit.
-    while (result := a("save('photo', bytes(2 << 20))")) is None:
+        assert a(ADD_ROWS.format(40)) is None
+        assert a("connection.cursor().execute('DELETE FROM shelf_book')") is None
+    # Many transactions that each fit.
+    while (result := a(ADD_ROWS.format(30))) is None:
         pass
-    assert "No space left on device" in result
+    assert "database or disk is full" in result
     assert shutil.disk_usage(cluster["b"].directory).free > 4 * MIB
     for shell in (a, b):
         assert shell("for _ in range(100): Book.objects.create(title=os.urandom(8).hex())") is None

@@ -8,7 +8,7 @@ from tests.formats.host import BOUND, host, unpack
 
 pytestmark = pytest.mark.processes
 
-WITH_DATABASE, LOG_ONLY, BACKUP = "a/", ("a/raft/", "a/media/"), "backups/"
+WITH_DATABASE, LOG_ONLY, BACKUP = "a/", "a/raft/", "backups/"
 CASES = {
     "a host is upgraded in place": ("sqlite", WITH_DATABASE),
     "a SQLite log is applied again": ("sqlite", LOG_ONLY),
@@ -37,5 +37,4 @@ def test_the_data_is_the_same_and_waiting_calls_run_and_writes_continue(release,
         made.finish_pending_work()
         made.write("xyz")
         found = made.contents(expected["index"])
-        assert found["files"] == expected["files"] | {"x": "x", "z": "z"}
         assert found["rows"] == expected["rows"] | {"x": 1, "z": 30_000}

@@ -16,7 +16,6 @@ from raftlog.snapshots.file import SnapshotHeader, digest_content, read_header, 
 from raftlog.snapshots.heal import Healing
 from raftlog.snapshots.pull import Puller
 from raftlog.snapshots.serve import SnapshotServer
-from raftlog.snapshots.space import Size
 from raftlog.snapshots.tally import Tally
 from tests.raft.server import cluster as server_cluster
 from tests.raft.server.cluster import RecordingMachine
@@ -42,7 +41,6 @@ def write_snapshot(path, payloads, base):
             created_at=0,
             rows={"rows": len(payloads)},
             database_bytes=len(content),
-            content_bytes=len(content),
             digest=digest,
         )
         seal(file, header, b"key")
@@ -95,7 +93,7 @@ class SnapshotMachine(RecordingMachine):
 
     def install(self, path, on_progress):
         header = read_header(path)
-        self.applied = msgspec.msgpack.decode(path.read_bytes()[: header.content_bytes], type=list[bytes])
+        self.applied = msgspec.msgpack.decode(path.read_bytes()[: header.database_bytes], type=list[bytes])
         self.last_applied, self.last_term = header.index, header.term
         self.installed.append(header.index)
         on_progress(1, 1)
@@ -140,7 +138,7 @@ class SnapshotCluster(server_cluster.ServerCluster):
             directory / "snapshots",
             machine.make_snapshot,
             lambda index, term: snapshots.describe(state, index, term),
-            lambda: Size(0),
+            lambda: 0,
             tally,
         )
         puller = Puller(state, healing, self.asker(node_id), directory / "incoming", 1 << 30, tally, lambda size: [])

@@ -38,7 +38,7 @@ def test_another_process_that_comes_and_goes_leaves_the_wal(tmp_path, django_db_
                 "default", tmp_path / "snapshot", lambda index, term: LogBase(index=index, term=term)
             )
         else:
-            assert snapshots.estimated_size("default").bytes > 0
+            assert snapshots.estimated_size("default") > 0
         subprocess.run([sys.executable, "-c", COME_AND_GO, str(path)], check=True, timeout=60)
         assert wal.stat().st_ino == identity
         machine.apply(batch([configuration()], 2))

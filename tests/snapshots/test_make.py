@@ -130,7 +130,7 @@ def test_damage_to_each_byte_after_the_content_is_found(machine, tmp_path):
     header = snapshots.make_snapshot(machine.alias, path, describe)
     content = path.read_bytes()
     with path.open("r+b") as file:
-        for at in range(header.content_bytes, len(content)):
+        for at in range(header.database_bytes, len(content)):
             file.seek(at)
             file.write(bytes([content[at] ^ 0x10]))
             file.flush()

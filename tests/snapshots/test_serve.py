@@ -9,7 +9,6 @@ from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.server.component import requests_of
 from raftlog.snapshots import serve as serving
 from raftlog.snapshots.serve import SnapshotServer
-from raftlog.snapshots.space import Size
 from raftlog.snapshots.tally import Tally
 from raftlog.utils import clock
 from tests.snapshots.cluster import write_snapshot
@@ -44,7 +43,7 @@ class Host:
         return write_snapshot(path, [b"x"] * (100 + self.made), describe(self.index, 1))
 
     def tell(self):
-        return Size(self.size)
+        return self.size
 
     def ask(self, name, **arguments):
         return requests_of(self.server)[name]({"by": "b", **arguments})

@@ -57,7 +57,7 @@ from raftlog.snapshots.file import (
     read_position,
     rename_durably,
 )
-from raftlog.snapshots.space import Need, Size, require_space
+from raftlog.snapshots.space import Need, require_space
 from raftlog.snapshots.unreplicated import inspect_database
 
 STEP_PAGES: Final = 1_024  # copied by one call of the backup API, after which progress is reported
@@ -242,21 +242,21 @@ def make_durable(alias: str) -> int:
         return int(index)
 
 
-def estimated_size(alias: str) -> Size:
+def estimated_size(alias: str) -> int:
     name = _database_name(alias)
     with _as_snapshot_errors(f"could not determine the size of {name}"), _connect_bare(name, "ro") as connection:
-        return Size(size_in_bytes(connection))
+        return size_in_bytes(connection)
 
 
-def space_to_install(alias: str, size: Size) -> list[Need]:
+def space_to_install(alias: str, size: int) -> list[Need]:
     """A new database is the staged file itself. Any other grows, and all pages pass through its WAL first."""
     name = _database_name(alias)
     if _is_in_memory(name):
         return []
     if _is_filling(alias):
-        return [(Path(name), size.bytes)]
-    growth = max(0, size.bytes - os.path.getsize(name))
-    return [(Path(name), growth + 2 * size.bytes)]
+        return [(Path(name), size)]
+    growth = max(0, size - os.path.getsize(name))
+    return [(Path(name), growth + 2 * size)]
 
 
 def _copy(

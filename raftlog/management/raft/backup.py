@@ -268,9 +268,8 @@ def show(file: str | None, output: Output) -> None:
         ("last entry", f"{header.index} of term {header.term}, log time {utc(header.base.log_time)}"),
         ("members", f"{voters} (as of entry {header.base.configuration_index})"),
         ("created", f"{utc(header.created_at)} by raftlog {header.raftlog}, {header.server}"),
-        ("size", f"{header.content_bytes:,} bytes"),
+        ("size", f"{header.database_bytes:,} bytes"),
         ("rows", f"{header.total_rows:,} in {len(header.rows)} tables"),
-        ("uploads", f"{header.files.size:,} bytes"),
     ]
     output.show(table(["", ""], facts))
     largest = sorted(header.rows.items(), key=lambda each: (-each[1], each[0]))
@@ -295,7 +294,7 @@ def verify(settings: Settings, options: dict[str, Any], output: Output) -> None:
 
 def summary(header: SnapshotHeader) -> str:
     return (
-        f"{header.total_rows:,} rows in {len(header.rows)} tables, {header.content_bytes:,} bytes, entry "
+        f"{header.total_rows:,} rows in {len(header.rows)} tables, {header.database_bytes:,} bytes, entry "
         f"{header.index} of term {header.term}, {utc(header.created_at)}"
     )
 
@@ -313,7 +312,6 @@ def as_data(header: SnapshotHeader) -> dict[str, Any]:
         "raftlog": header.raftlog,
         "rows": header.total_rows,
         "tables": header.rows,
-        "bytes": header.content_bytes,
-        "upload_bytes": header.files.size,
+        "bytes": header.database_bytes,
         "digest": header.digest.hex(),
     }

@@ -4,8 +4,7 @@ Each node takes a snapshot of its database and hashes every row, without blockin
 report shows the table, the keys, both values and the entry at which they diverged. Values that each host computes
 locally are compared too: generated columns, index expressions and materialized views.
 
-Without --tables, each node also lists the replicated files that were removed, added or resized in the node's MEDIA_ROOT
-without the storage. Their contents are not compared. On PostgreSQL, the definitions of all objects are compared too.
+On PostgreSQL, the definitions of all objects are compared too, unless you pass --tables.
 
 examples:
   manage.py raft check-replicas
@@ -14,20 +13,19 @@ examples:
 
 exit codes:
   0  all nodes are identical
-  1  rows, definitions or files differ, or nothing could be compared; the output says how to fix that
+  1  rows or definitions differ, or nothing could be compared; the output says how to fix that
   2  the nodes that could be compared are identical; others did not respond or have stopped applying entries
 """
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from django.core.management.base import CommandParser
 from django.db import connections
 
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import load_settings
 from raftlog.management.output import ITEMS, Output, table
-from raftlog.operations.ask import ask
 from raftlog.operations.divergence.cluster_digest import (
     DIFFERENT,
     MemberDigest,
@@ -38,11 +36,6 @@ from raftlog.operations.divergence.cluster_digest import (
 )
 from raftlog.operations.divergence.definitions import DefinitionReport, compare_members
 from raftlog.operations.inspection.entries import plain
-from raftlog.operations.status.report import MemberStatus
-from raftlog.uploads.media import is_configured
-from raftlog.uploads.state_machine import UNKNOWN
-
-FILES_TIMEOUT: Final = 600.0  # seconds for a node to look at each of its files
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -58,38 +51,16 @@ def run(options: dict[str, Any], output: Output) -> int:
             settings, status, options["tables"], options["timeout"], lambda members: on_progress(*progress_of(members))
         )
     compared = [node_id for node_id, node in found["nodes"].items() if not node["error"]]
-    checks_files = is_configured() and not options["tables"]
-    files = {each: changed_files(settings, status.members[each]) for each in compared if checks_files}
-    files = {node_id: changed for node_id, changed in files.items() if changed["count"]}
     definitions = DefinitionReport([], [])
     if connections[settings.database].vendor == "postgresql" and not options["tables"]:
         definitions = compare_members(settings, {each: status.members[each].address for each in compared})
-    exit_code = DIFFERENT if files or definitions.differences else found["exit_code"]
+    exit_code = DIFFERENT if definitions.differences else found["exit_code"]
     differing = [each._asdict() for each in definitions.differences]
-    output.result(plain(found | {"files": files, "definitions": differing, "exit_code": exit_code}))
-    show(found, output, differs_otherwise=bool(files or definitions.differences))
+    output.result(plain(found | {"definitions": differing, "exit_code": exit_code}))
+    show(found, output, differs_otherwise=bool(definitions.differences))
     for text in definitions.sentences().values():
         output.line(f"{text[0].upper()}{text[1:]}.", style="bold red")
-    show_files(files, output)
     return int(exit_code)
-
-
-def changed_files(settings: Settings, member: MemberStatus) -> Any:
-    return ask(settings, "changed_files", target=member.found_at or member.address, timeout=FILES_TIMEOUT)
-
-
-def show_files(files: dict[str, Any], output: Output) -> None:
-    for node_id, changed in files.items():
-        output.line(f"Files on {node_id} that were changed without the storage: {changed['count']:,}", style="bold red")
-        for name, how in changed["first"]:
-            output.line(f"  {name} {how}")
-    if any(how == UNKNOWN for changed in files.values() for _, how in changed["first"]):
-        output.line("To keep a file that was added, save it through the storage. Otherwise, remove it from that host.")
-    if any(how != UNKNOWN for changed in files.values() for _, how in changed["first"]):
-        output.line(
-            "To keep a removal or a change, repeat it through the storage. To restore all of a host's files, stop its "
-            "node and run `manage.py raft repair --database --from-peers`."
-        )
 
 
 def progress_of(members: list[MemberDigest]) -> tuple[int, None, str]:

@@ -41,6 +41,7 @@ from raftlog.conf import Settings, load_settings, parse_address
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output
 from raftlog.middleware import ServiceUnavailableMiddleware
+from raftlog.operations.backup.local_state import is_media_shared, local_media_root
 from raftlog.operations.deploy import containers
 from raftlog.operations.deploy.containers import ContainerChoices
 from raftlog.operations.deploy.environment import service_environment
@@ -49,7 +50,6 @@ from raftlog.operations.deploy.plan import HTTP_OFFSET, WEB_OFFSET, Choices, pla
 from raftlog.operations.status.probe_paths import PING
 from raftlog.operations.status.status import in_directory
 from raftlog.raft.log.access import own_as_directory
-from raftlog.uploads.media import is_configured as replicates_files
 
 GUNICORN: Final = (25, 1)  # the oldest version that has the options in the unit
 CONTAINER_USER: Final = "1000"
@@ -305,6 +305,11 @@ def _balancer_notes(choices: Choices) -> Iterator[str]:
 
 
 def _systemd_notes(planned: Mapping[str, Any]) -> Iterator[str]:
+    if planned["media_root"] and not is_media_shared():
+        yield (
+            f"MEDIA_ROOT ({planned['media_root']}) is neither replicated nor backed up. Keep uploads in an object "
+            "store, or mount a shared volume there on all hosts and silence raftlog.W001."
+        )
     if media := planned["media"]:
         yield f"nginx serves {media.directory} at {media.url} to anyone. If uploads are private, pass --no-serve-media."
     elif django_settings.MEDIA_ROOT:
@@ -323,8 +328,11 @@ def _container_notes(settings: Settings, choices: Choices) -> Iterator[str]:
     if django_settings.SECURE_SSL_REDIRECT and not django_settings.SECURE_PROXY_SSL_HEADER:
         yield "Set SECURE_PROXY_SSL_HEADER. Otherwise the check only gets a redirect, and passes for a broken release."
     yield "The containers have no nginx, so the site must serve its static files, for example with WhiteNoise."
-    if django_settings.MEDIA_ROOT and not replicates_files():
-        yield "MEDIA_ROOT is not replicated. Keep uploads in raftlog.files.ReplicatedStorage or in an object store."
+    if media_root := local_media_root():
+        yield (
+            f"MEDIA_ROOT ({media_root}) is neither replicated nor backed up. All containers mount one volume there, "
+            "which on Kubernetes needs a storage class with ReadWriteMany. Or keep uploads in an object store."
+        )
     if settings.backup_storage and _is_directory(settings.backup_storage):
         yield "BACKUP_STORAGE is a directory. Mount a shared volume there in every container, or use an object store."
 

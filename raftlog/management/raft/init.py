@@ -2,9 +2,8 @@
 
 You only need this for a database that Django created without raftlog; if the databases are empty, just start the nodes.
 Back up the database, change its ENGINE to raftlog's, stop every process that uses the database, and run this command on
-the database's host. Your rows stay where they are, and raftlog's own tables are created next to them. If STORAGES has a
-ReplicatedStorage, the files in MEDIA_ROOT are adopted too. Before asking for confirmation, the command lists what will
-not be replicated, such as files beside the database and local caches.
+the database's host. Your rows stay where they are, and raftlog's own tables are created next to them. Before asking for
+confirmation, the command lists what will not be replicated, such as uploads and local caches.
 
 The command does not read the rows of large tables. The node computes their checksums in the background.
 
@@ -44,14 +43,7 @@ from raftlog.management.confirm import (
 )
 from raftlog.management.output import PERCENT, Output, in_plain_text, render_steps
 from raftlog.operations.ask import fetch_status
-from raftlog.operations.backup.adopt import (
-    adopt,
-    count_files,
-    earlier_log,
-    has_begun,
-    linked_files,
-    refuse_unreplicable,
-)
+from raftlog.operations.backup.adopt import adopt, earlier_log, has_begun, refuse_unreplicable
 from raftlog.operations.backup.elsewhere import count_missing, find_member
 from raftlog.operations.backup.empty import move_directory, now_stamp
 from raftlog.operations.backup.errors import BackupError
@@ -78,8 +70,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     refuse_running_node(settings)
     BaseCommand().check(databases=[])  # the same checks as `raft run`
     tables = prepare(settings, options, output)
-    with output.progress("adopt", counts=PERCENT) as on_progress:
-        configuration = adopt(settings, lambda count: on_progress(count, None, "adopt the files"))
+    configuration = adopt(settings)
     output.line(f"Created cluster {configuration.cluster_id} on {settings.node_id} with {len(tables)} tables.", "green")
     steps = next_steps(settings)
     output.line("Then:")
@@ -89,14 +80,10 @@ def run(options: dict[str, Any], output: Output) -> None:
             "node_id": settings.node_id,
             "cluster_id": configuration.cluster_id,
             "tables": tables,
-            "not_replicated": not_replicated(settings),
+            "not_replicated": find_local_state(settings),
             "steps": steps,
         }
     )
-
-
-def not_replicated(settings: Settings) -> list[str]:
-    return [*find_local_state(settings), *linked_files(settings)]
 
 
 def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list[str]:
@@ -114,16 +101,14 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
     name = connections[alias].settings_dict["NAME"]
     with output.progress("count the rows", counts=PERCENT) as on_progress:
         rows = describe_rows(len(found.tables), count_rows(alias, found.tables, on_progress))
-    if files := count_files(settings):
-        rows += f", and {files:,} file{'s' * (files > 1)} in MEDIA_ROOT"
     earlier = earlier_log(settings, found.applied_index)
     if not earlier and not has_begun(settings):
         refuse_second_cluster(settings, found.tables)
-    if local_state := not_replicated(settings):
+    if local_state := find_local_state(settings):
         output.line("The following will not be replicated, and may differ between hosts:", "yellow")
         for line in local_state:
             output.line(f"  {line}")
-        output.line("To replicate files, move them under MEDIA_ROOT and write them through ReplicatedStorage.")
+        output.line("Keep files that all hosts need in an object store or on a shared volume.")
     question = f"Create the cluster {settings.cluster} from {name} ({rows})?"
     if earlier:
         question = f"Move {earlier} aside and create a new cluster from {name} ({rows})?"

@@ -32,7 +32,6 @@ from raftlog.operations.backup.adopt import leave
 from raftlog.operations.backup.behind import reasons_to_be_behind
 from raftlog.operations.backup.empty import now_stamp
 from raftlog.operations.backup.losses import lost_by_leaving
-from raftlog.uploads.media import is_configured
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -68,6 +67,4 @@ def run(options: dict[str, Any], output: Output) -> None:
         engine, wrapped = django_settings.RAFTLOG_WRAPPED_ENGINE, os.environ["RAFTLOG_WRAPPED_SETTINGS"]
         step = f"set DJANGO_SETTINGS_MODULE to {wrapped}"
     output.line(f"Now {step}. Writes on other hosts no longer reach this database.", style="green")
-    if is_configured() and django_settings.SETTINGS_MODULE != "raftlog.settings":
-        output.line("In STORAGES, replace ReplicatedStorage with FileSystemStorage. MEDIA_ROOT is unchanged.", "green")
     output.result({"node_id": settings.node_id, "done": done, "engine": engine, "behind": behind})

@@ -15,7 +15,6 @@ prints the last time that can be restored and how to restore it.
 After earlier restores, the command takes the cluster that was running at that time. If the storage has unrelated
 clusters, or two histories of one, it lists them, and you choose with --cluster-id or --history.
 
-Replicated files in MEDIA_ROOT are restored to the same point. Any others there are moved aside.
 
 The backup and the archive must be signed with one of this cluster's SECRET_KEYS, so that nobody else can add rows.
 

@@ -16,13 +16,11 @@ This code runs on a subcommand's main thread.
 from __future__ import annotations
 
 import contextlib
-import stat
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from django.apps import AppConfig, apps
-from django.conf import settings as django_settings
 from django.core.management import call_command
 from django.db import connections
 
@@ -42,8 +40,6 @@ from raftlog.raft.log import Storage, open_for_reading
 from raftlog.raft.log.data_directory import load_metadata
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.snapshots.unreplicated import inspect_database
-from raftlog.uploads.media import Media, is_configured
-from raftlog.uploads.snapshot import adopt_files, check_root, existing_files
 from raftlog.utils import clock
 
 
@@ -71,33 +67,17 @@ def has_begun(settings: Settings) -> bool:
         return False
 
 
-def count_files(settings: Settings) -> int:
-    """Return the number of files that adopt() would replicate. Raises SnapshotError or OSError if adopt() could not."""
-    if not is_configured():
-        return 0
-    check_root(media := Media(settings.data_dir, django_settings.MEDIA_ROOT))
-    return sum(stat.S_ISREG(found.st_mode) for _, found in existing_files(media))
-
-
-def linked_files(settings: Settings) -> list[str]:
-    """Describe the symbolic links in MEDIA_ROOT, which adopt() would leave on this host. Raises OSError."""
-    if not is_configured():
-        return []
-    media = Media(settings.data_dir, django_settings.MEDIA_ROOT)
-    return [f"the symbolic link {media.path(name)}" for name, found in media.walk() if stat.S_ISLNK(found.st_mode)]
-
-
 def refuse_unreplicable(alias: str) -> None:
     """Raise BackupError if some changes would stay on one host, or if the node could not read and write all rows."""
     if problem := administration_of(connections[alias]).adoption_problem():
         raise BackupError(f"{problem} Nothing was changed.")
 
 
-def adopt(settings: Settings, on_file: Callable[[int], object] = lambda count: None) -> Configuration:
+def adopt(settings: Settings) -> Configuration:
     """Turn this host, which has a database but no log, into a single-node cluster. Return its configuration.
 
-    `on_file` is called with the number of uploaded files and directories so far. Safe to call again after an
-    interruption. Raises BackupError, DirectoryInUse, StorageError, ApplyStopped, and database errors.
+    Safe to call again after an interruption. Raises BackupError, DirectoryInUse, StorageError, ApplyStopped, and
+    database errors.
     """
     with open_directory(settings, new_incarnation=uuid.uuid4().hex) as storage:
         if storage.log.last_index > 1 or (storage.log.last_index == 1 and storage.log.base.index == 0):
@@ -113,8 +93,6 @@ def adopt(settings: Settings, on_file: Callable[[int], object] = lambda count: N
         )
         log_time = storage.log.base.log_time or clock.wall_microseconds()
         administration_of(connections[settings.database]).prepare_adoption()
-        if is_configured():
-            adopt_files(Media(settings.data_dir, django_settings.MEDIA_ROOT), 1, on_file)
         _apply_first_entry(settings.database, configuration, log_time)
         _begin_log(storage, LogBase(1, 1, log_time, 1, configuration, 1))
         return configuration

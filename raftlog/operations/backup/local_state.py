@@ -5,6 +5,7 @@ Code can write to any path, so this is a guess from the settings and from the fi
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import warnings
@@ -14,13 +15,13 @@ from typing import Final
 
 from django.apps import apps
 from django.conf import settings as django_settings
-from django.core.files.storage import FileSystemStorage
+from django.core.files.storage import FileSystemStorage, Storage, storages
 from django.db import connections, models
+from django.utils.module_loading import import_string
 
 from raftlog.conf import Settings
 from raftlog.conf.aliases import is_second_alias
 from raftlog.conf.locations import is_installed
-from raftlog.uploads.media import is_configured, local_storages
 
 MAX_SHOWN: Final = 15  # names beside the database
 MAX_DEPTH: Final = 6  # of dictionaries and lists in a setting
@@ -44,7 +45,7 @@ IN_PROCESS_CACHES: Final = (
 
 def find_local_state(settings: Settings) -> list[str]:
     """Describe each thing that other hosts will not have. Raises OSError."""
-    storages = _storage_locations()
+    locations, media_root = _storage_locations(), local_media_root()
     named = {
         path: where
         for name, value in _other_settings().items()
@@ -53,21 +54,37 @@ def find_local_state(settings: Settings) -> list[str]:
     database = connections[settings.database]
     file = Path(database.settings_dict["NAME"]).absolute() if database.vendor == "sqlite" else None
     beside = sorted(file.parent.iterdir()) if file and file.parent.is_dir() else []
-    found = [f"files of the storage in {path}" for path in storages]
+    found = [f"uploads in {media_root} (MEDIA_ROOT)"] if media_root and not is_media_shared() else []
+    found += [f"files of the storage in {path}" for path in locations if not _is_in_media_root(path)]
     found += [
         f"files in {path} ({name})"
         for path, name in named.items()
-        if path not in storages and _is_data(path, settings) and not (file and file.is_relative_to(path))
+        if path not in locations and _is_data(path, settings) and not (file and file.is_relative_to(path))
     ]
+    listed = {*locations, *named}
     names = [
         path.name + "/" * path.is_dir()
         for path in beside
-        if file and not path.name.startswith(file.name) and path not in {*storages, *named} and _is_data(path, settings)
+        if file and not path.name.startswith(file.name) and path not in listed and _is_data(path, settings)
     ]
     if file and names:
         more = f" and {len(names) - MAX_SHOWN} more" * (len(names) > MAX_SHOWN)
         found.append(f"files beside the database in {file.parent}: {', '.join(names[:MAX_SHOWN])}{more}")
     return [*found, *_local_services(settings)]
+
+
+def local_media_root() -> str:
+    """Return the absolute MEDIA_ROOT if a storage keeps files there, and otherwise ""."""
+    return _absolute(django_settings.MEDIA_ROOT) if any(map(_is_in_media_root, _storage_locations())) else ""
+
+
+def is_media_shared() -> bool:
+    """Return whether the project has silenced W001, which says that all hosts mount the same MEDIA_ROOT."""
+    return "raftlog.W001" in django_settings.SILENCED_SYSTEM_CHECKS
+
+
+def _is_in_media_root(path: Path) -> bool:
+    return bool(django_settings.MEDIA_ROOT) and path.is_relative_to(_absolute(django_settings.MEDIA_ROOT))
 
 
 def _other_settings() -> dict[str, object]:
@@ -91,16 +108,23 @@ def _paths_in(value: object, key: str, where: str, depth: int) -> Iterator[tuple
             yield path, where
 
 
+def _local_storages() -> Iterator[Storage]:
+    """Yield each of STORAGES that is a FileSystemStorage. Others may be slow to create."""
+    for alias, options in django_settings.STORAGES.items():
+        with contextlib.suppress(Exception):  # Django reports the error when the storage is used
+            if issubclass(import_string(options["BACKEND"]), FileSystemStorage):
+                yield storages[alias]
+
+
 def _storage_locations() -> list[Path]:
     fields = [field for model in apps.get_models() for field in model._meta.get_fields()]
-    storages = [*local_storages(), *(field.storage for field in fields if isinstance(field, models.FileField))]
+    candidates = [*_local_storages(), *(field.storage for field in fields if isinstance(field, models.FileField))]
     return sorted(
         {
             Path(storage.location)
-            for storage in storages
+            for storage in candidates
             if isinstance(storage, FileSystemStorage)
             and storage.base_location
-            and not hasattr(storage, "is_replicated")
             and storage.location != _absolute(django_settings.STATIC_ROOT)
         }
     )
@@ -111,13 +135,13 @@ def _absolute(path: str | Path | None) -> str:
 
 
 def _is_data(path: Path, settings: Settings) -> bool:
-    """Return whether `path` is neither raftlog's, nor replicated, nor part of the project's code."""
+    """Return whether `path` is neither raftlog's, nor shared, nor part of the project's code."""
     data_dir = settings.data_dir.absolute()
     if path.parent == data_dir.parent and re.fullmatch(rf"{re.escape(data_dir.name)}([-.].*)?", path.name):
         return False
     if str(path) == _absolute(django_settings.STATIC_ROOT):
         return False
-    if is_configured() and path.is_relative_to(_absolute(django_settings.MEDIA_ROOT)):
+    if is_media_shared() and _is_in_media_root(path):
         return False
     is_code = _IS_CODE.search(path.name) or any(os.path.exists(path / name) for name in _MARKS_CODE)
     return not (is_code or is_installed(path) or str(path) == _absolute(getattr(django_settings, "BASE_DIR", None)))

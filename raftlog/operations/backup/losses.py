@@ -24,7 +24,7 @@ from raftlog.operations.backup.elsewhere import Member, changed_by_others, count
 from raftlog.operations.backup.errors import BackupError
 from raftlog.operations.backup.survivors import SurvivorError, read_directory
 from raftlog.operations.inspection.read_log import DirectorySource, LogSource
-from raftlog.raft.consensus.entries import FILE, SCHEMA, TRANSACTION
+from raftlog.raft.consensus.entries import SCHEMA, TRANSACTION
 from raftlog.raft.log import Storage
 from raftlog.raft.log.raft_log import load_raft_log
 from raftlog.snapshots.unreplicated import Found, count_rows, describe_rows, inspect_database
@@ -185,6 +185,6 @@ def count_writes_after(log: LogSource, index: int) -> int:
     count = max(log.first_index - 1 - index, 0)
     index += count
     while index < last_index and (batch := log.read(index + 1, last_index)):
-        count += sum(payload[0] in (TRANSACTION, SCHEMA, FILE) for payload in batch.payloads)
+        count += sum(payload[0] in (TRANSACTION, SCHEMA) for payload in batch.payloads)
         index = batch.last_index
     return count + max(last_index - index, 0)  # a running node may compact its log meanwhile

@@ -148,7 +148,7 @@ def back_up_to_storage(
         confirm_up_to_date()
         header = make_snapshot(settings.database, path, describe, on_progress=on_progress)
         if settings.backup_encryption_keys:
-            require_space("encrypting the backup", [(settings.data_dir, header.content_bytes)])
+            require_space("encrypting the backup", [(settings.data_dir, header.database_bytes)])
         stored = StoredSnapshot.new(header)
         store.save(stored, stack.enter_context(path.open("rb")))
     listing = store.compare_with_log(contains)

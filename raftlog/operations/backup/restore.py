@@ -18,8 +18,6 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
-from django.conf import settings as django_settings
-
 from raftlog.apply import features
 from raftlog.conf import Settings
 from raftlog.operations.backup.cluster_ids import new_cluster_id
@@ -34,9 +32,6 @@ from raftlog.raft.log.raft_log import load_raft_log
 from raftlog.snapshots.file import Progress, SnapshotHeader, ignore_progress, read_header, verify_snapshot
 from raftlog.snapshots.make import check_installable, install_snapshot
 from raftlog.snapshots.unreplicated import inspect_database
-from raftlog.uploads.catalog import has_catalog
-from raftlog.uploads.media import Media
-from raftlog.uploads.snapshot import lock_root, unpack_files
 
 Entries = Callable[[], Iterator[EntryBatch]]  # reads the entries after a snapshot
 
@@ -71,8 +66,6 @@ def refuse_unusable(settings: Settings, path: Path, entries: Entries, on_progres
             "set it to the backup's name"
         )
     check_installable(settings.database, path, header)
-    if header.files.size or has_catalog(settings.data_dir):  # otherwise the restore leaves MEDIA_ROOT alone
-        lock_root(Media(settings.data_dir, django_settings.MEDIA_ROOT)).close()
     for batch in entries():
         for index, payload in enumerate(batch.payloads, batch.first_index):
             version = features.decode(payload) if payload[0] == FEATURE_VERSION else 0
@@ -99,11 +92,8 @@ def restore(
     must have run check_signature() and refuse_unusable(). Raises BackupError, WrongSignature, SnapshotError,
     StorageError, OSError, DirectoryInUse.
     """
-    stamp, had_files = now_stamp(), has_catalog(settings.data_dir)
+    stamp = now_stamp()
     header = read_header(path)
-
-    def on_files_progress(done: int, total: int) -> None:
-        on_progress(header.database_bytes + done, header.content_bytes)
 
     def move_aside() -> None:
         for text in keep_database(settings, stamp, on_saving):
@@ -112,7 +102,7 @@ def restore(
     with ExitStack() as stack:
         if settings.data_dir.exists():  # no process may become the node while its database is replaced
             stack.callback(RealFileSystem().lock(str(settings.data_dir / LOCK)).release)
-        install_snapshot(settings.database, path, lambda done, _: on_progress(done, header.content_bytes), move_aside)
+        install_snapshot(settings.database, path, on_progress, move_aside)
     if replace:
         for text in move_directory(settings, stamp):
             note(text)
@@ -122,9 +112,6 @@ def restore(
         new_incarnation=uuid.uuid4().hex,
         replaced_incarnations=replaced_incarnations,
     ) as storage:
-        # The catalog is new, so every file that the backup lacks or has with other contents is moved aside.
-        media = Media(settings.data_dir, django_settings.MEDIA_ROOT, note)
-        unpack_files(media, path, header.files, on_files_progress, had_files=had_files)
         storage.log.reset_to(header.base)
         last_term, last_log_time = header.base.term, header.base.log_time
         for batch in entries():

@@ -1,7 +1,8 @@
 """Derives the Kubernetes manifests and the Compose file from the project's settings and the operator's choices.
 
 In both, a host is one container with one volume. Its entry point makes the node's certificate and becomes `raft run`.
-That starts the node and, once the node is ready, a shell script that migrates and then becomes gunicorn.
+That starts the node and, once the node is ready, a shell script that migrates and then becomes gunicorn. If uploads are
+stored in MEDIA_ROOT, all containers share another volume there.
 """
 
 from __future__ import annotations
@@ -15,11 +16,11 @@ from pathlib import Path, PurePosixPath
 from typing import Any, Final
 
 from django.apps import apps
-from django.conf import settings as django_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from raftlog.conf import Settings
+from raftlog.operations.backup.local_state import local_media_root
 from raftlog.operations.deploy.files import WRITTEN_BY, render_templates
 from raftlog.operations.deploy.plan import (
     NODE_STOP_TIMEOUT,
@@ -30,7 +31,6 @@ from raftlog.operations.deploy.plan import (
     refuse_local_databases,
 )
 from raftlog.operations.status import probe_paths
-from raftlog.uploads import media
 from raftlog.utils import program
 
 NODE_PORT: Final = 8000
@@ -118,6 +118,7 @@ def _plan(settings: Settings, choices: ContainerChoices, *, domain_suffix: str =
         "node_port": NODE_PORT,
         "web_port": WEB_PORT,
         "volume_path": choices.volume_path,
+        "media_root": local_media_root(),
         "volume_size": choices.volume_size,
         "uses_tls": True,
         "manage": shlex.join(manage_command()),
@@ -189,8 +190,13 @@ def _refuse_data_outside_volume(settings: Settings, volume_path: str) -> None:
         if connections[alias].vendor == "sqlite"
     }
     paths["RAFTLOG['DATA_DIR']"] = settings.data_dir
-    if media.is_configured():
-        paths["MEDIA_ROOT"] = django_settings.MEDIA_ROOT
+    if media_root := local_media_root():
+        for setting, path in paths.items():
+            if PurePosixPath(os.path.normpath(path)).is_relative_to(media_root):
+                raise ImproperlyConfigured(
+                    f"{setting} is inside MEDIA_ROOT ({media_root}), which all containers share. Move one of them."
+                )
+        paths["MEDIA_ROOT"] = media_root
     # The volume's own directory would not do, because a restore renames these paths.
     for setting, path in paths.items():
         if PurePosixPath(volume_path) not in PurePosixPath(os.path.normpath(path)).parents:

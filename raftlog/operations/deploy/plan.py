@@ -20,11 +20,11 @@ from django.urls import is_valid_path
 
 from raftlog.apply.port import BackendPort
 from raftlog.conf import Settings, parse_address
+from raftlog.operations.backup.local_state import local_media_root
 from raftlog.operations.deploy.sandbox import sandbox
 from raftlog.operations.status import probe_paths
 from raftlog.raft.transport.handshake import CLIENT_PATH, PEER_PATH
 from raftlog.snapshots.published import HOW_TO_KEEP_PRIVATE, why_storage_is_published
-from raftlog.uploads import media
 from raftlog.utils import program
 
 # Added to a node's port for the default ports of nginx and gunicorn, so that nodes may also share a machine.
@@ -105,11 +105,7 @@ def plan(settings: Settings, members: Mapping[str, str], choices: Choices) -> di
         "uses_postgresql": connections[settings.database].vendor == "postgresql",
         "uses_tls": settings.uses_tls,
         "client_certificate": f"/etc/haproxy/{choices.name}-probe.pem" if settings.uses_tls and settings.tls_ca else "",
-        "fresh": probe_paths.FRESH,
-        "node_url": _node_url(settings),
-        "node_certificate": str(Path(settings.tls_certificate or "").absolute()),
-        "node_key": str(Path(settings.tls_key or "").absolute()),
-        "replicates_files": media.is_configured(),
+        "media_root": local_media_root(),
         "max_body_size": choices.max_body_size,
         "static": _served("STATIC", settings, is_wanted=True),
         "media": _served("MEDIA", settings, is_wanted=choices.serve_media),
@@ -146,12 +142,6 @@ def _host(node_id: str, address: str, choices: Choices) -> Host:
     _, host, port = parse_address(address)
     http_port, web_port = choices.http_port or port + HTTP_OFFSET, choices.web_port or port + WEB_OFFSET
     return Host(node_id, _bracketed(host), port, http_port, web_port)
-
-
-def _node_url(settings: Settings) -> str:
-    host, port = settings.bind
-    host = {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host)
-    return f"{'https' if settings.uses_tls else 'http'}://{_bracketed(host)}:{port}"
 
 
 def _bracketed(host: str) -> str:

@@ -384,7 +384,7 @@ def difference_lines(difference: dict[str, Any], reference: str | None) -> list[
 
 
 def sentence(found: dict[str, Any], *, differs_otherwise: bool = False) -> str:
-    """Summarize a report. With `differs_otherwise`, the hosts have different files or definitions."""
+    """Summarize a report. With `differs_otherwise`, the hosts have different definitions."""
     rows = sum(each["rows"] for each in found["tables"].values())
     if found["reference"] is None:
         return "No node could hash its rows. Fix the problems in the table, then compare again."

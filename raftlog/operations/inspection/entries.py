@@ -50,7 +50,6 @@ from raftlog.raft.consensus import entries as kinds
 from raftlog.raft.consensus.configuration import decode_configuration
 from raftlog.raft.consensus.entries import CLIENT_KINDS, HEADER_BYTES, WRITE_SET_KINDS, EntryBatch, client_header
 from raftlog.raft.server.ports import APPLIED
-from raftlog.uploads.change import decode_change
 from raftlog.utils.redaction import OMITTED
 from raftlog.utils.times import format_log_time
 
@@ -63,7 +62,6 @@ KIND_NAMES: Final = {
     kinds.SCHEMA: "schema",
     kinds.RESERVE: "reserve",
     kinds.FRAGMENT: "fragment",
-    kinds.FILE: "file",
     kinds.TIME_SET_BACK: "time set back",
     kinds.FEATURE_VERSION: "feature version",
     kinds.PLAIN: "plain",
@@ -87,7 +85,7 @@ _KEYWORDS: Final = re.compile(
 class Visibility(NamedTuple):
     """Which of the application's values a description includes (rule: secrets)."""
 
-    # The arguments of commands, as well as actors, idempotency keys, and the names of files and channels.
+    # The arguments of commands, as well as actors, idempotency keys, and the names of channels.
     arguments: bool
     statements: bool  # the text of SQL statements
     rows_of: Callable[[str], bool]  # whether the keys and values of this table are included
@@ -142,10 +140,6 @@ def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, visible: V
             ):
                 return calls
             entry |= _actor(write_set.actor, visible) | _write_set(write_set, columns_of, visible)
-        elif kind == kinds.FILE:
-            change = decode_change(memoryview(payload)[HEADER_BYTES:])
-            name = change.name.decode(errors="replace") if visible.arguments else None
-            entry["file"] = {"action": change.action, "name": name, "offset": change.offset, "bytes": len(change.data)}
         elif kind == kinds.CONFIGURATION:
             entry["members"] = _members(payload)
         elif kind == kinds.FEATURE_VERSION:
@@ -364,9 +358,6 @@ def summary_of(entry: dict[str, Any]) -> str:
         return "; ".join(map(change_line, entry["changes"])) or "changes nothing"
     if "feature_version" in entry:
         return f"raised to {entry['feature_version']}"
-    if file := entry.get("file"):
-        words = [file["action"], "…" if file["name"] is None else file["name"] and repr(file["name"])]
-        return " ".join(filter(None, [*words, file["bytes"] and f"({file['bytes']} bytes at offset {file['offset']})"]))
     if "members" in entry:
         members = entry["members"]
         parts = [f"{name} {', '.join(members[name])}" for name in ("voters", "outgoing", "learners") if members[name]]

@@ -8,8 +8,7 @@ HEALTHZ: Final = "/raft/healthz"
 LIVEZ: Final = "/raft/livez"
 READYZ: Final = "/raft/readyz"
 METRICS: Final = "/raft/metrics"
-FRESH: Final = "/raft/fresh"
-PATHS: Final = (HEALTHZ, LIVEZ, READYZ, METRICS, FRESH)
+PATHS: Final = (HEALTHZ, LIVEZ, READYZ, METRICS)
 DASHBOARD: Final = "/raft/page/"  # admin/links.py
 PING: Final = "/raft/ping"  # on the web server, where ServiceUnavailableMiddleware answers it
 

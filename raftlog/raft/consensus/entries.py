@@ -40,18 +40,15 @@ RESERVE: Final = 6
 TIME_SET_BACK: Final = 7
 # Some bytes of a large transaction, which a later entry commits. A fragment changes no rows.
 FRAGMENT: Final = 8
-# A chunk of an uploaded file, or its deletion. The entry is applied to MEDIA_ROOT, and changes nothing in the
-# database.
-FILE: Final = 9
 # Raises the cluster's feature version (apply/features.py). Only a leader makes this entry.
-FEATURE_VERSION: Final = 10
+FEATURE_VERSION: Final = 9
 # Opaque bytes for a state machine other than the database, as in tests and benchmarks of the log. A node with a
 # database refuses them.
-PLAIN: Final = 11
+PLAIN: Final = 10
 
 # Kinds that go to a database as a write set.
 WRITE_SET_KINDS: Final = frozenset({TRANSACTION, SCHEMA, RESERVE, FRAGMENT})
-CLIENT_KINDS: Final = WRITE_SET_KINDS | {OPEN_SESSION, COMMAND, FILE, PLAIN}
+CLIENT_KINDS: Final = WRITE_SET_KINDS | {OPEN_SESSION, COMMAND, PLAIN}
 KINDS: Final = CLIENT_KINDS | {NO_OP, CONFIGURATION, TIME_SET_BACK, FEATURE_VERSION}
 
 NO_OP_PAYLOAD: Final = bytes([NO_OP])

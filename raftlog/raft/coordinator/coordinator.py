@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from math import inf
 from typing import Final
 
@@ -29,13 +29,13 @@ RESEND_INTERVAL: Final = 0.25  # seconds
 class Coordinator:
     """One node's reads, claims and allocations and, while the node leads, the locks and sequences of the cluster.
 
-    `first_id` must be higher after each restart. Reads describes `has_files`.
+    `first_id` must be higher after each restart.
     """
 
-    def __init__(self, raft: Raft, first_id: int, has_files: Callable[[int], bool]) -> None:
+    def __init__(self, raft: Raft, first_id: int) -> None:
         self._raft = raft
         # For this node's callers.
-        self.reads = Reads(raft, has_files)
+        self.reads = Reads(raft)
         self.claims = Claims(raft)
         self._allocations = Allocations(first_id)
         self._resend_at = inf

@@ -1,7 +1,7 @@
 """Track linearizable reads that are waiting for a safe index (ReadIndex; dissertation §6.4).
 
-A read completes when this host's database has the rows and files of the index that the leader confirmed, or fails at
-its deadline. Until then, the read is retried if the leader was lost or could not confirm its leadership.
+A read completes when this host's database has the rows of the index that the leader confirmed, or fails at its
+deadline. Until then, the read is retried if the leader was lost or could not confirm its leadership.
 """
 
 from __future__ import annotations
@@ -28,16 +28,15 @@ class _Read(NamedTuple):
     deadline: float
     done: ReadDone
     accepts_lease: bool
-    # Whether the read is for a transaction on PostgreSQL's primary. The read then needs only this host's files, and
+    # Whether the read is for a transaction on PostgreSQL's primary. The read then needs none of this host's rows, and
     # `done` gets Raft.leader_epoch instead of the index.
     is_for_primary: bool
 
 
 class Reads:
-    """All linearizable reads that wait on this node. `has_files` tells whether an index has its files here."""
+    """All linearizable reads that wait on this node."""
 
-    def __init__(self, raft: Raft, has_files: Callable[[int], bool]) -> None:
-        self._has_files = has_files
+    def __init__(self, raft: Raft) -> None:
         self._raft = raft
         self._next_id = 1
         # Request id -> a read that the leader has not answered yet.
@@ -47,7 +46,6 @@ class Reads:
         self.retry_at = inf
         # Confirmed reads, as a heap: (index to be applied, request id, read). Each read is in only one place.
         self.waiting_for_apply: list[tuple[int, int, _Read]] = []
-        self.waiting_for_files: list[tuple[int, _Read]] = []  # likewise for the reads that need no rows, in any order
 
     def request(
         self, deadline: float, done: ReadDone, now: float, *, accepts_lease: bool = False, is_for_primary: bool = False
@@ -72,7 +70,7 @@ class Reads:
                 self.retry_at = min(self.retry_at, now + RETRY_INTERVAL)
                 continue
             if read.is_for_primary:
-                self.waiting_for_files.append((read_index, read))
+                ready.append((read.done, self._raft.leader_epoch, ""))
             elif self._has_rows_of(read_index):
                 ready.append((read.done, read_index, ""))
             else:
@@ -87,33 +85,16 @@ class Reads:
             ready.append((read.done, read_index, ""))
         return ready
 
-    def files_applied(self) -> Callbacks:
-        """Complete the reads that need only files, and have them. Call this after confirmed(), and as the log grows."""
-        ready: Callbacks = []
-        waiting, self.waiting_for_files = self.waiting_for_files, []
-        for index, read in waiting:
-            if self._is_in_log(index) and self._has_files(index):
-                ready.append((read.done, self._raft.leader_epoch, ""))
-            else:
-                self.waiting_for_files.append((index, read))
-        return ready
-
-    def _is_in_log(self, index: int) -> bool:
-        """Whether this log has the committed entry `index`. One of the current term agrees with the leader's log."""
-        raft, log = self._raft, self._raft.log
-        return index <= raft.commit_index or (index <= log.last_index and log.term_at(index) == raft.current_term)
-
     def _has_rows_of(self, index: int) -> bool:
         """A long transaction can keep this host from applying anything, but entries without rows still commit."""
         raft = self._raft
-        if raft.lacks_database or index > raft.commit_index or not self._has_files(index):
+        if raft.lacks_database or index > raft.commit_index:
             return False
         return index <= raft.last_applied or changes_no_rows(raft.log, raft.last_applied, index)
 
     @property
     def next_deadline(self) -> float:
         reads = [*self._asked.values(), *map(itemgetter(2), self.waiting_for_apply)]
-        reads += map(itemgetter(1), self.waiting_for_files)
         return min([self.retry_at, *[read.deadline for read in reads]])
 
     def expire(self, now: float) -> Callbacks:
@@ -127,9 +108,6 @@ class Reads:
             heapq.heapify(self.waiting_for_apply)
             text = f"{IS_BEHIND}: it has applied entry {self._raft.last_applied}, and the read needs a later one"
             ended += [(read.done, 0, text) for _, _, read in late]
-        for index, read in [waiting for waiting in self.waiting_for_files if waiting[1].deadline <= now]:
-            self.waiting_for_files.remove((index, read))
-            ended.append((read.done, 0, f"{IS_BEHIND}: it lacks the files as of entry {index}"))
         if now >= self.retry_at:
             self.retry_at = inf
             retry, self._retry = self._retry, []
@@ -143,10 +121,8 @@ class Reads:
     def end_all(self, reason: str) -> Callbacks:
         """Fail every pending read, because the node is shutting down or has stopped serving."""
         waiting = [read for _, _, read in self.waiting_for_apply]
-        waiting += [read for _, read in self.waiting_for_files]
         done = [read.done for read in [*self._asked.values(), *self._retry, *waiting]]
         self._asked.clear()
         self._retry.clear()
         self.waiting_for_apply.clear()
-        self.waiting_for_files.clear()
         return [(each, 0, reason) for each in done]

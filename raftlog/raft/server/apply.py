@@ -1,9 +1,9 @@
 """The state machine thread, which applies committed entries to the database.
 
-The thread waits for entries that are both committed and durable in this node's log (rule: log position), and whose
-files are in place (rule: files). Outside the monitor, the thread reads them from memory or disk and applies them in
-batches, at times chosen by apply_pace.py. The thread then enters the monitor to advance last_applied and notify the
-waiting callers. Once a second, the thread checks whether another process has written to the database.
+The thread waits for entries that are both committed and durable in this node's log (rule: log position). Outside the
+monitor, the thread reads them from memory or disk and applies them in batches, at times chosen by apply_pace.py. The
+thread then enters the monitor to advance last_applied and notify the waiting callers. Once a second, the thread checks
+whether another process has written to the database.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class StateMachineThread:
         with state.monitor:
             state.apply_pace.began_at = inf  # the last round may have failed
             first_index = state.raft.last_applied + 1
-            last_index = min(state.raft.applicable_index, state.raft.log.stable_index, state.files.index)
+            last_index = min(state.raft.applicable_index, state.raft.log.stable_index)
             if state.stopping or self._maintenance.has_snapshot:
                 return
             if last_index < first_index or state.raft.lacks_database:

@@ -15,7 +15,6 @@ Each condition is notified for a specific reason:
 - `log_sync_work`: there are unsynced entries.
 - `apply_work`: entries are due earlier than the state machine thread expects.
 - `command_work`: calls are waiting for the leader's worker.
-- `files_work`: a committed entry may be a FILE entry.
 - `election_timer_work`, `step_down_timer_work`: a deadline is earlier than the timer expects.
 - `log_writer_idle`: the log writer has finished.
 - `role_changed`: the role, term or leader has changed.
@@ -56,7 +55,6 @@ from raftlog.raft.server.apply_pace import ApplyPace
 from raftlog.raft.server.calls import Call, CallBatch
 from raftlog.raft.server.deferred import DeferredCalls, run
 from raftlog.raft.server.entry_watch import EntryWatch
-from raftlog.raft.server.files import FileProgress
 from raftlog.raft.server.hook_waiters import HookWaiters
 from raftlog.raft.server.lease_publisher import LeasePublisher
 from raftlog.raft.server.log_writer import Impairment, LogWriter
@@ -95,15 +93,13 @@ class ConsensusState(LogWriter):
         self.peers: Mapping[str, ports.Sender] = {}
         self.log_sync_work = monitor.condition()
         self.apply_work = monitor.condition()
-        self.files_work = monitor.condition()
         self.command_work = monitor.condition()
         self.election_timer_work = monitor.condition()
         self.step_down_timer_work = monitor.condition()
         self.role_changed = monitor.condition()
         self._wall_clock = wall_clock
         raft.set_wall_clock(wall_clock(), monitor.monotonic())
-        self.files = FileProgress(raft)
-        self.coordinator = Coordinator(raft, wall_clock(), self.files.has)
+        self.coordinator = Coordinator(raft, wall_clock())
         self.proposals = Proposals(raft, self.coordinator.locks, self.log_time, max_waiting_proposals)
         # Raises InvalidEntry for a payload that must not be appended. node/node.py sets this before the threads start.
         self.check_entry: Callable[[bytes], object] = client_header
@@ -321,8 +317,6 @@ class ConsensusState(LogWriter):
             answers += coordinator.reads.applied()
         if ready.reads:
             answers += coordinator.reads.confirmed(ready.reads, now)
-        if coordinator.reads.waiting_for_files:
-            answers += coordinator.reads.files_applied()
         if raft.role is Role.FOLLOWER:  # a follower sends requests only to its leader
             is_due = proposals.to_forward or coordinator.request_at <= now
             wake = (raft.leader_id,) if is_due else ()
@@ -349,8 +343,6 @@ class ConsensusState(LogWriter):
             self.log_sync_work.notify()
         if self.proposals.calls:
             self.command_work.notify()
-        if self.files.advance():
-            self.files_work.notify()
         # The primary's open batch ends early only for a reader (primary_progress.py).
         done_index = raft.last_applied if self.coordinator.reads.waiting_for_apply else raft.visible_index
         if raft.commit_index > done_index and self.applies_at() < self.apply_work.deadline:
@@ -367,7 +359,7 @@ class ConsensusState(LogWriter):
     def applies_at(self) -> float:
         """When the state machine thread has something to do. inf: there is nothing to apply. Monitor: held."""
         raft = self.raft
-        count = min(raft.applicable_index, raft.log.stable_index, self.files.index) - raft.last_applied
+        count = min(raft.applicable_index, raft.log.stable_index) - raft.last_applied
         if count <= 0:
             return inf
         is_awaited = (
@@ -477,13 +469,6 @@ class ConsensusState(LogWriter):
         responses = proposals.responses.take_due(index, outcomes)
         return self._route(*responses) + proposals.resolve(outcomes, now, self.measures.total)
 
-    def files_applied(self, index: int, outcomes: list[ports.Outcome]) -> None:
-        """Like applied(), for the FILE entries up to `index`. The database may now follow. Monitor: takes it."""
-        with self.monitor:
-            self.files.index = max(self.files.index, index)
-            deferred = self.proposals.resolve(outcomes) + self.process_ready(self.monitor.monotonic())
-        run(deferred)
-
     # Stopping
 
     def stop_serving(self, reason: str) -> None:
@@ -517,7 +502,7 @@ class ConsensusState(LogWriter):
             deferred = self._end_callers(NodeUnavailable, text)
             timers = [self.election_timer_work, self.step_down_timer_work]
             conditions = [self.log_sync_work, self.apply_work, *timers, self.log_writer_idle, self.role_changed]
-            for condition in (*conditions, self.files_work, self.command_work):
+            for condition in (*conditions, self.command_work):
                 condition.notify()
         run(deferred)
 

@@ -14,12 +14,12 @@ from functools import reduce
 from operator import or_
 from typing import Final
 
-from raftlog.raft.consensus.entries import FILE, TRANSACTION
+from raftlog.raft.consensus.entries import TRANSACTION
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.read_leases import last_possible_commit, lease_expiry
 from raftlog.raft.coordinator.visibility import CHANGE_ROWS
 from raftlog.raft.server.lease_page import NO_LEASE, Lease, LeasePage
-from raftlog.raft.server.table_marks import EVERYTHING, UPLOADS
+from raftlog.raft.server.table_marks import EVERYTHING
 
 WANTED_FOR: Final = 10.0  # seconds after a host's last query for which the node keeps asking for a lease
 # A host that is further behind marks everything, instead of reading that many entries inside the monitor.
@@ -73,7 +73,7 @@ class LeasePublisher:
             if epoch and self._raft.leadership is not None:  # no host shows a row before PostgreSQL's primary does
                 # Queries then do not wait for a schema entry, so the schema that they read must not get that entry's
                 # version.
-                marks, version = marks & UPLOADS, 0
+                marks, version = 0, 0
             lease = Lease(until, marks, version, epoch)
         else:
             self._term, lease = 0, NO_LEASE
@@ -124,6 +124,4 @@ class LeasePublisher:
         kind = payload[0]
         if kind == TRANSACTION:
             return self.marks_of_transaction(payload)
-        if kind == FILE:
-            return UPLOADS
         return EVERYTHING if kind in CHANGE_ROWS else 0

@@ -238,12 +238,10 @@ LONG_ENTRY: Final = b""  # in place of a key: see Proposer.is_being_applied()
 
 
 class RequiredSpace(NamedTuple):
-    """The bytes that an upload or a transaction has yet to write on each host."""
+    """The bytes that a transaction has yet to write on each host."""
 
     log: int
     database: int = 0
-    upload: int = 0  # in DATA_DIR, where a file is collected
-    file: int = 0  # in MEDIA_ROOT
 
 
 class Proposer(Protocol):
@@ -292,7 +290,7 @@ class Proposer(Protocol):
         """
 
     def confirm_primary(self, timeout: float, done: Callable[[int, str], None]) -> None:
-        """Like read(), but wait only for this host's files, and pass Raft.leader_epoch instead of an index.
+        """Like read(), but do not wait for this host's rows, and pass Raft.leader_epoch instead of an index.
 
         Only PostgreSQL's transactions call this. The epoch 0 is always a safe answer (rule: primary first).
         """
@@ -341,11 +339,3 @@ class Proposer(Protocol):
     def check_space(self, space: RequiredSpace) -> str:
         """Return why this host or a majority has no room, or "". Blocks. The default checks nothing."""
         return ""
-
-    def note_upload(self, upload: int, state: str) -> None:
-        """Tell the node that an upload has "begun", has "ended" or was "abandoned". Does not wait.
-
-        A node that outlives the caller discards the uploads that the caller leaves unfinished (node/disk_space.py).
-        The default tells nobody.
-        """
-        return

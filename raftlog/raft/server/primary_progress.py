@@ -41,7 +41,7 @@ class PrimaryProgress(ports.ApplyProgress):
                 )
                 if due_at <= state.monitor.monotonic():
                     break
-                last_index = min(raft.applicable_index, raft.log.stable_index, state.files.index)
+                last_index = min(raft.applicable_index, raft.log.stable_index)
                 if last_index > index:
                     return raft.log.slice(index + 1, last_index, MAX_APPLY_BYTES)
                 state.apply_work.wait_until(due_at)

@@ -24,7 +24,7 @@ import msgspec
 
 from raftlog.exceptions import NotProposed, Overloaded
 from raftlog.exceptions.proposals import LeaderBusy, NoLeader, NotLeader, WriteLockHeld
-from raftlog.raft.consensus.entries import COMMAND, FILE, KEY, SCHEMA, TRANSACTION
+from raftlog.raft.consensus.entries import COMMAND, KEY, SCHEMA, TRANSACTION
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.coordinator.lock_table import HOLD_LIMIT, Caller, LockTable
@@ -264,10 +264,7 @@ class Proposals:
 
     def _appended(self, payloads: list[bytes]) -> None:
         self._locks.appended(payloads)
-        waiting_peers: Iterable[str] = self.calls.waiting_peers()  # it may be the worker's entry
-        if any(payload[0] == FILE for payload in payloads):  # a web server reads files without asking the leader
-            waiting_peers = self._raft.progress
-        for peer in waiting_peers:
+        for peer in self.calls.waiting_peers():  # it may be the worker's entry
             self._raft.expect_commit(peer, self._raft.log.last_index)
 
     def _forward_response(

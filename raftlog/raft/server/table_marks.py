@@ -13,8 +13,7 @@ MARK_BYTES: Final = 256
 EVERYTHING: Final = (1 << 8 * MARK_BYTES) - 1
 # Every transaction has this mark, because it may also change tables that it does not name, such as a virtual table.
 ANY_ROWS: Final = 1
-UPLOADS: Final = 2
-_RESERVED_BITS: Final = 2
+_RESERVED_BITS: Final = 1
 
 
 def mark_of(table: str) -> int:

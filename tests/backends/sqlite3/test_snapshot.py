@@ -132,7 +132,7 @@ def test_a_process_killed_at_any_step_of_an_install_leaves_the_old_or_the_new_da
     connections.close_all()  # the child process must inherit no connection
 
     # The check of the file and its staging report progress for each block, then each step does.
-    blocks = 2 * -(-header.content_bytes // BLOCK_BYTES)
+    blocks = 2 * -(-header.database_bytes // BLOCK_BYTES)
     steps = -(-header.database_bytes // (4096 * 8))
     assert steps > 4
     left = {kill_in_child(tmp_path / "snapshot", blocks + step, tmp_path) for step in range(1, steps + 1)}
@@ -206,7 +206,7 @@ def test_the_pages_of_a_new_database_do_not_pass_through_its_wal(replicated, tmp
     )
     assert (max(sizes) < 1_000_000) == is_new
     [(_, needed)] = snapshots.space_to_install(ALIAS, snapshots.estimated_size(ALIAS))
-    assert needed == (1 if is_new else 2) * snapshots.estimated_size(ALIAS).bytes
+    assert needed == (1 if is_new else 2) * snapshots.estimated_size(ALIAS)
     (tmp_path / "db.sqlite3-filling").unlink(missing_ok=True)
     assert replicated.run("PRAGMA journal_mode") == [("wal",)]
 

@@ -23,8 +23,6 @@ from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.snapshots.signing import signing_keys
 from raftlog.snapshots.space import RESERVE
-from raftlog.uploads.media import Media
-from raftlog.uploads.snapshot import adopt_files
 from tests.apply.conftest import sqlite_database
 from tests.apply.log import CLUSTER, START, apply_all, batch, opened
 from tests.apply.machines import new_machine
@@ -244,22 +242,18 @@ def test_a_drill_writes_no_backup_while_its_database_still_has_the_id_of_product
         raft("backup", "--storage", "backups", "--keep", "1")
 
 
-@pytest.mark.parametrize(("megabytes", "step"), [(1, "adding the uploaded files"), (3, "encrypting the backup")])
-def test_a_backup_does_not_fill_the_disk_of_the_log(applied, tmp_path, settings, monkeypatch, megabytes, step):
+def test_a_backup_does_not_fill_the_disk_of_the_log(applied, tmp_path, settings, monkeypatch):
     location = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": tmp_path / "store"}}
     settings.STORAGES = {"backups": location}
     settings.RAFTLOG = {"DATA_DIR": tmp_path / "raft", "BACKUP_ENCRYPTION_KEYS": [str(Identity.generate())]}
-    settings.MEDIA_ROOT = tmp_path / "media"
-    settings.MEDIA_ROOT.mkdir()
     (tmp_path / "raft").mkdir()
-    (tmp_path / "media/film").write_bytes(bytes(2 << 20))
-    adopt_files(Media(tmp_path / "raft", settings.MEDIA_ROOT), 1)
 
     def disk_usage(path):
-        used = sum(file.stat().st_size for file in tmp_path.glob("raft/outgoing/*"))
-        return SimpleNamespace(free=RESERVE + (megabytes << 20) - used, total=1 << 40)
+        """The snapshot fits, but its encrypted copy does not."""
+        has_snapshot = any(file.suffix != ".part" for file in tmp_path.glob("raft/outgoing/snapshot*"))
+        return SimpleNamespace(free=RESERVE if has_snapshot else 1 << 30, total=1 << 40)
 
     monkeypatch.setattr("shutil.disk_usage", disk_usage)
-    with pytest.raises(CommandError, match=f"(?i){step}.* needs about"):
+    with pytest.raises(CommandError, match=r"(?i)encrypting the backup needs about"):
         raft("backup", "--storage", "backups")
     assert not list(tmp_path.rglob("snapshot-*"))

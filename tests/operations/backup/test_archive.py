@@ -32,7 +32,7 @@ def snapshot(index, term=1):
     )
     return SnapshotHeader(
         vendor="sqlite", cluster="shop", cluster_id=CLUSTER_ID, base=base, tables_version=2, raftlog="1", server="",
-        created_at=index * SECOND, rows={}, database_bytes=0, content_bytes=0, digest=b"",
+        created_at=index * SECOND, rows={}, database_bytes=0, digest=b"",
     )  # fmt: skip
 
 

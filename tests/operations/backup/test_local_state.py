@@ -9,14 +9,14 @@ from raftlog.operations.backup.local_state import find_local_state
 
 @pytest.fixture
 def home(tmp_path, settings, monkeypatch):
-    """A project's directory that has only code, and what raftlog owns or replicates."""
+    """A project's directory that has only code, raftlog's files and a shared MEDIA_ROOT."""
     home = tmp_path / "home"
     for name in ("shop", ".venv", ".git", "raft", "raft-tls", "media", "collected"):
         (home / name).mkdir(parents=True)
     for name in ("manage.py", "shop/__init__.py", ".venv/pyvenv.cfg", "db.sqlite3", "db.sqlite3-wal", "README.md"):
         (home / name).touch()
     settings.BASE_DIR, settings.MEDIA_ROOT, settings.STATIC_ROOT = home, home / "media", home / "collected"
-    settings.STORAGES = {**settings.STORAGES, "default": {"BACKEND": "raftlog.files.ReplicatedStorage"}}
+    settings.SILENCED_SYSTEM_CHECKS = ["raftlog.W001"]
     settings.CACHES = {"default": {"BACKEND": "django.core.cache.backends.dummy.DummyCache"}}
     monkeypatch.setitem(connections["default"].settings_dict, "NAME", home / "db.sqlite3")
     monkeypatch.setattr(connections, "settings", {"default": connections.settings["default"]})
@@ -27,7 +27,7 @@ def found(home):
     return find_local_state(load_settings({"DATA_DIR": home / "raft"}))
 
 
-def test_code_and_replicated_files_are_not_listed(home):
+def test_code_and_shared_uploads_are_not_listed(home):
     assert found(home) == []
 
 
@@ -64,7 +64,7 @@ def test_paths_inside_dictionaries_and_lists_are_listed(home, settings):
 
 
 def test_local_storages_caches_and_other_databases_are_listed(home, settings):
-    settings.STORAGES = {**settings.STORAGES, "default": {"BACKEND": "django.core.files.storage.FileSystemStorage"}}
+    settings.SILENCED_SYSTEM_CHECKS = []
     redis = "django.core.cache.backends.redis.RedisCache"
     settings.CACHES = {
         "default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"},
@@ -73,7 +73,7 @@ def test_local_storages_caches_and_other_databases_are_listed(home, settings):
     }
     connections.settings["tasks"] = {**connections.settings["default"], "NAME": "tasks.sqlite3"}
     assert found(home) == [
-        f"files of the storage in {home / 'media'}",
+        f"uploads in {home / 'media'} (MEDIA_ROOT)",
         "the cache 'default' (LocMemCache)",
         "the cache 'near' (RedisCache)",
         "the database 'tasks'",

@@ -1,6 +1,5 @@
 """`raft restore` makes the first node of a new cluster, from a backup and the entries archived after it."""
 
-import fcntl
 import io
 import sqlite3
 from contextlib import closing
@@ -31,14 +30,12 @@ from raftlog.raft.log import open_storage
 from raftlog.raft.log.raft_log import load_raft_log
 from raftlog.snapshots.file import read_header
 from raftlog.snapshots.make import install_snapshot
-from raftlog.uploads.catalog import locked
 from raftlog.utils import clock
 from tests.apply.log import CLUSTER, START, apply_all, batch, opened
 from tests.apply.machines import new_machine
 from tests.apply.warehouse.models import Item
 from tests.backends import postgresql
 from tests.operations.backup.fakes import FakeNode, position, store_backup
-from tests.uploads.hosts import Host, Log, tree
 
 MEMBERS = Configuration(CLUSTER, {"x": Server("ws://x", "f" * 32)}, ("x",))
 
@@ -138,28 +135,6 @@ def test_a_backup_that_cannot_be_loaded_fails_verification_and_replaces_nothing(
     assert Item.objects.count() == 3
     assert (settings.data_dir / "old").exists()
     connection.close()
-
-
-@pytest.fixture
-def uploads(replicated, tmp_path):
-    """The log of a host with one replicated file. Request this before `backup`, which then has the file."""
-    with closing(Host(tmp_path / "site")) as host:
-        log = Log(host)
-        log.do("save", b"in the backup")
-        with override_settings(RAFTLOG={"DATA_DIR": host.data_dir}, MEDIA_ROOT=host.root):
-            yield log
-
-
-def test_a_restore_leaves_the_media_root_of_a_running_node_alone(uploads, backup, settings):
-    uploads.do("save", b"newer")
-    root, arguments = uploads.hosts[0].root, ["raft", "restore", str(backup[0]), "--drill", "--noinput"]
-    empty_database(settings, "before")
-    with override_settings(RAFTLOG={"NODE_ID": "a", "DATA_DIR": settings.data_dir}):
-        with locked(root, fcntl.LOCK_EX), pytest.raises(CommandError, match="a MEDIA_ROOT of its own"):
-            call_command(*arguments, stdout=io.StringIO())
-        assert (sorted(tree(root)), settings.data_dir.exists()) == (["in the backup", "newer"], False)
-        call_command(*arguments, stdout=io.StringIO())
-    assert sorted(tree(root)) == ["in the backup"]
 
 
 def test_an_interrupted_restore_keeps_the_node_from_starting(backup, settings, monkeypatch):

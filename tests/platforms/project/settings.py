@@ -31,7 +31,6 @@ TEMPLATES = [
 ]
 ROOT_URLCONF = "urls"
 STATIC_URL = "static/"
-MEDIA_ROOT = "media"
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 DATABASES = {
     "default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "default.sqlite3"},

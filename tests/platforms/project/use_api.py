@@ -4,13 +4,11 @@ import asyncio
 import importlib
 from pathlib import Path
 
-from django.core.files.base import ContentFile
 from django.core.management import CommandError, call_command
 from shop.commands import order
 from shop.models import Order
 
 import raftlog
-from raftlog.files import ReplicatedStorage
 from raftlog.testing.cluster.cluster import Cluster
 from raftlog.testing.inline import Inline
 from raftlog.testing.processes import ProcessCluster
@@ -37,7 +35,6 @@ USES = {
     "singleton": raftlog.singleton(print),
     "changes": lambda: next(iter(raftlog.changes())),
     "history": lambda: list(raftlog.history()),
-    "upload": lambda: ReplicatedStorage().save("note.txt", ContentFile(b"note")),
     "raft": lambda: call_command("raft", "status"),
     "migrate": lambda: call_command("migrate", database="replicated"),
     "Inline": lambda: enter(Inline()),

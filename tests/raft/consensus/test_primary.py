@@ -85,12 +85,10 @@ def test_a_primary_whose_database_was_replaced_no_longer_states_its_epoch(three)
     assert (three.rafts["a"].visible_index, three.rafts["a"].leader_epoch) == (1, 0)
 
 
-def test_confirming_the_primary_waits_for_this_hosts_files_but_not_for_its_rows(three):
+def test_confirming_the_primary_does_not_wait_for_this_hosts_rows(three):
     show(three, "a", 3)
-    follower, files = three.rafts["b"], set()
+    follower = three.rafts["b"]
     follower.machine_is_at(0)
-    reads = Reads(follower, files.__contains__)
+    reads = Reads(follower)
     reads.request(three.now + 1, print, three.now, is_for_primary=True)
-    assert reads.confirmed([(1, 3)], three.now) + reads.files_applied() == []
-    files.add(3)
-    assert reads.files_applied() == [(print, EPOCH, "")]
+    assert reads.confirmed([(1, 3)], three.now) == [(print, EPOCH, "")]

@@ -22,7 +22,7 @@ def raft():
 
 @pytest.fixture
 def reads(raft):
-    return Reads(raft, lambda index: True)
+    return Reads(raft)
 
 
 def done(index, reason):

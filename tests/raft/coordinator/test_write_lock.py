@@ -208,7 +208,7 @@ def queued(raft):
     """The coordinator of a follower that has sent one claim, which the leader has not granted."""
     raft.follow("a", 2)
     raft.commit_index, raft.log, raft.recovery_id, raft.incarnation = 0, None, 0, ""
-    coordinator = Coordinator(raft, 1, bool)
+    coordinator = Coordinator(raft, 1)
     coordinator.claims.claim(claim(MINE), print, bool, 0.0)
     assert len(coordinator.take_requests("a", 0.0)) == 1
     return coordinator
@@ -225,7 +225,7 @@ def test_a_claim_behind_another_one_of_its_node_is_sent_with_the_next_proposal_a
     leading = FakeRaft()
     leading.node_id, leading.log = "a", Mock(last_index=7)
     leading.lead(2)
-    leader = Coordinator(leading, 1, bool)
+    leader = Coordinator(leading, 1)
     leader._leads = lambda request: False
     report(leader.locks, "c", claim(OTHERS))
     leader.locks.grant(7, 0.0)

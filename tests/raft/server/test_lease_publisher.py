@@ -2,9 +2,9 @@
 
 import pytest
 
-from raftlog.raft.consensus.entries import FILE, HEADER_BYTES, OPEN_SESSION, SCHEMA, TRANSACTION, client_payload
+from raftlog.raft.consensus.entries import HEADER_BYTES, OPEN_SESSION, SCHEMA, TRANSACTION, client_payload
 from raftlog.raft.server.lease_publisher import MAX_BATCHES, MAX_ENTRIES, WANTED_FOR, LeasePublisher
-from raftlog.raft.server.table_marks import EVERYTHING, UPLOADS, mark_of
+from raftlog.raft.server.table_marks import EVERYTHING, mark_of
 from tests.raft.consensus.cluster import LEASES, ConsensusCluster
 
 
@@ -75,9 +75,7 @@ def test_entries_from_before_the_lease_are_marked_too(cluster):
     assert cluster.lease("c").marks == mark_of("x")
 
 
-@pytest.mark.parametrize(
-    ("kind", "marks"), [(OPEN_SESSION, 0), (FILE, UPLOADS), (SCHEMA, EVERYTHING)], ids=["session", "file", "schema"]
-)
+@pytest.mark.parametrize(("kind", "marks"), [(OPEN_SESSION, 0), (SCHEMA, EVERYTHING)], ids=["session", "schema"])
 def test_other_entries_have_the_marks_of_their_kind(cluster, kind, marks):
     before = cluster.lease("b")
     cluster.write("x", kind=kind)
@@ -120,7 +118,7 @@ def test_a_schema_that_a_query_read_on_the_primary_is_not_used_once_it_marks_tab
     index = cluster.write("", kind=SCHEMA)
     cluster.settle()
     before = cluster.lease("a")
-    assert (before.epoch, before.marks) == (7, UPLOADS)
+    assert (before.epoch, before.marks) == (7, 0)
     cluster.show("a", index)
     cluster.do("a", lambda raft: raft.note_visible(index, 0))
     assert cluster.lease("a").schema_version != before.schema_version

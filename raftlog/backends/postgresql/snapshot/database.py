@@ -44,7 +44,7 @@ from raftlog.raft.log.access import create_private
 from raftlog.raft.log.large_files import flush_file
 from raftlog.raft.server.background_flush import flushing_in_background
 from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, ignore_progress, read_position
-from raftlog.snapshots.space import Need, Size, require_space
+from raftlog.snapshots.space import Need, require_space
 from raftlog.sql.files import load_sql
 
 POLL: Final = 0.2  # seconds between progress reports
@@ -208,13 +208,13 @@ def dump(alias: str, target: Path, on_progress: Progress = ignore_progress) -> N
         run_pg_dump(connection, alias, "--format=custom", "--compress=1", f"--file={target}", meanwhile=report)
 
 
-def estimated_size(alias: str) -> Size:
+def estimated_size(alias: str) -> int:
     """Return the size of the database. The dump is smaller because it is compressed and has no indexes."""
     with snapshot_session(alias, f"could not determine the size of DATABASES[{alias!r}]") as connection:
-        return Size(int(fetch_value(connection, _SIZE)))
+        return int(fetch_value(connection, _SIZE))
 
 
-def space_to_install(alias: str, size: Size) -> list[Need]:
+def space_to_install(alias: str, size: int) -> list[Need]:
     """Return no requirements, because PostgreSQL does not report the free space of its server's disks."""
     return []
 

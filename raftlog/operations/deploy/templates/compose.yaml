@@ -70,7 +70,11 @@ services:
       <<: *environment
       RAFTLOG_NODE_ID: {{ host.node_id }}
       RAFTLOG_ADDRESS: wss://{{ host.address }}:{{ node_port }}
-    volumes: ["data-{{ forloop.counter0 }}:{{ volume_path }}:nocopy"]
+    volumes:
+      - "data-{{ forloop.counter0 }}:{{ volume_path }}:nocopy"
+{% if media_root %}
+      - {type: volume, source: media, target: {{ media_root|compose_string }}, volume: {nocopy: true}}
+{% endif %}
 
 {% endfor %}
   # A new volume belongs to root. This service gives the volumes to the site's user, and exits.
@@ -85,6 +89,9 @@ services:
 {% for host in hosts %}
       - data-{{ forloop.counter0 }}:/volumes/{{ forloop.counter0 }}
 {% endfor %}
+{% if media_root %}
+      - media:/volumes/media
+{% endif %}
 
   balancer:
     <<: *restricted
@@ -100,6 +107,9 @@ volumes:
 {% for host in hosts %}
   data-{{ forloop.counter0 }}: {}
 {% endfor %}
+{% if media_root %}
+  media: {}
+{% endif %}
 {% if certificate %}
 
 secrets:

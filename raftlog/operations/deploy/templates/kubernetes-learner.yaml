@@ -5,6 +5,9 @@
           emptyDir:
             sizeLimit: {{ volume_size }}
         - {name: tmp, emptyDir: {}}
+{% if media_root %}
+        - {name: media, persistentVolumeClaim: {claimName: {{ name }}-media}}
+{% endif %}
 {% include "kubernetes-pod.yaml" with is_temporary=True %}
           args:
             - raft

@@ -14,3 +14,8 @@ spec:
           readinessProbe: null
           livenessProbe: null
           lifecycle: null
+{% if media_root %}
+          # A restore needs no uploads, and their claim may not exist yet.
+          volumeMounts: [{mountPath: {{ media_root|json }}, $patch: delete}]
+      volumes: [{name: media, $patch: delete}]
+{% endif %}

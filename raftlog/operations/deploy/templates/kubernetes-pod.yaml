@@ -39,6 +39,9 @@
           volumeMounts:
             - {name: data, mountPath: {{ volume_path }}}
             - {name: tmp, mountPath: /tmp}
+{% if media_root %}
+            - {name: media, mountPath: {{ media_root|json }}}
+{% endif %}
           envFrom:
             - secretRef: {name: {{ name|json }}}
           env:

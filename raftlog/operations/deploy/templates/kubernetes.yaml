@@ -57,6 +57,19 @@ spec:
           podSelector:
             matchLabels: {app.kubernetes.io/name: prometheus}
 ---
+{% if media_root %}
+# The uploads, which all pods share. Set a `storageClassName` that supports ReadWriteMany, and back this volume up.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ name }}-media
+  labels: {app.kubernetes.io/name: {{ name|json }}}
+spec:
+  accessModes: [ReadWriteMany]
+  resources:
+    requests: {storage: {{ volume_size }}}
+---
+{% endif %}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -90,6 +103,9 @@ spec:
             matchLabels: {app.kubernetes.io/name: {{ name|json }}, app.kubernetes.io/component: voter}
       volumes:
         - {name: tmp, emptyDir: {}}
+{% if media_root %}
+        - {name: media, persistentVolumeClaim: {claimName: {{ name }}-media}}
+{% endif %}
 {% include "kubernetes-pod.yaml" %}
             - name: RAFTLOG_NODE_ID
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

@@ -33,9 +33,10 @@ if "PGPORT" in os.environ:
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 
 STATIC_URL, STATIC_ROOT = "static/", BASE_DIR / "static"
-MEDIA_URL, MEDIA_ROOT = "media/", BASE_DIR / "media"
+MEDIA_URL, MEDIA_ROOT = "media/", BASE_DIR / "media"  # a link to the directory that all hosts share
+SILENCED_SYSTEM_CHECKS = ["raftlog.W001"]
 STORAGES = {
-    "default": {"BACKEND": "raftlog.files.ReplicatedStorage"},
+    "default": {"BACKEND": "django.core.files.storage.FileSystemStorage"},
     "staticfiles": {"BACKEND": "django.contrib.staticfiles.storage.StaticFilesStorage"},
 }
 LOGGING = {

@@ -1,24 +1,17 @@
-"""Real nodes with ReplicatedStorage, and a shell that saves files on one of them."""
+"""A process of the site that stays open on one host, and runs the code that a test sends."""
 
-import contextlib
 import json
 import subprocess
 import sys
 
-from tests.uploads.hosts import tree
-
-SETTINGS = "tests.processes.files_settings"
 # Runs each line of its input, and answers with the value of `result`.
 SHELL = """
 import json, os, sys
 from django.apps import apps
-from django.core.files.base import ContentFile
-from django.core.files.storage import default_storage as storage
 from django.db import connection, transaction
 from raftlog.exceptions import RaftlogError
 if apps.is_installed("tests.processes.shelf"):
     from tests.processes.shelf.models import Book
-save = lambda name, data: storage.save(name, ContentFile(data))
 scope = globals() | locals()
 for line in sys.stdin:
     scope["result"] = None
@@ -49,24 +42,3 @@ class Shell:
     def __call__(self, code):
         self.send(code)
         return self.receive()
-
-
-def media(node):
-    return tree(node.directory / "media")
-
-
-def same_media(cluster):
-    cluster.wait_all_applied(timeout=120)
-    first, *others = map(media, cluster.running)
-    assert all(other == first for other in others)
-    return first
-
-
-@contextlib.contextmanager
-def running(cluster):
-    with cluster, contextlib.ExitStack() as stack:
-        cluster.start()
-        cluster.shells = {node.node_id: Shell(node, stack) for node in cluster}
-        cluster.wait_for_leader(timeout=120)
-        cluster["a"].manage("migrate", "shelf", "0001", timeout=120)
-        yield cluster
