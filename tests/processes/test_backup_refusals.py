@@ -73,7 +73,7 @@ def test_a_stopped_single_host_applies_its_log_before_a_backup(tmp_path):
         a.manage("raft", "backup", str(tmp_path / "backup"))
     with closing(sqlite3.connect(f"file:{tmp_path}/backup?immutable=1", uri=True)) as backup:
         (table,) = backup.execute("SELECT name FROM sqlite_master WHERE name LIKE '%_row'").fetchone()
-        assert backup.execute(f"SELECT value FROM {table}").fetchall() == [(1,)]
+        assert backup.execute(f"SELECT value FROM {table}").fetchall() == [("1",)]
 
 
 def test_a_shell_needs_the_key_of_a_single_node_even_after_that_has_stopped(tmp_path):
