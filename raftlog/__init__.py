@@ -1,4 +1,6 @@
-"""raftlog replicates a Django project's database across several hosts. This module exports its public API.
+"""raftlog replicates a Django project's database across several hosts. This module exports the core's public API.
+
+Exceptions are in `raftlog.exceptions`, and each optional part in `raftlog.contrib` exports its own names.
 
 Names are imported on first use (PEP 562), so that the Raft packages can be imported without Django.
 All of them can be imported before the app registry is ready.
@@ -11,55 +13,22 @@ __version__ = "0.1.0"
 
 __all__ = [
     "Actor",
-    "Change",
-    "ChangedRow",
     "Command",
     "CommandContext",
-    "CommandFailed",
     "CommandMiddleware",
-    "CommandNotSupported",
-    "CommandTimedOut",
-    "FeedProgress",
-    "FeedReset",
     "History",
-    "HistoryUnavailable",
-    "IdempotencyKeyReused",
     "IdempotentRequest",
-    "InsideTransaction",
-    "InvalidArguments",
-    "Lease",
-    "LockLost",
-    "LockNotAcquired",
-    "NotProposed",
-    "NotReplicable",
-    "OutcomeUnknown",
-    "Overloaded",
-    "PayloadTooLarge",
-    "PermanentError",
-    "RaftlogError",
-    "RaftlogWarning",
-    "ReadNotConfirmed",
     "RecordedCall",
-    "RetryableError",
-    "SessionExpired",
-    "StaleToken",
-    "TooStale",
-    "TransactionConflict",
     "actor",
     "aoutcome",
-    "changes",
     "command",
     "delay_shutdown",
-    "follow_changes",
     "history",
     "idempotent",
     "linearizable",
-    "lock",
     "max_staleness",
     "outcome",
     "retry_on_conflict",
-    "semaphore",
-    "singleton",
 ]
 
 if TYPE_CHECKING:
@@ -73,36 +42,6 @@ if TYPE_CHECKING:
     from raftlog.commands.idempotent_transaction import IdempotentRequest, idempotent
     from raftlog.commands.middleware.base import CommandMiddleware
     from raftlog.commands.outcome import aoutcome, outcome
-    from raftlog.contrib.locks import lock, semaphore
-    from raftlog.contrib.locks.lease import Lease
-    from raftlog.contrib.singleton import singleton
-    from raftlog.exceptions import (
-        CommandFailed,
-        CommandNotSupported,
-        CommandTimedOut,
-        HistoryUnavailable,
-        IdempotencyKeyReused,
-        InsideTransaction,
-        InvalidArguments,
-        LockLost,
-        LockNotAcquired,
-        NotProposed,
-        NotReplicable,
-        OutcomeUnknown,
-        Overloaded,
-        PayloadTooLarge,
-        PermanentError,
-        RaftlogError,
-        RaftlogWarning,
-        ReadNotConfirmed,
-        RetryableError,
-        SessionExpired,
-        StaleToken,
-        TooStale,
-        TransactionConflict,
-    )
-    from raftlog.feed.changes import Change, ChangedRow, FeedProgress, FeedReset, changes
-    from raftlog.feed.follow import follow_changes
     from raftlog.operations.inspection.history import History, RecordedCall, history
 else:
     # Hidden from type checkers, which would otherwise accept any attribute of this module.
@@ -111,11 +50,11 @@ else:
             return importlib.import_module("raftlog.exceptions")
         if name not in __all__:
             raise AttributeError(f"module 'raftlog' has no attribute {name!r}")
-        module = next((module for module, names in _EXPORTS.items() if name in names), "exceptions")
+        module = next(module for module, names in _EXPORTS.items() if name in names)
         return getattr(importlib.import_module(f"raftlog.{module}"), name)
 
 
-# Where each name is defined. Those that are not listed come from raftlog.exceptions.
+# Where each name is defined.
 _EXPORTS = {
     "client.actor": ("Actor", "actor"),
     "client.open_work": ("delay_shutdown",),
@@ -126,10 +65,5 @@ _EXPORTS = {
     "commands.idempotent_transaction": ("IdempotentRequest", "idempotent"),
     "commands.middleware.base": ("CommandMiddleware",),
     "commands.outcome": ("aoutcome", "outcome"),
-    "contrib.locks": ("lock", "semaphore"),
-    "contrib.locks.lease": ("Lease",),
-    "contrib.singleton": ("singleton",),
-    "feed.changes": ("Change", "ChangedRow", "FeedProgress", "FeedReset", "changes"),
-    "feed.follow": ("follow_changes",),
     "operations.inspection.history": ("History", "RecordedCall", "history"),
 }

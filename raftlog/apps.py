@@ -23,7 +23,7 @@ class RaftlogConfig(AppConfig):
 
     def __init__(self, app_name: str, app_module: ModuleType | None) -> None:
         super().__init__(app_name, app_module)
-        query_caches.exclude_own_tables()
+        query_caches.exclude_app(self.label)
 
     def ready(self) -> None:
         from raftlog import conf

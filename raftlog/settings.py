@@ -21,8 +21,9 @@ from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.conf import ENGINE_BASE_SETTINGS
 from raftlog.conf.aliases import same_database
 from raftlog.django_internals.handlers import forget_database_settings
+from raftlog.parts import available_apps
 
-_APPS = ("raftlog", "raftlog.contrib.locks")  # `raft singleton` and `raft lock` need the second
+_APPS = ("raftlog", *available_apps())  # so that all subcommands work
 _POSTGIS = "django.contrib.gis.db.backends.postgis"
 
 

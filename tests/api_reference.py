@@ -3,7 +3,7 @@
 The pages are committed, so that they can be read in the repository. In a page, a block begins with a comment that
 has an object's public path and, for a class, the members to show. Everything up to `<!-- end -->` is generated:
 
-    <!-- api: raftlog.Lease check guard -->
+    <!-- api: raftlog.contrib.locks.Lease check guard -->
     <!-- end -->
 """
 
@@ -17,8 +17,6 @@ from pathlib import Path
 
 import django
 import griffe
-
-import raftlog
 
 ROOT = Path(__file__).parents[1]
 PAGES = (ROOT / "docs/reference/api.md", ROOT / "docs/reference/exceptions.md")
@@ -63,9 +61,7 @@ def _block(block: re.Match) -> str:
 
 
 def import_line(path: str) -> str:
-    module, _, name = path.rpartition(".")
-    if module == "raftlog.exceptions" and name in raftlog.__all__:
-        return f"Import from `raftlog` or `{module}`."
+    module = path.rpartition(".")[0]
     return f"Import from `{module}`."
 
 

@@ -32,7 +32,7 @@ pytest.register_assert_rewrite(
 )
 
 LONGEST = (
-    "tests/operations/backup/test_killed.py",
+    "tests/contrib/backups/test_killed.py",
     "tests/browser/test_room.py",
     "tests/processes/test_disaster.py",
     "tests/processes/test_failures.py",

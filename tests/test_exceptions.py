@@ -23,10 +23,10 @@ def examples():
         yield example_of(kind)
 
 
-def test_both_modules_export_the_public_exceptions_and_no_others():
+def test_one_module_exports_the_public_exceptions_and_no_others():
     names = {type(error).__name__ for error in examples()} | {"RaftlogWarning"}
-    for module in (raftlog, exceptions):
-        assert {name for name in names if hasattr(module, name)} == set(exceptions.__all__)
+    assert {name for name in names if hasattr(exceptions, name)} == set(exceptions.__all__)
+    assert not any(hasattr(raftlog, name) for name in names)
 
 
 def test_the_reference_shows_the_hierarchy():

@@ -19,7 +19,7 @@ from typing import assert_type
 import pytest
 
 import raftlog
-from raftlog.contrib import singleton
+from raftlog.contrib.locks import lock, singleton
 
 
 @raftlog.command(takes_context=True)
@@ -32,7 +32,7 @@ def cancel(*, order: str) -> bool:
     return bool(buy(raftlog.CommandContext(), 3))
 
 
-@raftlog.singleton(name="report")
+@singleton.singleton(name="report")
 @raftlog.linearizable
 @raftlog.max_staleness(5)
 @raftlog.retry_on_conflict
@@ -43,7 +43,7 @@ def report(day: int) -> float:
 
 async def view() -> None:
     assert_type(await cancel.using(timeout=2).apropose(order="a"), bool)
-    async with raftlog.lock("x") as lease, raftlog.linearizable(timeout=1):
+    async with lock("x") as lease, raftlog.linearizable(timeout=1):
         assert_type(lease.token, int)
 
 

@@ -23,7 +23,7 @@ from raftlog.testing.processes import NodeProcess, ProcessCluster
 
 POLL_INTERVAL: Final = 0.2  # seconds
 QUIET_TIME: Final = 1.5  # seconds without a scan, after which no other is about to begin
-SCAN: Final = "from raftlog.operations.backup.elsewhere import changed_by_others; changed_by_others('default', [])"
+SCAN: Final = "from raftlog.operations.recovery.elsewhere import changed_by_others; changed_by_others('default', [])"
 
 
 class Turn:

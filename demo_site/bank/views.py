@@ -10,8 +10,9 @@ from django.shortcuts import redirect, render
 
 from demo_site.bank.commands import NotEnoughMoney, open_account, transfer
 from demo_site.bank.models import Account, Transfer
-from raftlog import RaftlogError, max_staleness
+from raftlog import max_staleness
 from raftlog.conf import load_settings
+from raftlog.exceptions import RaftlogError
 
 
 @max_staleness(math.inf)  # the page shows this node's own copy, even while it is cut off

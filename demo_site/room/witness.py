@@ -17,10 +17,10 @@ from django.conf import settings
 from django.db import OperationalError, connection
 
 from demo_site.room.held import WAITS, HeldChannel, Pace
-from raftlog import RaftlogError, max_staleness
+from raftlog import max_staleness
 from raftlog.client.propose import current_session
 from raftlog.client.this_process import current_node
-from raftlog.exceptions import NotProposed
+from raftlog.exceptions import NotProposed, RaftlogError
 from raftlog.operations.inspection.entries import ALL_VALUES, describe
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.consensus.log import RaftLog

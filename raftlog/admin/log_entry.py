@@ -17,10 +17,10 @@ from raftlog.admin.log_reader import open_reader
 from raftlog.admin.log_sentences import VERBS, admin_url, key_of, user_names, users_of, viewable_user_model, worded
 from raftlog.admin.pages import TIMEOUT, node_not_responding, render
 from raftlog.admin.permissions import visibility_for
+from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, decode_apply_result
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
-from raftlog.feed.changes import models_by_table
 from raftlog.operations.ask import ask
 from raftlog.operations.inspection.entries import SUCCEEDED, Visibility, change_line
 from raftlog.raft.consensus.entries import proposal_key

@@ -20,11 +20,12 @@ from django.apps import apps
 from django.db.models import Model
 from django.utils.translation import gettext_lazy as _
 
+from raftlog import parts
 from raftlog.admin.log_sentences import key_as_text, key_of
 from raftlog.apply.metadata.rejections import DUPLICATE
+from raftlog.apply.metadata.table_names import names_in_feed
 from raftlog.apply.transactions.write_set import Addition, Outline, actor_of, decode_outline, decode_write_set
 from raftlog.exceptions.consensus import InvalidEntry
-from raftlog.feed.changes import names_in_feed
 from raftlog.operations.inspection.entries import FAILED, REJECTED, ROLLED_BACK, SUCCEEDED, Visibility
 from raftlog.raft.consensus.entries import HEADER_BYTES, SCHEMA, TRANSACTION
 from raftlog.raft.server import ports
@@ -49,7 +50,6 @@ FILTERED_OUTCOMES: Final = (SUCCEEDED, FAILED, ROLLED_BACK, REJECTED)
 BOOKKEEPING_TABLES: Final = frozenset(
     {"django_migrations", "django_content_type", "auth_permission", "django_session", "raftlog_idempotencykey"}
 )
-BOOKKEEPING_COMMANDS: Final = "raftlog_locks."  # the prefix of their names
 
 
 class FilterForm(forms.Form):
@@ -171,7 +171,7 @@ def is_bookkeeping(item: dict[str, Any]) -> bool:
     if item.get("reason") == DUPLICATE:
         return True
     if "command" in item:
-        return bool(item["command"].startswith(BOOKKEEPING_COMMANDS))
+        return parts.is_system_command(item["command"])
     if "undecodable" in item:
         return False
     changes = [change for change in item["changes"] if change["operation"] != "counter"]

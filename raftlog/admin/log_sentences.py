@@ -17,7 +17,7 @@ from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
 from raftlog.admin.permissions import may_view
-from raftlog.feed.changes import models_by_table
+from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.operations.divergence.secrets import is_hidden
 from raftlog.operations.inspection import entries
 from raftlog.operations.inspection.entries import shorten, summary_of, time_of

@@ -1,13 +1,13 @@
-"""The "Sessions and locks" page: the processes that propose entries, and the holders of raftlog.contrib.locks."""
+"""The "Sessions and locks" page: the processes that propose entries, and the rows of the optional apps."""
 
 from __future__ import annotations
 
 from typing import Any, Final
 
-from django.apps import apps
 from django.db import connections
 from django.http import HttpRequest, HttpResponseBase
 
+from raftlog import parts
 from raftlog.admin.elections import moment
 from raftlog.admin.pages import render
 from raftlog.admin.permissions import may_view
@@ -16,14 +16,13 @@ from raftlog.apply.metadata.tables import AppliedIndex, has_tables
 from raftlog.conf import load_settings
 
 SHOWN: Final = 100
-LOCKS: Final = "raftlog_locks"  # the contrib app's label
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     alias = load_settings().database
     context["has_tables"] = has_tables(connections[alias])
     if context["has_tables"]:
-        context |= found(alias) | {"locks": locks(request, alias)}
+        context |= found(alias) | {"app_tables": app_tables(request, alias)}
     return render(request, "sessions", context)
 
 
@@ -47,12 +46,10 @@ def found(alias: str) -> dict[str, Any]:
     return {"applied": applied, "total": len(programs), "ttl_hours": hours, "sessions": rows}
 
 
-def locks(request: HttpRequest, alias: str) -> list[tuple[str, list[str], list[list[Any]]]]:
-    """Return the name, columns and rows of each table of the locks app that the user may view."""
-    if not apps.is_installed("raftlog.contrib.locks"):
-        return []
+def app_tables(request: HttpRequest, alias: str) -> list[tuple[str, list[str], list[list[Any]]]]:
+    """Return the name, columns and rows of each table of the optional apps that the user may view."""
     tables = []
-    for model in apps.get_app_config(LOCKS).get_models():
+    for model in (model for app in parts.installed_apps() for model in app.get_models()):
         if not may_view(request, model):
             continue
         fields = [field.name for field in model._meta.concrete_fields]

@@ -74,7 +74,13 @@ class DatabaseStateMachine:
     max_entries = 256  # one transaction of about 25 to 250 ms
     collects_batches = True
 
-    def __init__(self, alias: str) -> None:
+    def __init__(
+        self,
+        alias: str,
+        *,
+        on_unknown_entry: Callable[[str], None] | None = None,
+        progress: ApplyProgress | None = None,
+    ) -> None:
         self.alias = alias
         # False while the database is unavailable, an entry is held, or apply has stopped. `last_error` says why.
         self.healthy = True
@@ -82,11 +88,11 @@ class DatabaseStateMachine:
         self._check_error: str | None = None  # a `last_error` that notice_other_writers() set and may clear
         self._watched_port: object = None  # the connection's port at the last notice_other_writers()
         # Called with the reason when this node's code is too old for an entry; apply() then waits until the node stops.
-        # If None, apply() raises instead. The node sets this once, before apply starts.
-        self.on_unknown_entry: Callable[[str], None] | None = None
+        # If None, apply() raises instead.
+        self.on_unknown_entry = on_unknown_entry
         # Called with each statement that should run in the background. The node sets this once, before apply starts.
         self.on_upkeep: Callable[[UpkeepStatement], None] = lambda statement: None
-        self.progress = ApplyProgress()  # likewise
+        self.progress = progress or ApplyProgress()
         self._primary_epoch = 0  # in which this host is PostgreSQL's primary, as `progress` was last told, or 0
         # Work that needs the database to itself and changes no rows. Any thread may append some.
         self.chores: deque[Callable[[], None]] = deque()

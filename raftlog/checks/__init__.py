@@ -24,7 +24,7 @@ from django.db import connections, models, router
 from django.db.utils import load_backend
 from django.utils.module_loading import import_string
 
-from raftlog import conf
+from raftlog import conf, parts
 from raftlog.backends import ENGINES, IDEMPOTENCY, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.backends.base import ReplicatedWrapper
 from raftlog.backends.creation import is_test_database
@@ -34,12 +34,10 @@ from raftlog.conf import Settings
 from raftlog.conf.aliases import is_second_alias, non_atomic_decorator
 from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.operations.ask import made_certificates
-from raftlog.operations.backup.encryption import load_identities
-from raftlog.operations.backup.errors import KeyUnavailable
-from raftlog.operations.backup.local_state import IN_PROCESS_CACHES, local_media_root
+from raftlog.operations.recovery.local_state import IN_PROCESS_CACHES, local_media_root
 from raftlog.operations.status.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE, READABLE, readable_on_the_wire
 from raftlog.raft.transport.certificates import HOW_TO_MAKE
-from raftlog.snapshots.published import HOW_TO_KEEP_PRIVATE, why_path_is_published, why_storage_is_published
+from raftlog.snapshots.published import why_path_is_published
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 from raftlog.utils.program import reword
 from raftlog.utils.staleness import local_reads
@@ -86,7 +84,7 @@ def check(
             if multi_node and len(settings.members) < 2 and not settings.is_temporary:
                 return []
             with local_reads():
-                return [message for message in find(settings) if message.is_serious() or _shows_warnings(shown_by)]
+                return [message for message in find(settings) if message.is_serious() or shows_warnings(shown_by)]
 
         run.__name__, run.__doc__ = find.__name__, find.__doc__
         checks.register(run, tag, deploy=deploy)
@@ -95,7 +93,7 @@ def check(
     return declare
 
 
-def _shows_warnings(shown_by: str) -> bool:
+def shows_warnings(shown_by: str) -> bool:
     """Return whether the current command shows warnings. Outside a management command, they are always shown."""
     command = "".join(sys.argv[1:2])
     return command not in get_commands() or bool({command, " ".join(sys.argv[1:3])} & {*WARNING_COMMANDS, shown_by})
@@ -146,39 +144,18 @@ def check_certificates(settings: Settings) -> Iterator[CheckMessage]:
 
 
 @check()
-def check_backups(settings: Settings) -> Iterator[CheckMessage]:
-    """E004: BACKUP_STORAGE is not an alias in STORAGES."""
-    known = django_settings.STORAGES
-    if settings.backup_storage and settings.backup_storage not in known:
-        message = f"RAFTLOG['BACKUP_STORAGE'] is {settings.backup_storage!r}, which is not in STORAGES."
-        yield error("E004", message, f"Add it there, or use one of {', '.join(known)}.")
-
-
-def _reports_backup_errors() -> bool:
-    """The node and `migrate` continue, so that the site stays up. Whatever would write a backup refuses by itself."""
-    return _shows_warnings("check") and sys.argv[1:3] != ["raft", "run"]
-
-
-@check()
-def check_backup_encryption(settings: Settings) -> Iterator[CheckMessage]:
-    """E030: BACKUP_ENCRYPTION_KEYS is set, but this host cannot encrypt."""
-    if settings.backup_encryption_keys and _reports_backup_errors():
-        try:
-            load_identities(settings)
-        except KeyUnavailable as reason:
-            yield error("E030", f"Backups cannot be encrypted: {reason}.", "Until then, this host stores no backups.")
-
-
-@check()
 def check_published_copies(settings: Settings) -> Iterator[CheckMessage]:
-    """E025, W018: backups or the log are among the files that the site serves (rule: private copies)."""
-    alias = settings.backup_storage
-    if alias and _reports_backup_errors() and (reason := why_storage_is_published(alias, settings.cluster)):
-        message = f"The site could publish the backups in STORAGES[{alias!r}], because {reason}."
-        yield error("E025", message, f"{HOW_TO_KEEP_PRIVATE}.")
+    """W018: the log is among the files that the site serves (rule: private copies)."""
     if reason := why_path_is_published(settings.data_dir):
         message = f"The site could publish the log and the snapshots, because {reason}."
         yield warning("W018", message, "Stop the node, move that directory elsewhere, and set RAFTLOG['DATA_DIR'].")
+
+
+@check()
+def check_parts(settings: Settings) -> Iterator[CheckMessage]:
+    """The checks of the optional parts."""
+    for module in parts.modules("checks", settings):
+        yield from module.find_problems(settings)
 
 
 @check(deploy=True)
@@ -337,7 +314,7 @@ def check_migrations(settings: Settings) -> Iterator[CheckMessage]:
 
     They also apply to a single node, because a migration is written, and easily changed, under development settings.
     """
-    if _shows_warnings("migrate"):
+    if shows_warnings("migrate"):
         from raftlog.checks.migrations import find_breaking  # loads the migrations, which few processes need
 
         yield from (warning(*found) for found in find_breaking(settings.database))

@@ -6,11 +6,7 @@ read it there, and grant the lock a second time.
 
 from __future__ import annotations
 
-from typing import Final
-
 from django.conf import settings
-
-APP_LABELS: Final = ("raftlog", "raftlog_locks")
 
 
 def is_installed() -> bool:
@@ -21,12 +17,12 @@ def _installed_packages() -> set[str]:
     return {app.partition(".")[0] for app in settings.INSTALLED_APPS}
 
 
-def exclude_own_tables() -> None:
+def exclude_app(label: str) -> None:
     """Extend the packages' documented settings. Call this before models are imported, when cacheops reads its own."""
     packages = _installed_packages()
     if "cachalot" in packages:
-        settings.CACHALOT_UNCACHABLE_APPS = sorted({*getattr(settings, "CACHALOT_UNCACHABLE_APPS", ()), *APP_LABELS})
+        settings.CACHALOT_UNCACHABLE_APPS = sorted({*getattr(settings, "CACHALOT_UNCACHABLE_APPS", ()), label})
     if "cacheops" in packages:
         profiles = getattr(settings, "CACHEOPS", {})
-        others = {name: each for name, each in profiles.items() if name.lower().partition(".")[0] not in APP_LABELS}
-        settings.CACHEOPS = others | {f"{label}.*": None for label in APP_LABELS}
+        others = {name: each for name, each in profiles.items() if name.lower().partition(".")[0] != label}
+        settings.CACHEOPS = others | {f"{label}.*": None}

@@ -57,3 +57,7 @@ class DatabaseExchanged(IdentityMismatch):
 
 class SnapshotError(RaftlogError):
     """A database snapshot could not be created, read or installed."""
+
+
+class RecoveryError(RaftlogError):
+    """A database could not be adopted or rebuilt, or earlier data could not be read back."""

@@ -12,7 +12,7 @@ from raftlog.operations.ask import is_listening
 from raftlog.utils.program import reword
 
 if TYPE_CHECKING:
-    from raftlog.operations.backup.losses import Loss
+    from raftlog.operations.recovery.losses import Loss
 
 ALL: Final = "all"  # the value of --move-aside that confirms any number
 

@@ -23,7 +23,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftlog.conf import load_settings
-from raftlog.contrib.locks.wrapped import STOP_SIGNALS, Inherited, WrappedCommand, wrapping
+from raftlog.management.wrapped import STOP_SIGNALS, Inherited, WrappedCommand, wrapping
 from raftlog.node.node import Node
 from raftlog.node.run import FAILED
 from raftlog.node.worker.fork_server import close_database_connections, flush_output

@@ -43,10 +43,12 @@ PEER_TIMEOUT: Final = 0.25  # seconds
 class ActivityMonitor(Component):
     """`alias` is that of the replicated database."""
 
-    def __init__(self, service: RaftServer, ask: AskPeer, alias: str) -> None:
+    def __init__(
+        self, service: RaftServer, ask: AskPeer, alias: str, running_commands: Callable[[], list[Activity]] = list
+    ) -> None:
         super().__init__(service.state.raft.node_id, service.died)
         self._service, self._ask, self._alias = service, ask, alias
-        self.running_commands: Callable[[], list[Activity]] = list  # the node sets this once, if there is a worker
+        self._running_commands = running_commands
         self._lock = threading.Lock()  # protects changes to the fields below
         self.histograms = {event: Histogram() for event in WaitEvent}
         self.conflicts: Counter[str] = Counter()  # by table
@@ -122,7 +124,7 @@ class ActivityMonitor(Component):
                 seconds = clock.monotonic() - lock.since
                 owner, node_id = lock.claim.owner, lock.node_id
                 activities.append(Activity(None, owner, seconds, node_id=node_id, began_at=now - seconds))
-        return NodeActivity(self._delay()[1], activities, addresses, self.running_commands())
+        return NodeActivity(self._delay()[1], activities, addresses, self._running_commands())
 
     def _delay(self) -> tuple[WaitEvent | None, str]:
         """Return why this node is slow, and the event that this node's applications then really wait for."""

@@ -17,7 +17,7 @@ from django.db import connections
 from msgspec.structs import replace
 
 import raftlog
-from raftlog import signals
+from raftlog import parts, signals
 from raftlog.apply import features
 from raftlog.apply.metadata.position import check_position
 from raftlog.apply.state_machine import DatabaseStateMachine
@@ -47,20 +47,17 @@ from raftlog.node.worker.interface import Worker
 from raftlog.node.worker.scheduler import Scheduler, warn_that_nothing_is_scheduled
 from raftlog.node.worker.suspects import Suspects
 from raftlog.operations.ask import Connections, client_tls
-from raftlog.operations.backup.committed_log import CommittedLog
-from raftlog.operations.backup.make import describe_applied
-from raftlog.operations.backup.member_keys import MemberKeys
-from raftlog.operations.backup.newest import NewestBackup
-from raftlog.operations.backup.replaced import RestoreCheck
-from raftlog.operations.backup.schedule import BackupSchedule
 from raftlog.operations.divergence.compare import Comparison
 from raftlog.operations.divergence.definition_check import DefinitionCheck
 from raftlog.operations.divergence.diagnosis import Divergence
 from raftlog.operations.divergence.digest import Digests
 from raftlog.operations.divergence.lost_write_files import LostWrites
 from raftlog.operations.divergence.scan import Scanner
+from raftlog.operations.inspection.committed_log import describe_applied
 from raftlog.operations.membership.address_lookup import AddressLookup
 from raftlog.operations.membership.peer_addresses import PeerAddresses, name_of_run
+from raftlog.operations.node_context import NodeContext
+from raftlog.operations.recovery.replaced import RestoreCheck
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.entries import OPEN_SESSION
 from raftlog.raft.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
@@ -74,6 +71,7 @@ from raftlog.raft.log.markers import ALONE, unmark
 from raftlog.raft.log.raft_log import load_raft_log
 from raftlog.raft.log.verify import Finding
 from raftlog.raft.server.component import Component, Request, requests_of
+from raftlog.raft.server.entry_rules import DEFAULT_RULES, EntryRules
 from raftlog.raft.server.ports import ChannelFactory, Outcome, PeerChannel, StateMachine
 from raftlog.raft.server.primary_progress import PrimaryProgress
 from raftlog.raft.server.scrubber import Scrubber
@@ -96,6 +94,10 @@ POLL_INTERVAL = 0.01  # seconds between attempts to lock the data directory
 MAX_PAYLOAD_BYTES = 64 << 20  # the largest command. It leaves room in a message of MAX_MESSAGE_BYTES
 
 
+def _is_applying(machine: StateMachine) -> bool:
+    return isinstance(machine, DatabaseStateMachine) and machine.healthy and not machine.waits_for()
+
+
 class Node:
     """One member of the cluster. A single thread calls start() and stop(), once each. The rest is thread-safe.
 
@@ -103,7 +105,7 @@ class Node:
         settings: this node's settings.
         state_machine: applies the log, instead of the one for the replicated database.
         channel_factory: creates connections to peers, instead of WebSockets.
-        keeps_backups: whether to make backups and archive entries as configured in the settings.
+        is_dedicated: whether the process is `raft run`, and not one that acts as the node while it writes.
         worker: runs the commands, instead of a thread of this process.
         runs_scheduled_calls: False for a process that acts as the node only while it writes, other than `runserver`.
     """
@@ -117,7 +119,7 @@ class Node:
         *,
         state_machine: StateMachine | None = None,
         channel_factory: ChannelFactory | None = None,
-        keeps_backups: bool = False,
+        is_dedicated: bool = False,
         worker: Worker | None = None,
         runs_scheduled_calls: bool = True,
     ) -> None:
@@ -148,7 +150,7 @@ class Node:
             reconnect=lambda peer: self.service.reconnect(peer),
         )
         self._peers = Connections(settings, self.peer_addresses.of)
-        self._keeps_backups = keeps_backups
+        self._is_dedicated = is_dedicated
         self._machine = state_machine
         self._channel_factory = channel_factory
         self._storage: Storage
@@ -160,7 +162,6 @@ class Node:
         self._commands: CommandDispatcher | None = None
         self._features: Features | None = None
         self._deaths: LeaderDeaths | None = None  # only with a worker process
-        self._supervisor: Any = None  # the PrimarySupervisor, on PostgreSQL
         self._count_sessions: Callable[[], int] = lambda: 0  # counts the state machine's sessions; set by start()
         # The event thread's queue. None ends the thread.
         self._events: queue.SimpleQueue[Event | None] = queue.SimpleQueue()
@@ -228,8 +229,9 @@ class Node:
 
     def stop(self, timeout: float = STOP_TIMEOUT) -> None:
         """Transfer leadership, answer waiting callers, stop all threads, and close the data directory."""
-        if self._supervisor is not None and not self.failed.is_set():
-            self._supervisor.hand_over(timeout / 2)
+        if not self.failed.is_set():
+            for component in self.components:
+                component.before_stop(timeout / 2)
         if self._commands is not None and not self.failed.is_set():
             self._commands.finish(HOOK_TIMEOUT)
         if self._deaths is not None and not self.failed.is_set():
@@ -319,7 +321,26 @@ class Node:
     def make_state_machine(self) -> StateMachine:
         """The benchmarks of the log replace this method."""
         resume_install(self.settings.database, self._storage.log.base.index)
-        return DatabaseStateMachine(self.settings.database)
+        return DatabaseStateMachine(
+            self.settings.database,
+            on_unknown_entry=lambda reason: self.service.stop_serving(reason),
+            progress=PrimaryProgress(lambda: self.service.state) if self._has_primary else None,
+        )
+
+    @property
+    def _has_primary(self) -> bool:
+        return bool(connections[self.settings.database].vendor == "postgresql")
+
+    def _entry_rules(self) -> EntryRules:
+        """The rules for the entries of a database."""
+        return EntryRules(
+            check_entry=partial(check_entry, vendor=vendor_of(self.settings)),
+            marks_of_transaction=marks_of_transaction,
+            is_urgent=self._is_urgent,
+            needs_only_primary=partial(has_flags, NEEDS_ONLY_PRIMARY) if self._has_primary else lambda payload: False,
+            is_system_command=parts.is_system_command,
+            keeps_committed=True,
+        )
 
     def _assemble(self, storage: Storage) -> RaftServer:
         settings = self.settings
@@ -374,23 +395,22 @@ class Node:
             rng=rng,
             on_event=self._events.put,
             on_applied=self._on_applied,
+            on_learner_removed=self._forget,
+            is_applying=partial(_is_applying, machine),
+            rules=self._entry_rules() if isinstance(machine, DatabaseStateMachine) else DEFAULT_RULES,
         )
-        service.on_learner_removed = self._forget
         self.describe = partial(describe_applied, service.state)
         self.readiness = Readiness(settings, service, self._peers.ask)
-        self.activity = ActivityMonitor(service, self._peers.ask, settings.database)
         if isinstance(machine, DatabaseStateMachine):
-            service.state.check_entry = partial(check_entry, vendor=vendor_of(self.settings))
-            service.state.lease.marks_of_transaction = marks_of_transaction
-            service.state.apply_pace.is_urgent = self._is_urgent
             self._commands = self._make_dispatcher(service)
-            self.activity.running_commands = self._commands.running
             self.components.append(self._commands)
             if self._runs_scheduled_calls:
                 self._scheduler = Scheduler(service, settings.database)
                 self.components.append(self._scheduler)
             else:
                 warn_that_nothing_is_scheduled(service)
+        running_commands = self._commands.running if self._commands else list
+        self.activity = ActivityMonitor(service, self._peers.ask, settings.database, running_commands)
         self.components += [self.readiness, self.activity, *self._make_components(service, storage, machine)]
         return service
 
@@ -410,55 +430,35 @@ class Node:
             yield self.web_server
         if settings.scrub_bytes_per_second:
             yield Scrubber(storage, node_id, settings.scrub_bytes_per_second, self._has_damage, service.died)
-        backups = None
-        if self._keeps_backups:
-            keys = MemberKeys(settings, service.state, self._peers.ask, service.died)
-            yield keys
-            if settings.backup_storage:
-                log = CommittedLog(service)
-                newest = NewestBackup(settings, log, service.died)
-                yield newest
-                if settings.archive_interval or settings.backup_interval:
-                    backups = BackupSchedule(settings, log, self.describe, service.died)
-                    backups.on_listing = newest.note
-                    backups.refresh_member_keys = keys.refresh
-                    yield backups
+        has_database = isinstance(machine, DatabaseStateMachine)
         if isinstance(machine, DatabaseStateMachine):
-            yield from self._database_components(service, storage, machine, backups)
+            yield from self._database_components(service, storage, machine)
+        context = NodeContext(settings, service, self._peers, self._ask_member, has_database, self._is_dedicated)
+        for module in parts.modules("components", settings):
+            yield from module.components(context)
 
     def _database_components(
-        self, service: RaftServer, storage: Storage, machine: DatabaseStateMachine, backups: BackupSchedule | None
+        self, service: RaftServer, storage: Storage, machine: DatabaseStateMachine
     ) -> Iterator[Component]:
         settings, node_id = self.settings, self.settings.node_id
-        machine.on_unknown_entry = service.stop_serving
         self.disk_space = DiskSpace(settings, service, self._peers.ask)
         yield self.disk_space
-        service.is_applying = lambda: machine.healthy and not machine.waits_for()
-        service.state.proposals.keeps_committed = True
         self._count_sessions = lambda: machine.session_count
         state = service.state
-        comparison = Comparison(service, machine, self._peers.ask, self._has_diverged, service.died)
         lost_writes = LostWrites(settings, service)
-        comparison.save_lost_writes = lost_writes.save
+        comparison = Comparison(service, machine, self._peers.ask, self._has_diverged, service.died, lost_writes.save)
         yield comparison
         scanner = Scanner(service, machine.watch, comparison, self._peers.ask, service.died)
         yield scanner
         yield lost_writes
         if connections[settings.database].vendor == "postgresql":
-            from raftlog.backends.postgresql.schema.index_builder import IndexBuilder
-            from raftlog.backends.postgresql.schema.role_survey import RoleSurvey
-
-            yield IndexBuilder(settings, service, self._peers.ask)
-            yield RoleSurvey(settings, service, self._peers.ask)
             yield DefinitionCheck(service, comparison.read_definitions, self._ask_member)
-            yield from self._primary_components(service, machine)
         yield Digests(
             node_id, service.died, comparison.open_reader, lambda: machine.watch.diverged or state.not_serving
         )
-        snapshots = Snapshots(settings, storage, service, machine, self._peers.ask, scanner.find_edits)
-        if backups is not None:
-            snapshots.compactor.floors.append(backups.log_must_keep_after)
-        yield snapshots
+        yield Snapshots(
+            settings, storage, service, machine, self._peers.ask, scanner.find_edits, self._log_must_keep_after
+        )
         yield Upkeep(service, machine)
         self._features = Features(service, machine)
         yield self._features
@@ -467,17 +467,8 @@ class Node:
             self.membership = TemporaryMembership(settings, service, storage, self.peer_addresses, self._was_refused)
             yield self.membership
 
-    def _primary_components(self, service: RaftServer, machine: DatabaseStateMachine) -> Iterator[Component]:
-        from raftlog.backends.postgresql.primary.health import PrimaryProbe  # these need psycopg
-        from raftlog.backends.postgresql.primary.review import PrimaryReview
-        from raftlog.backends.postgresql.primary.supervisor import PrimarySupervisor
-
-        machine.progress = PrimaryProgress(service.state)
-        service.state.proposals.needs_only_primary = partial(has_flags, NEEDS_ONLY_PRIMARY)
-        self._supervisor = PrimarySupervisor(self.settings, service, self._peers.ask)
-        yield self._supervisor
-        yield PrimaryProbe(self.settings, service, self._supervisor, self._ask_member)
-        yield PrimaryReview(service, self._supervisor, self._ask_member)
+    def _log_must_keep_after(self) -> int:
+        return min(component.log_must_keep_after() for component in self.components)
 
     def _ask_member(self, node_id: str, name: str, arguments: dict[str, Any], timeout: float) -> Any:
         """Send a request to a peer or, without a connection and a timeout, to one of this node's components."""
@@ -561,10 +552,8 @@ class Node:
         """Run the event thread, which keeps this work and its disk writes out of the monitor."""
         while (event := self._events.get()) is not None:
             self.history.note_event(event)
-            if self._supervisor is not None:
-                self._supervisor.wake()
-            if self._scheduler is not None:
-                self._scheduler.wake()
+            for component in self.components:
+                component.on_event()
             if isinstance(event, ConfigurationChanged):
                 with contextlib.suppress(OSError):
                     markers.note_voters(self._storage, self.service.state.raft)

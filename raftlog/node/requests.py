@@ -1,7 +1,7 @@
 """The requests that a node answers: status, metrics, its log, its threads, and changes made by a leader.
 
 A client sends a request name, with arguments as plain data. A request may run on any thread, and only "metrics",
-"reach", "readiness" and "try_database_servers" wait for other hosts.
+"reach" and "readiness" wait for other hosts.
 A membership change continues after the response, and the change's progress is shown in the status.
 Changes raise NotInLog (such as NotLeader or ConfigurationChangeRefused) or InvalidEntry.
 """
@@ -23,7 +23,6 @@ from django.db import connections
 from msgspec.structs import replace
 
 from raftlog.apply.administration import administration_of
-from raftlog.backends.postgresql.server_checks import inspection
 from raftlog.backends.sqlite3.schema.modules import REQUEST as MODULES
 from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.exceptions.storage import LogCompacted, LogTruncated
@@ -32,9 +31,7 @@ from raftlog.node.node import Node
 from raftlog.node.readiness import HOST_CONDITION, NotReadyReason
 from raftlog.node.shared_trouble import HostCondition
 from raftlog.operations.ask import fetch_status
-from raftlog.operations.backup.committed_log import CommittedLog
-from raftlog.operations.backup.make import CONTAINS_ENTRY, DESCRIBE_ENTRY
-from raftlog.operations.backup.names import LogPosition
+from raftlog.operations.inspection.committed_log import CONTAINS_ENTRY, DESCRIBE_ENTRY, CommittedLog, LogPosition
 from raftlog.operations.status import reach
 from raftlog.operations.status.report import ClusterReport, NodeStatus
 from raftlog.operations.status.status import collect
@@ -105,16 +102,6 @@ class NodeRequests:
         peers = set(self._state.raft.configuration.servers) - {node.settings.node_id}
         addresses = {peer: node.peer_addresses.of(peer) for peer in sorted(peers)}
         return reach.try_peers(node.settings, addresses, float(arguments["timeout"]))
-
-    @request(inspection.DESCRIBE_REQUEST)
-    def _describe_database_server(
-        self, arguments: dict[str, Any]
-    ) -> inspection.PublishedServer | inspection.ConnectionFailure:
-        return inspection.describe_own_server(self._node.settings, float(arguments["timeout"]))
-
-    @request(inspection.TRY_REQUEST)
-    def _try_database_servers(self, arguments: dict[str, Any]) -> dict[str, inspection.Attempt]:
-        return inspection.try_servers(self._node.settings, arguments["addresses"], float(arguments["timeout"]))
 
     @request(MODULES)
     def _modules(self, arguments: dict[str, Any]) -> list[str]:

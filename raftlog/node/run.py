@@ -66,7 +66,7 @@ def run_node(
     use_few_heaps()
     raise_descriptor_limit()
     with contextlib.closing(ProcessWorker(settings)) as worker:  # the worker forks, so no thread may have started
-        node = Node(settings, keeps_backups=True, worker=worker)
+        node = Node(settings, is_dedicated=True, worker=worker)
         return _run(node, asgi_application, requests, on_ready, on_waiting)
 
 
@@ -77,8 +77,6 @@ def _run(
     on_ready: Callable[[], None],
     on_waiting: Callable[[str], None],
 ) -> int:
-    from raftlog.feed.follow import follow_changes, has_receivers
-
     settings = node.settings
     # Do this slow import before starting the node, so that it listens soon after its peers first hear from it.
     from raftlog.raft.transport.daphne import DaphneServer
@@ -111,8 +109,8 @@ def _run(
         on_listening=lambda addresses: _start_serving(settings, local, on_ready),
         background=lambda: project.run(live.run()),  # an in-memory channel layer only works within one loop
     )
-    if has_receivers():
-        follow_changes()
+    for component in node.components:
+        component.on_serving()
     stopping, at_once = threading.Event(), threading.Event()
 
     def on_interrupt(*_: object) -> None:

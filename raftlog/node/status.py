@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from raftlog.apply.state_machine import DatabaseStateMachine
-from raftlog.operations.backup.cluster_ids import DRILL_NOTICE, is_drill
+from raftlog.operations.recovery.cluster_ids import DRILL_NOTICE, is_drill
 from raftlog.operations.status.report import MemberStatus, NodeStatus, TemporaryLearnerStatus, WithheldLease
 from raftlog.raft.consensus.configuration import Configuration, configuration_as_data
 from raftlog.raft.consensus.progress import ProgressState

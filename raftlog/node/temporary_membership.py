@@ -21,9 +21,9 @@ from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.node.from_settings import vendor_of
 from raftlog.operations.ask import ask
-from raftlog.operations.backup.cluster_ids import is_drill
 from raftlog.operations.membership.members import poll
 from raftlog.operations.membership.peer_addresses import PeerAddresses
+from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.raft.consensus.configuration import Server
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.log import Storage

@@ -79,7 +79,7 @@ class Compactor:
     _stopping: threading.Event  # ends main()
     _free_space: Callable[[], int] = lambda: sys.maxsize  # bytes, on the disk of the log
     # One callable for each other component that needs the log, such as the archive. Each returns the index after which
-    # entries must be kept. The node adds these before main() starts.
+    # entries must be kept.
     floors: list[Callable[[], int]] = field(default_factory=list)
     _asked_to: int = 0  # the last entry that `raft compact` has asked to remove; written by its request
     # main() writes the fields below.

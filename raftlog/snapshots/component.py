@@ -43,6 +43,7 @@ class Snapshots(Component):
         machine: DatabaseStateMachine,
         ask: AskPeer,
         find_edits: Callable[[], str],
+        log_must_keep_after: Callable[[], int],
     ) -> None:
         state = service.state
         raft = state.raft
@@ -78,6 +79,7 @@ class Snapshots(Component):
             partial(make_durable, machine.alias),
             self.stopping,
             partial(storage.filesystem.free_space, storage.directory),
+            [log_must_keep_after],
         )
         if not (directory / "snapshot").exists():  # otherwise an installation was interrupted, and is resumed now
             refuse_lost(raft, machine.last_applied)

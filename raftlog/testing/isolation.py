@@ -10,10 +10,10 @@ from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
+from raftlog import parts
 from raftlog.apply.port import BackendPort
 from raftlog.backends.creation import is_test_database
 from raftlog.django_internals.testing import calling_after_each_test
-from raftlog.feed.follow import stop_following
 
 
 def refuse_real_databases(alias: str) -> None:
@@ -31,11 +31,8 @@ def refuse_real_databases(alias: str) -> None:
 
 def stop_background_work() -> None:
     """End this process's leases, and the threads that would continue to use a database that is about to be emptied."""
-    stop_following()
-    if apps.is_installed("raftlog.contrib.locks"):
-        from raftlog.contrib.locks.api import abandon_all
-
-        abandon_all()
+    for module in parts.modules("testing"):
+        module.stop_background_work()
 
 
 @contextmanager

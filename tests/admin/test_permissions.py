@@ -154,7 +154,7 @@ def test_the_tables_of_locks_are_shown_only_to_those_who_may_view_them(as_staff)
 
     from raftlog.admin import sessions
 
-    model = next(apps.get_app_config(sessions.LOCKS).get_models())
-    assert sessions.locks(as_staff("raftlog.view_cluster"), "default") == []
-    [(name, _, _)] = sessions.locks(as_staff(f"{sessions.LOCKS}.view_{model._meta.model_name}"), "default")
+    model = next(apps.get_app_config("raftlog_locks").get_models())
+    assert sessions.app_tables(as_staff("raftlog.view_cluster"), "default") == []
+    [(name, _, _)] = sessions.app_tables(as_staff(f"raftlog_locks.view_{model._meta.model_name}"), "default")
     assert name == model._meta.verbose_name_plural

@@ -56,7 +56,7 @@ def test_the_lower_layers_load_without_django(part):
     assert ended.returncode == 0, ended.stderr.decode()
 
 
-# The modules of raftlog that contrib may import, beside its own. Every project may import them.
+# The modules of raftlog that locks may import, beside their own. Every project may import them.
 PUBLIC = {"exceptions", "utils.log_fields", "utils.program", "signals", "models", "middleware", "utils.clock"}
 # Locks wait only after some of the reasons for NotProposed and CommandFailed, and `raft lock` creates missing tables.
 INTERNAL_EXCEPTIONS = {
@@ -70,6 +70,8 @@ INTERNAL_EXCEPTIONS = {
 }
 # Not raftlog's internals but Django's: a lock ends with the transaction of a TestCase.
 LOCK_SCOPE = {"django_internals.transactions", "django_internals.transactions.blocks_of_test_case"}
+# The app keeps its tables out of query caches, and its subcommands start their programs as `raft run` does.
+CORE_SERVICES = {"conf", "conf.query_caches", "management", "management.supervisor", "management.wrapped"}
 
 
 @pytest.mark.parametrize(
@@ -79,19 +81,23 @@ LOCK_SCOPE = {"django_internals.transactions", "django_internals.transactions.bl
         pytest.param(set(), id="entirely", marks=pytest.mark.xfail(strict=True, reason="locks catch internal classes")),
     ],
 )
-def test_contrib_apps_use_the_public_api_only(exempt):
+def test_locks_use_the_public_api_only(exempt):
     allowed = PUBLIC | set(raftlog.__all__) | {"utils"}  # the package itself, for `from raftlog.utils import clock`
-    allowed |= exempt | LOCK_SCOPE
+    allowed |= exempt | LOCK_SCOPE | CORE_SERVICES
     assert [
         f"{path.relative_to(PACKAGE)}: {name}"
-        for path in sorted((PACKAGE / "contrib").rglob("*.py"))
+        for path in sorted((PACKAGE / "contrib/locks").glob("*.py"))
         for name in sorted(imported_names(path))
         if name.startswith("raftlog.") and not is_public(name.removeprefix("raftlog."), allowed)
     ] == []
 
 
 def is_public(name: str, allowed: set[str]) -> bool:
-    return name.startswith("contrib") or name in allowed or name.rpartition(".")[0] in PUBLIC
+    return (
+        name.startswith("contrib")
+        or name in allowed
+        or name.rpartition(".")[0] in PUBLIC | CORE_SERVICES - {"conf", "management"}
+    )
 
 
 def imported_modules(path: Path, known: dict[str, Path]) -> Iterator[str]:

@@ -86,7 +86,7 @@ def test_a_receiver_of_connection_created_waits_for_its_queries_but_not_for_its_
     connection_created.connect(configure)
     try:
         confirms, node.confirms = node.confirms, lambda: NO_LEADER
-        with pytest.raises(raftlog.ReadNotConfirmed):
+        with pytest.raises(raftlog.exceptions.ReadNotConfirmed):
             connection.ensure_connection()
         node.confirms, node.reads = confirms, 0
         connection.ensure_connection()  # the first connection was not set up, so this is another
@@ -155,7 +155,7 @@ def test_a_failed_confirmation_is_asked_for_again(node):
     node.unavailable = True
     close_old_connections()
     for _ in range(2):
-        with pytest.raises(raftlog.ReadNotConfirmed, match="the node is not there"):
+        with pytest.raises(raftlog.exceptions.ReadNotConfirmed, match="the node is not there"):
             Note.objects.count()
     with (
         pytest.raises(TransactionNotProposed, match="the node is not there"),
@@ -192,7 +192,7 @@ def test_max_staleness_relaxes_transactions_and_connections_in_its_block_only(no
     node.unavailable = True
     with raftlog.max_staleness(math.inf):
         read_twice()
-    with pytest.raises(raftlog.ReadNotConfirmed):
+    with pytest.raises(raftlog.exceptions.ReadNotConfirmed):
         Note.objects.count()
 
 
@@ -247,7 +247,7 @@ def test_the_checks_before_a_management_command_need_no_node(node):
     MigrationLoader(None).check_consistent_history(connection)
     BaseCommand().check_migrations()
     BaseCommand().check(databases=["default"], tags=["database"], fail_level=100)
-    with pytest.raises(raftlog.ReadNotConfirmed):
+    with pytest.raises(raftlog.exceptions.ReadNotConfirmed):
         MigrationLoader(connection)  # as `migrate` does
 
 
@@ -266,5 +266,5 @@ def test_on_postgresql_max_staleness_applies_only_outside_transactions(node, now
     now[0] += 5
     with raftlog.max_staleness(30):
         read_twice()
-        with pytest.raises(raftlog.ReadNotConfirmed), transaction.atomic():
+        with pytest.raises(raftlog.exceptions.ReadNotConfirmed), transaction.atomic():
             read_twice()

@@ -140,12 +140,6 @@ def test_a_local_media_root_gives_a_warning_without_any_file_field(settings, mon
     assert ["MEDIA_ROOT" in message.msg for message in checks.check_media(None)] == [True] * count
 
 
-@pytest.mark.parametrize(("alias", "found"), [("default", []), ("", []), ("none-such", ["raftlog.E004"])])
-def test_an_unknown_backup_storage_is_an_error(alias, found):
-    with override_settings(RAFTLOG={"BACKUP_STORAGE": alias} if alias else {}):
-        assert ids(checks.check_backups(None)) == found
-
-
 def test_a_wss_address_without_a_certificate_is_an_error(tmp_path):
     raw = {"ADDRESS": "wss://127.0.0.1:8001", "DATA_DIR": str(tmp_path / "raft")}
     with override_settings(RAFTLOG=raw):

@@ -66,7 +66,7 @@ HANDLING = {name: handling for handling, names in TABLE.items() for name in name
 NOT_IN_VIEWS = {
     "ConfigurationChangeRefused",
     *("ApplyStopped", "InvalidEntry", "ProtocolViolation", "SnapshotError", "StorageError", "TransportError"),
-    *("BackupError", "ChangeUnconfirmed", "ProcessTimeout", "RequestFailed", "SurvivorError"),
+    *("ChangeUnconfirmed", "ProcessTimeout", "RecoveryError", "RequestFailed", "SurvivorError"),
     *("TableRewritten", "WrongSignature"),
 }
 
@@ -104,10 +104,10 @@ def test_each_exception_is_in_the_table_once(in_views):
 
 def test_each_exception_has_the_one_base_class_that_its_retry_rule_needs(in_views):
     bases = {
-        Retry.AUTOMATIC: raftlog.RetryableError,
-        Retry.SAFE: raftlog.RetryableError,
-        Retry.CHECK_FIRST: raftlog.OutcomeUnknown,
-        Retry.NEVER: raftlog.PermanentError,
+        Retry.AUTOMATIC: raftlog.exceptions.RetryableError,
+        Retry.SAFE: raftlog.exceptions.RetryableError,
+        Retry.CHECK_FIRST: raftlog.exceptions.OutcomeUnknown,
+        Retry.NEVER: raftlog.exceptions.PermanentError,
     }
     for name, module in in_views.items():
         kind = getattr(importlib.import_module(module), name)
@@ -120,11 +120,13 @@ def test_the_documentation_gives_the_statuses():
     rows = re.findall(r"^\| (`.*) \| (50\d) \|$", text, re.M)
     documented = {name: int(status) for names, status in rows for name in re.findall(r"`(\w+)`", names)}
     for name in HANDLING.keys() & raftlog.exceptions.__all__:
-        nearest = next(base.__name__ for base in getattr(raftlog, name).__mro__ if base.__name__ in documented)
+        nearest = next(
+            base.__name__ for base in getattr(raftlog.exceptions, name).__mro__ if base.__name__ in documented
+        )
         assert documented[nearest] == HANDLING[name].status, name
 
 
-@pytest.mark.parametrize("kind", [raftlog.PayloadTooLarge, raftlog.CommandNotSupported])
+@pytest.mark.parametrize("kind", [raftlog.exceptions.PayloadTooLarge, raftlog.exceptions.CommandNotSupported])
 def test_a_permanent_refusal_does_not_count_as_an_effect(kind):
     with Effects() as effects, pytest.raises(kind) as caught, proposing():
         raise kind("refused")

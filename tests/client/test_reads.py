@@ -129,7 +129,9 @@ def test_linearizable_is_refused_inside_a_command_and_allowed_in_its_hooks(node)
     add_note.propose(text="look")
     node.settle()
     assert seen == [1]
-    with pytest.raises(raftlog.CommandFailed, match=r"InsideTransaction: .*a command already sees every commit"):
+    with pytest.raises(
+        raftlog.exceptions.CommandFailed, match=r"InsideTransaction: .*a command already sees every commit"
+    ):
         count_linearizably.propose()
 
 
@@ -145,7 +147,7 @@ def test_an_unfinished_query_makes_no_linearizable_read_stale(node, engine):
             assert Note.objects.filter(text="new").exists()
         assert [note.text for note in notes] == [str(number) for number in range(1, 300)]
     else:  # SQLite itself continues in the snapshot of the open query, and nobody else can end that
-        with pytest.raises(raftlog.ReadNotConfirmed, match=r"unfinished query \(\.iterator\(\)\)"):
+        with pytest.raises(raftlog.exceptions.ReadNotConfirmed, match=r"unfinished query \(\.iterator\(\)\)"):
             raftlog.linearizable(timeout=0.05).__enter__()
         notes.close()
         with raftlog.linearizable():
@@ -154,10 +156,13 @@ def test_an_unfinished_query_makes_no_linearizable_read_stale(node, engine):
 
 def test_linearizable_without_a_leader_or_node_raises_an_error_with_advice(node):
     node.confirms = lambda: (0, "no leader confirmed its leadership in time")
-    with pytest.raises(raftlog.ReadNotConfirmed, match=r"no leader confirmed .* Retry"), raftlog.linearizable():
+    with (
+        pytest.raises(raftlog.exceptions.ReadNotConfirmed, match=r"no leader confirmed .* Retry"),
+        raftlog.linearizable(),
+    ):
         pytest.fail("entered")
     node.unavailable = True
-    with pytest.raises(raftlog.ReadNotConfirmed, match="the node is not there"), raftlog.linearizable():
+    with pytest.raises(raftlog.exceptions.ReadNotConfirmed, match="the node is not there"), raftlog.linearizable():
         pytest.fail("entered")
     with pytest.raises(ValueError, match="timeout is 0"):
         raftlog.linearizable(timeout=0)

@@ -7,10 +7,10 @@ import threading
 import pytest
 from django.db import transaction
 
-from raftlog import CommandFailed
 from raftlog.client import propose
 from raftlog.commands import hooks
 from raftlog.commands.hooks import Hook, HookThreads
+from raftlog.exceptions import CommandFailed
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item
 from tests.waiting import wait_until

@@ -61,7 +61,7 @@ def test_a_key_is_valid_only_for_the_request_that_first_used_it(nails, table):
     take()
     with pytest.raises(IdempotencyKeyReused, match="'k' was used before"):
         take(quantity=4)
-    with pytest.raises(raftlog.IdempotencyKeyReused):
+    with pytest.raises(raftlog.exceptions.IdempotencyKeyReused):
         commands.take_blindly.using(idempotency_key="k").propose(name="nail", quantity=3)
     assert stock() == 97
 

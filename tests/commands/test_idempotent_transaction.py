@@ -218,7 +218,7 @@ def test_a_commit_without_an_answer_is_found_by_its_key(hosts, monkeypatch):
         raise TransactionOutcomeUnknown("no answer", "id")
 
     monkeypatch.setattr(type(host), "commit", lose_answer)
-    with pytest.raises(raftlog.OutcomeUnknown):
+    with pytest.raises(raftlog.exceptions.OutcomeUnknown):
         add(hosts)
     monkeypatch.setattr(type(host), "commit", commit)
     assert add(hosts).is_repeat

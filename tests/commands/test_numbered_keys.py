@@ -32,12 +32,12 @@ def one_run():
 
 def test_a_retry_keeps_its_number_even_after_another_call(take, monkeypatch):
     def refuse(entry):
-        raise raftlog.NotProposed("no leader")
+        raise raftlog.exceptions.NotProposed("no leader")
 
     with one_run():
         with monkeypatch.context() as patched:
             patched.setattr(EntryProposal, "_submit", refuse)
-            with pytest.raises(raftlog.RetryableError):
+            with pytest.raises(raftlog.exceptions.RetryableError):
                 take(1)
         assert [take(2), take(1), take(1)] == [8, 7, 6]
     with one_run():
@@ -47,12 +47,12 @@ def test_a_retry_keeps_its_number_even_after_another_call(take, monkeypatch):
 @pytest.mark.parametrize("way", ["arguments", "proposal_id", "outcome"])
 def test_an_unknown_outcome_takes_one_number_however_it_is_resolved(take, monkeypatch, way):
     def lose_answer(outcome, numbered):
-        raise raftlog.OutcomeUnknown("no answer", format_proposal_id(outcome.key))
+        raise raftlog.exceptions.OutcomeUnknown("no answer", format_proposal_id(outcome.key))
 
     with one_run():
         with monkeypatch.context() as patched:
             patched.setattr("raftlog.commands.propose._deliver", lose_answer)
-            with pytest.raises(raftlog.OutcomeUnknown) as unknown:
+            with pytest.raises(raftlog.exceptions.OutcomeUnknown) as unknown:
                 take(1)
         if way == "outcome":
             assert raftlog.outcome(unknown.value.proposal_id) == 9
@@ -79,6 +79,6 @@ def test_equal_calls_at_the_same_time_have_their_own_numbers():
 
 
 def test_a_call_inside_a_transaction_is_refused(take):
-    with transaction.atomic(), pytest.raises(raftlog.InsideTransaction):
+    with transaction.atomic(), pytest.raises(raftlog.exceptions.InsideTransaction):
         take(1)
     assert Item.objects.get().stock == 10

@@ -7,9 +7,9 @@ from django import test
 from django.db import IntegrityError, connections, transaction
 from psycopg.sql import SQL
 
-from raftlog import CommandFailed
 from raftlog.client.effects import Effects
 from raftlog.client.retry import writes_watched
+from raftlog.exceptions import CommandFailed
 from tests import services
 from tests.apply.warehouse.models import Item
 

@@ -18,7 +18,7 @@ from tests.client.silent_node import node  # noqa: F401  (a fixture)
 EMPTY_WRITE_SET = WriteSet(format=FORMAT, base=0, flags=0, tables=[], steps=[], read_tables=[], read_rows=[])
 
 REJECTIONS = [
-    (ApplyStatus.CONFLICT, raftlog.TransactionConflict),
+    (ApplyStatus.CONFLICT, raftlog.exceptions.TransactionConflict),
     (ApplyStatus.UNIQUE_CONFLICT, UniqueConflict),
     (ApplyStatus.INTEGRITY, IntegrityError),
 ]
@@ -33,7 +33,7 @@ def log():
 
 def give_up(log):
     """Commit without an answer in time. Returns the proposal id."""
-    with pytest.raises(raftlog.OutcomeUnknown) as caught:
+    with pytest.raises(raftlog.exceptions.OutcomeUnknown) as caught:
         log.commit(EMPTY_WRITE_SET, b"", None, None)
     assert isinstance(caught.value, OperationalError)
     return caught.value.proposal_id
@@ -55,7 +55,10 @@ def test_outcome_raises_the_error_of_a_transaction_that_changed_nothing(node, lo
 
 @pytest.mark.parametrize(
     ("kind", "error"),
-    [(ApplyStatus.CONFLICT, raftlog.OutcomeUnknown), (ApplyStatus.OLD_EPOCH, raftlog.TransactionConflict)],
+    [
+        (ApplyStatus.CONFLICT, raftlog.exceptions.OutcomeUnknown),
+        (ApplyStatus.OLD_EPOCH, raftlog.exceptions.TransactionConflict),
+    ],
 )
 def test_with_a_primary_only_a_rejection_on_all_hosts_is_final(node, log, kind, error, monkeypatch):  # noqa: F811
     proposal_id = give_up(log)
@@ -68,7 +71,7 @@ def test_with_a_primary_only_a_rejection_on_all_hosts_is_final(node, log, kind, 
 def test_a_late_refusal_is_the_end_of_a_transaction(node, log):  # noqa: F811
     proposal_id = give_up(log)
     node.answer(0, NOT_PROPOSED, b"")
-    with pytest.raises(raftlog.NotProposed):
+    with pytest.raises(raftlog.exceptions.NotProposed):
         raftlog.outcome(proposal_id)
 
 
@@ -93,19 +96,21 @@ def test_an_answer_that_comes_just_as_its_caller_gives_up_is_not_lost(node, log,
 
 @pytest.mark.parametrize("look_up", [raftlog.outcome, async_to_sync(raftlog.aoutcome)], ids=["sync", "async"])
 def test_a_lookup_does_not_wait_for_a_result_that_is_no_longer_stored(look_up, monkeypatch):
-    answers = [raftlog.SessionExpired("no longer stored", "id"), AssertionError("asked again")]
+    answers = [raftlog.exceptions.SessionExpired("no longer stored", "id"), AssertionError("asked again")]
     monkeypatch.setattr("raftlog.commands.outcome._outcome", Mock(side_effect=answers))
-    with pytest.raises(raftlog.SessionExpired):
+    with pytest.raises(raftlog.exceptions.SessionExpired):
         look_up("id", timeout=60)
 
 
-@pytest.mark.parametrize("kind", [DatabaseLocked, DatabaseMissing, DatabaseReplaced, raftlog.ReadNotConfirmed])
+@pytest.mark.parametrize(
+    "kind", [DatabaseLocked, DatabaseMissing, DatabaseReplaced, raftlog.exceptions.ReadNotConfirmed]
+)
 def test_a_failed_lookup_does_not_say_that_the_proposal_changed_nothing(node, log, kind, monkeypatch):  # noqa: F811
     proposal_id = give_up(log)
     applied = Outcome(b"", APPLIED, 9, encode_apply_result(ApplyResult(ApplyStatus.APPLIED)))
     monkeypatch.setattr("raftlog.commands.outcome._stored", Mock(side_effect=[kind("first"), kind("second"), applied]))
     monkeypatch.setattr("raftlog.commands.outcome.connections", MagicMock())
-    with pytest.raises(raftlog.OutcomeUnknown, match="cannot be read: first") as caught:
+    with pytest.raises(raftlog.exceptions.OutcomeUnknown, match="cannot be read: first") as caught:
         raftlog.outcome(proposal_id)
     assert caught.value.proposal_id == proposal_id
     assert raftlog.outcome(proposal_id, timeout=60) is None

@@ -12,10 +12,9 @@ from django.db import connections, transaction
 from django.test.utils import override_script_prefix
 from django.urls import get_script_prefix, get_urlconf, path, reverse, set_urlconf
 
-from raftlog import CommandFailed
 from raftlog.commands.failures import report_stopped
 from raftlog.commands.request_cycle import run_like_request
-from raftlog.exceptions import CommandTimedOut
+from raftlog.exceptions import CommandFailed, CommandTimedOut
 from tests.apply.warehouse.models import Item
 
 urlpatterns = [path("receipt/", print, name="receipt")]

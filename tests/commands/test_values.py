@@ -312,7 +312,7 @@ def test_a_result_that_does_not_fit_rolls_its_command_back(node, register):
 def test_outcome_restores_a_result_without_being_told_the_command(node, register):
     echo, _ = echo_of(Line)
     node.lose_answer = lambda payloads: len(node.proposed) > 1  # the first entry opens the session
-    with pytest.raises(raftlog.OutcomeUnknown) as unknown:
+    with pytest.raises(raftlog.exceptions.OutcomeUnknown) as unknown:
         register(echo).using(timeout=0.2).propose(LINE)
     assert raftlog.outcome(unknown.value.proposal_id, timeout=10) == LINE
 

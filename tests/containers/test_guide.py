@@ -18,10 +18,10 @@ pytestmark = [pytest.mark.long("containers"), pytest.mark.timeout(1200)]
 
 HAS_LEADER = "/api/v1/query?query=raftlog_has_leader==1"
 JOB = """
-import raftlog
+from raftlog.contrib.locks import lock
 from shop.commands import open_session
 from shop.models import Order
-with raftlog.lock("job"):
+with lock("job"):
     print("session", open_session.propose(Order.objects.count()))
 """
 SIGNAL_WEB_SERVER = """
@@ -173,7 +173,7 @@ class TestKubernetes(OnEachPlatform):
         site.run("kubectl wait pod/shop-1 --for=condition=Ready --timeout=1m")
 
     def test_the_lock_of_a_crashed_migration_can_be_released(self, site):
-        crash = "import os, raftlog; raftlog.lock('deploy', ttl=3600).__enter__(); os._exit(0)"
+        crash = "import os; from raftlog.contrib.locks import lock; lock('deploy', ttl=3600).__enter__(); os._exit(0)"
         site.manage("shop-2", "shell", "--command", crash)
         site.follow("unlock")
         site.manage("shop-1", "raft", "lock", "deploy", "--timeout=0", "--", "true")

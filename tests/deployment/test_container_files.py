@@ -9,8 +9,8 @@ from django.core.management import CommandError
 from django.db import connections
 
 from raftlog import conf
-from raftlog.management.raft import deploy as subcommand
-from raftlog.operations.deploy import containers
+from raftlog.contrib.deploy import containers
+from raftlog.contrib.deploy.subcommands import deploy as subcommand
 from raftlog.utils import program
 from tests.management.running import raft
 from tests.recipes import recipe

@@ -14,9 +14,9 @@ from django.http import HttpResponse
 from django.urls import path
 
 from raftlog import conf
-from raftlog.operations.deploy import sandbox
-from raftlog.operations.deploy.files import render_files
-from raftlog.operations.deploy.plan import Choices, plan
+from raftlog.contrib.deploy import sandbox
+from raftlog.contrib.deploy.files import render_files
+from raftlog.contrib.deploy.plan import Choices, plan
 from tests import services
 from tests.architecture.source import ROOT
 from tests.deployment.hosts import PATH, write_nginx_main

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from raftlog import conf
-from raftlog.operations.deploy.files import render_files
-from raftlog.operations.deploy.plan import FORWARDING_HEADERS, Choices, plan
+from raftlog.contrib.deploy.files import render_files
+from raftlog.contrib.deploy.plan import FORWARDING_HEADERS, Choices, plan
 from raftlog.testing.processes import free_ports
 from tests import services
 from tests.deployment.hosts import write_nginx_main

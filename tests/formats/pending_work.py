@@ -14,6 +14,7 @@ from django.core.management import call_command
 from django.utils import timezone, translation
 
 import raftlog
+from raftlog.contrib.locks import lock
 from tests.formats.commands import Kind, Receipt, fail_at_first, refund, remind, tenant
 
 TIMEOUT = 60  # seconds
@@ -43,7 +44,7 @@ def leave(part):
     with raftlog.idempotent(f"block {part}", request_fingerprint={"item": 3}) as request:
         request.result = VALUES
 
-    with raftlog.lock(part, ttl=86_400, label="the earlier release"):
+    with lock(part, ttl=86_400, label="the earlier release"):
         os._exit(0)  # so that the lock stays held
 
 
@@ -84,9 +85,9 @@ def check_idempotency_keys(part):
 
 def check_lock(name):
     try:
-        with raftlog.lock(name, timeout=0):
+        with lock(name, timeout=0):
             refusal = ""
-    except raftlog.LockNotAcquired as error:
+    except raftlog.exceptions.LockNotAcquired as error:
         refusal = str(error)
     assert "the earlier release" in refusal, f"the lock {name!r} has lost its holder: {refusal}"
 

@@ -7,9 +7,10 @@ import pytest
 from django.core.management import CommandError, call_command
 from django.test import override_settings
 
+from raftlog.contrib.backups.subcommands import backup
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.management import confirm
-from raftlog.management.raft import backup, recover
+from raftlog.management.raft import recover
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run

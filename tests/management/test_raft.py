@@ -78,8 +78,8 @@ def test_a_subcommand_imports_only_what_it_uses():
             if name in READ_OR_WRITE_BACKUPS
             else {
                 *NODE,
-                "raftlog.operations.backup.restore",
-                "raftlog.operations.backup.make",
+                "raftlog.contrib.backups.restore",
+                "raftlog.contrib.backups.make",
                 "raftlog.raft.consensus.raft",
             }
         )

@@ -24,6 +24,7 @@ from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.propose import refuse_inside_transaction
+from raftlog.contrib.locks import lock
 from raftlog.contrib.locks.models import Claim
 from raftlog.exceptions.database import DatabaseLocked, TransactionOutcomeUnknown
 from raftlog.exceptions.proposals import NoLeader
@@ -98,7 +99,7 @@ def propose_two(request):
 def propose_under_lock(request):
     """The first run fails after its first command."""
     RUNS.append("run")
-    with raftlog.lock("orders") as lease:
+    with lock("orders") as lease:
         first = commands.add_item.propose(name="nail", stock=10)
         if len(RUNS) == 1:
             raise RuntimeError

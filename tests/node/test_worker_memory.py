@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from raftlog import parts
 from raftlog.commands import codec
 from raftlog.commands.failures import decode_failure
 from raftlog.models import ScheduledCall
@@ -109,7 +110,7 @@ def exhausted_worker(tmp_path, monkeypatch):
 class TestCallsThatTakeTooMuch:
     @pytest.mark.parametrize("other", ["shop.buy", "raftlog_locks.renew"])
     def test_they_take_turns_with_other_commands(self, exhausted_worker, other):
-        queue = CallQueue()
+        queue = CallQueue(parts.is_system_command)
         queue.command_of = lambda payload: codec.name_of_command(payload[HEADER_BYTES:])
 
         def schedule(number, command):

@@ -9,7 +9,7 @@ from django.urls import path
 
 http = get_asgi_application()
 
-from raftlog.channels import ChangesConsumer  # noqa: E402  (the apps must be ready)
+from raftlog.contrib.feed.consumers import ChangesConsumer  # noqa: E402  (the apps must be ready)
 
 
 class Changes(ChangesConsumer):

@@ -30,7 +30,8 @@ def execute(sql):
 
 
 def respond(statements):
-    from raftlog import OutcomeUnknown, outcome
+    from raftlog import outcome
+    from raftlog.exceptions import OutcomeUnknown
 
     try:
         if statements[0] == "OUTCOME":

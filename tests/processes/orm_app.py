@@ -47,7 +47,7 @@ def answer(what, argument):
     except OperationalError as error:
         result = {
             "error": type(error).__name__,
-            "is_unknown": isinstance(error, raftlog.OutcomeUnknown),
+            "is_unknown": isinstance(error, raftlog.exceptions.OutcomeUnknown),
             "is_nothing": isinstance(error, NotInLog),
             "proposal_id": getattr(error, "proposal_id", ""),
             "text": str(error),

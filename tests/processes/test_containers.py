@@ -36,7 +36,7 @@ def pause():
 
 @pytest.fixture(scope="module")
 def migrated(tmp_path_factory):
-    options, settings = {"SHUTDOWN_TIMEOUT": 2 * TIMEOUT}, "tests.contrib.locks_settings"
+    options, settings = {"SHUTDOWN_TIMEOUT": 2 * TIMEOUT}, "tests.contrib.locks.locks_settings"
     with HostCluster(1, tmp_path_factory.mktemp("host"), settings_module=settings, options=options) as cluster:
         cluster.begin()
         cluster["a"].stop()
@@ -222,7 +222,7 @@ def test_one_sigterm_ends_a_migration_and_releases_its_lock(host):
 
 @pytest.mark.parametrize("role", ["follower", "leader"])
 def test_one_sigterm_ends_the_wait_for_a_migration_and_the_lock_does_not_go_to_the_waiter(tmp_path, role):
-    with HostCluster(3, tmp_path, settings_module="tests.contrib.locks_settings") as cluster:
+    with HostCluster(3, tmp_path, settings_module="tests.contrib.locks.locks_settings") as cluster:
         cluster.begin()
         holder, waiter = cluster.followers
         waiter.stop()
@@ -246,7 +246,7 @@ OPEN_WORK = {
     "request": "request_started.send(None); pause(); write(); request_finished.send(None)",
     "transaction": "with transaction.atomic(): Group.objects.count(); pause(); write()",
     "manual transaction": "transaction.set_autocommit(False); write(); pause(); transaction.commit()",
-    "lock": "with raftlog.lock('report'): pause(); write()",
+    "lock": "from raftlog.contrib.locks import lock\nwith lock('report'): pause(); write()",
     "block": "with raftlog.delay_shutdown(): pause(); write()",
     "raft lock": "from django.core.management import call_command\n"
     "call_command('raft', 'lock', 'report', '--', 'sh', '-c', 'echo paused; read line')",

@@ -33,18 +33,19 @@ print(client.cookies["sessionid"].value)
 # It has connections to its node and its database servers, a change feed that waits, and a lock that is renewed.
 APPLICATION = """
 import pathlib, threading, time
-import raftlog
 from django.db import connection
+from raftlog.contrib.feed import changes
+from raftlog.contrib.locks import lock
 from demo_site.bank.models import Account
 
 Account.objects.create(name="before", balance=0, paid_in=0)
-feed, seen = raftlog.changes(tables=[Account._meta.db_table]), []
+feed, seen = changes(tables=[Account._meta.db_table]), []
 feed.begin()
 reader = threading.Thread(target=lambda: seen.append(next(iter(feed))), daemon=True)
 reader.start()
 if is_postgresql := connection.vendor == "postgresql":
     connection.cursor().execute("LISTEN news")
-with raftlog.lock("idle"):
+with lock("idle"):
     pathlib.Path({marker!r}).touch()
     time.sleep({seconds})
     Account.objects.create(name="after", balance=0, paid_in=0)

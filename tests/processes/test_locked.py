@@ -9,7 +9,8 @@ from django.db import connection, transaction
 from benchmarks.loops import closed_loop
 from benchmarks.nodes import started
 from benchmarks.systems.raftlog import OnHost
-from raftlog import TransactionConflict, retry_on_conflict
+from raftlog import retry_on_conflict
+from raftlog.exceptions import TransactionConflict
 
 pytestmark = pytest.mark.long("scenarios")
 

@@ -111,7 +111,7 @@ def test_a_command_waits_for_a_row_lock_and_sees_the_commit(hosts):
 
 def test_a_lock_excludes_other_hosts(hosts):
     _, holder, other = (host.application for host in hosts)
-    take = "(held := raftlog.lock('report', timeout=0)).__enter__().token"
+    take = "(held := lock('report', timeout=0)).__enter__().token"
     first = holder.run(take)
     assert other.run(take)["error"] == "LockNotAcquired"
     assert not holder.run("held.__exit__(None, None, None)")
@@ -130,7 +130,7 @@ def test_commands_and_transactions_share_a_gapless_sequence(hosts):
 def test_the_change_feed_names_the_command(hosts):
     for host in hosts:
         keys_of(host, "")  # so the host has applied all earlier entries
-        host.application.run("bool(feed := iter(raftlog.changes(tables=['errand'], timeout=30)))")
+        host.application.run("bool(feed := iter(changes(tables=['errand'], timeout=30)))")
     hosts[1].application.run("add.propose(name='followed')")
     name = hosts[1].application.run("add.name")
     for host in hosts:

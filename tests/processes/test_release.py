@@ -28,7 +28,7 @@ DATABASES = {"default": {"ENGINE": "raftlog.backends.sqlite3", "NAME": BASE_DIR 
 USE = """
 from django.contrib.auth.models import User
 from django.test import Client
-from raftlog import lock
+from raftlog.contrib.locks import lock
 with lock("invoice") as lease:
     print("token", lease.token)
 User.objects.create_superuser("admin", "admin@example.com", "admin")

@@ -27,7 +27,7 @@ assert "cleo" in log and "beta is full" in log, log
 """
 FAILED_COMMIT = """
 from django.db import connections
-from raftlog import TransactionConflict
+from raftlog.exceptions import TransactionConflict
 
 def fail():
     raise TransactionConflict("in a test")
@@ -51,7 +51,8 @@ from django.db import connection
 from django.test import TestCase
 from flags.commands import set_quota
 from flags.models import Flag
-from raftlog import CommandFailed, command
+from raftlog import command
+from raftlog.exceptions import CommandFailed
 from raftlog.testing.django import RaftInlineTestCase
 
 

@@ -8,7 +8,7 @@ import pytest
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-from raftlog.feed.consumer import TOO_SLOW
+from raftlog.contrib.feed.consumers import TOO_SLOW
 from tests.hosts import HostCluster
 
 pytestmark = pytest.mark.long("scenarios")

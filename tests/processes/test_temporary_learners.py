@@ -19,12 +19,13 @@ SETTINGS = "tests.processes.shop_settings"
 SHELL = [sys.executable, "-m", "django", "shell", "-v", "0", "-c"]
 IMPORTS = """
 import raftlog
+from raftlog.contrib.locks import lock
 from benchmarks.commands.shop.commands import buy
 from benchmarks.commands.shop.models import Item
 """
 JOB = f"""{IMPORTS}
 item = Item.objects.create(pk=1, stock=10)
-with raftlog.lock("job"):
+with lock("job"):
     buy.propose(item_id=item.pk, quantity=3)
 print("stock", Item.objects.get(pk=1).stock)
 raise SystemExit(7)

@@ -128,7 +128,7 @@ while not os.path.exists({stop!r}):
     try:
         connection.cursor().execute("INSERT INTO visit VALUES (1)")
         print("acknowledged")
-    except raftlog.RetryableError:
+    except raftlog.exceptions.RetryableError:
         pass
 connection.cursor().execute("INSERT INTO visit VALUES (1)")
 print("acknowledged")

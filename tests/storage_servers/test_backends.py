@@ -9,8 +9,8 @@ from contextlib import closing
 import pytest
 
 from raftlog.conf import load_settings
-from raftlog.operations.backup.errors import BackupError, DamagedFile
-from raftlog.operations.backup.storage import BackupStorage
+from raftlog.contrib.backups.errors import BackupError, DamagedFile
+from raftlog.contrib.backups.storage import BackupStorage
 from tests import services
 from tests.storage_servers.servers import PASSWORD, S3, SFTP, Azure
 

@@ -69,11 +69,11 @@ def test_a_minority_commits_nothing_and_catches_up_after_the_partition(raft_clus
         cluster.leader(*others)
         add_item.propose(name="milk")
     with cluster.on(leader):
-        with pytest.raises((raftlog.OutcomeUnknown, raftlog.NotProposed)):
+        with pytest.raises((raftlog.exceptions.OutcomeUnknown, raftlog.exceptions.NotProposed)):
             add_item.using(timeout=0.5).propose(name="salt")
         with raftlog.max_staleness(math.inf):
             assert names() == ["tea"]
-        with pytest.raises(raftlog.ReadNotConfirmed), raftlog.linearizable(timeout=0.3):
+        with pytest.raises(raftlog.exceptions.ReadNotConfirmed), raftlog.linearizable(timeout=0.3):
             pass
     with cluster.on(others[1]):
         assert names() == ["milk", "tea"]
@@ -121,7 +121,7 @@ def test_entries_without_rows_do_not_block_reads_on_a_host_that_cannot_apply(raf
         assert names() == ["tea"]
     with cluster.on(leader):
         add_item.propose(name="milk")
-    with cluster.on(follower), pytest.raises(raftlog.ReadNotConfirmed), raftlog.linearizable(timeout=0.1):
+    with cluster.on(follower), pytest.raises(raftlog.exceptions.ReadNotConfirmed), raftlog.linearizable(timeout=0.1):
         pass
 
 

@@ -101,13 +101,13 @@ def test_a_failure_is_the_apply_result_and_undoes_the_commands_changes(inline, n
         Item.objects.create(name="half")
         raise KeyError("no")
 
-    with pytest.raises(raftlog.CommandFailed, match="KeyError"):
+    with pytest.raises(raftlog.exceptions.CommandFailed, match="KeyError"):
         new_command(half).propose()
 
     def unreplicable() -> object:
         return object()
 
-    with pytest.raises(raftlog.CommandFailed, match="cannot be replicated"):
+    with pytest.raises(raftlog.exceptions.CommandFailed, match="cannot be replicated"):
         new_command(unreplicable).propose()
     assert list(Item.objects.values_list("name", flat=True)) == ["tea"]
     assert not Order.objects.exists()
@@ -242,7 +242,7 @@ def test_a_command_on_the_tests_connection_fails_if_it_could_see_uncommitted_row
         on_other(f"INSERT INTO customer VALUES ({committed})")
         assert read.propose("customer_plan") == [(0,)]
         for table in ("customer", "everyone"):
-            with pytest.raises(raftlog.CommandFailed, match=r"'other'.* uncommitted changes to customer\."):
+            with pytest.raises(raftlog.exceptions.CommandFailed, match=r"'other'.* uncommitted changes to customer\."):
                 read.propose(table)
 
     read = new_command(read)
@@ -255,23 +255,23 @@ def test_uncommitted_changes_of_a_cascade_are_not_read_either(other_in_a_test, n
     on_other("CREATE TABLE address (owner integer REFERENCES customer ON DELETE CASCADE)")
     with transaction.atomic("other"):
         on_other("DELETE FROM customer")
-        with pytest.raises(raftlog.CommandFailed, match="uncommitted changes"):
+        with pytest.raises(raftlog.exceptions.CommandFailed, match="uncommitted changes"):
             new_command(on_other).propose("SELECT * FROM address")
 
 
 def test_an_unknown_outcome_may_be_asked_for_and_repeated(inline):
-    inline.fail_next(raftlog.OutcomeUnknown)
-    with pytest.raises(raftlog.OutcomeUnknown) as lost:
+    inline.fail_next(raftlog.exceptions.OutcomeUnknown)
+    with pytest.raises(raftlog.exceptions.OutcomeUnknown) as lost:
         add_item.propose(name="tea")
     assert not Item.objects.exists()
-    with pytest.raises(raftlog.OutcomeUnknown):
+    with pytest.raises(raftlog.exceptions.OutcomeUnknown):
         raftlog.outcome(lost.value.proposal_id)
     key = add_item.using(proposal_id=lost.value.proposal_id).propose(name="tea")
     assert add_item.using(proposal_id=lost.value.proposal_id).propose(name="tea") == key
     assert Item.objects.count() == len(inline.entries) == 1
 
-    inline.fail_next(raftlog.OutcomeUnknown, applied=True)
-    with pytest.raises(raftlog.OutcomeUnknown) as lost:
+    inline.fail_next(raftlog.exceptions.OutcomeUnknown, applied=True)
+    with pytest.raises(raftlog.exceptions.OutcomeUnknown) as lost:
         add_item.propose(name="milk")
     assert raftlog.outcome(lost.value.proposal_id) == Item.objects.get(name="milk").pk
 
@@ -298,7 +298,7 @@ def test_a_conflict_meets_the_next_commit_and_the_projects_retry(replicated_inli
         with transaction.atomic():
             Item.objects.create(name=f"attempt {len(attempts)}")
 
-    replicated_inline.fail_next(raftlog.TransactionConflict, times=2)
+    replicated_inline.fail_next(raftlog.exceptions.TransactionConflict, times=2)
     rename()
     assert len(attempts) == 3
     assert [item.name for item in Item.objects.all()] == ["attempt 3"]
@@ -319,7 +319,7 @@ def test_a_conflict_meets_a_real_commit_too(replicated_sqlite):
             Item.objects.create(name=f"attempt {len(attempts)}")
 
     with replicated_sqlite(), Inline() as inline:
-        inline.fail_next(raftlog.TransactionConflict)
+        inline.fail_next(raftlog.exceptions.TransactionConflict)
         create()
         assert [item.name for item in Item.objects.all()] == ["attempt 2"]
 
@@ -332,11 +332,11 @@ def test_a_function_that_has_committed_something_is_not_retried(replicated_inlin
         attempts.append(1)
         with transaction.atomic():
             Item.objects.create(name="first")
-        replicated_inline.fail_next(raftlog.TransactionConflict)
+        replicated_inline.fail_next(raftlog.exceptions.TransactionConflict)
         with transaction.atomic():
             Item.objects.create(name="second")
 
-    with pytest.raises(raftlog.TransactionConflict):
+    with pytest.raises(raftlog.exceptions.TransactionConflict):
         two_steps()
     assert len(attempts) == 1
 

@@ -23,7 +23,7 @@ USE_TZ = True
 CONTRIB_APPS = """
 import pytest
 from django.db import transaction
-from raftlog import lock
+from raftlog.contrib.locks import lock
 from sequences import get_next_value
 
 

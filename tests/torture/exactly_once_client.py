@@ -90,7 +90,7 @@ def work_on(jobs: list[str], work: OnceWork, journal: Journal, rng: random.Rando
             journal.write("?", job)
             try:
                 number = run(job, job if work.keyed else "")
-            except (NotInLog, raftlog.OutcomeUnknown, OperationalError) as error:
+            except (NotInLog, raftlog.exceptions.OutcomeUnknown, OperationalError) as error:
                 journal.write("!", job, type(error).__name__)
                 clock.sleep(PAUSE * rng.uniform(0.2, 1.8))
             else:

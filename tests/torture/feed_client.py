@@ -23,6 +23,7 @@ from django.db import DatabaseError, connection, transaction
 from django.db.models import F
 
 import raftlog
+from raftlog.contrib.feed import Change, ChangedRow, FeedProgress, FeedReset, changes
 from raftlog.exceptions import RaftlogError
 from raftlog.utils import clock
 from tests.torture.worker_threads import client_main, note_acknowledged
@@ -57,7 +58,7 @@ class Mirror:
         # Table -> key -> the values of the row.
         self.rows: dict[str, dict[str, Any]] = {table: {} for table in self.models}
         self._unsaved = 0  # values since the last save
-        self._calls: list[raftlog.Change] = []  # of an entry whose last call has not arrived yet
+        self._calls: list[Change] = []  # of an entry whose last call has not arrived yet
         with suppress(FileNotFoundError):
             saved = json.loads((directory / "state.json").read_text())
             self.index, self.resets, self.read_at = saved["index"], saved["resets"], saved["read_at"]
@@ -68,24 +69,24 @@ class Mirror:
     def _note(self, *words: object) -> None:
         self._journal.write(" ".join(map(str, words)) + "\n")
 
-    def take(self, value: raftlog.Change | raftlog.FeedReset | raftlog.FeedProgress) -> None:
-        entry_index = value.entry_index if isinstance(value, raftlog.Change) else None
+    def take(self, value: Change | FeedReset | FeedProgress) -> None:
+        entry_index = value.entry_index if isinstance(value, Change) else None
         if self._calls and self._calls[0].entry_index != entry_index:
             self._note("wrong", self._calls[0].entry_index, "its last call is missing")
             self._calls = []
-        if isinstance(value, raftlog.FeedReset):
+        if isinstance(value, FeedReset):
             self._note("reset", value.index)
             again(self._read_all, value.index)
             self.resets += 1
             self._unsaved = SAVE_EVERY
-        elif isinstance(value, raftlog.Change):
+        elif isinstance(value, Change):
             self._calls.append(value)
             if value.index == value.entry_index - 1:  # as the guide says, an entry's calls are handled together
                 return
             self._take_entry(value.index)
         self.index = value.index
         self._unsaved += 1
-        if self._unsaved >= SAVE_EVERY or isinstance(value, raftlog.FeedProgress):
+        if self._unsaved >= SAVE_EVERY or isinstance(value, FeedProgress):
             self._save()
 
     def _take_entry(self, index: int) -> None:
@@ -97,7 +98,7 @@ class Mirror:
                 for row in call.rows:
                     again(self._take_row, index, row)
 
-    def _take_row(self, index: int, row: raftlog.ChangedRow) -> None:
+    def _take_row(self, index: int, row: ChangedRow) -> None:
         rows, model, key = self.rows[row.table], self.models[row.table], str(row.pk)
         if row.operation == "schema":
             return
@@ -139,13 +140,13 @@ def read(directory: Path, role: str) -> None:
     models = list(mirror.models.values())
 
     def follow() -> None:
-        for value in raftlog.changes(mirror.index, models=models, progress=PROGRESS):
+        for value in changes(mirror.index, models=models, progress=PROGRESS):
             mirror.take(value)
 
     async def follow_asynchronously() -> None:
         from asgiref.sync import sync_to_async
 
-        async for value in raftlog.changes(mirror.index, models=models, progress=PROGRESS):
+        async for value in changes(mirror.index, models=models, progress=PROGRESS):
             await sync_to_async(mirror.take)(value)
 
     while True:
@@ -154,7 +155,7 @@ def read(directory: Path, role: str) -> None:
                 follow()
             else:
                 asyncio.run(follow_asynchronously())
-        except raftlog.ReadNotConfirmed:  # as in the guide, the reader outlasts an outage
+        except raftlog.exceptions.ReadNotConfirmed:  # as in the guide, the reader outlasts an outage
             clock.sleep(0.05)
 
 

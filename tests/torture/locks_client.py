@@ -75,19 +75,19 @@ class Contender:
             clock.sleep(self.rng.uniform(0, 0.3))
 
     def attempt(self) -> None:
-        import raftlog
-        from raftlog.exceptions import RaftlogError
+        from raftlog.contrib.locks import lock
+        from raftlog.exceptions import LockLost, LockNotAcquired, RaftlogError
 
         self.say("A")
         try:
-            with raftlog.lock("contended", ttl=TTL, timeout=self.rng.choice(WAITS)) as lease:
+            with lock("contended", ttl=TTL, timeout=self.rng.choice(WAITS)) as lease:
                 self.say("E", lease.token)
                 self.holder.write_text(self.work.name)
                 note_acknowledged(self.work.directory)
                 self.hold(lease)
-        except raftlog.LockNotAcquired:
+        except LockNotAcquired:
             self.say("T")
-        except raftlog.LockLost:
+        except LockLost:
             self.say("X")
         except RaftlogError as error:
             self.say("F")

@@ -14,6 +14,7 @@ from typing import Final
 from django.db import Error, close_old_connections, connection, transaction
 
 import raftlog
+from raftlog.contrib.locks import lock
 from raftlog.exceptions.base import NotInLog
 from raftlog.utils import clock
 from tests.torture.exactly_once_client import Journal
@@ -33,7 +34,7 @@ def _attempt(way: str, reference: str) -> int:
     if way == "transaction":
         return raftlog.retry_on_conflict(take_number)(reference)
     if way == "lock":
-        with raftlog.lock("numbers", ttl=5, timeout=1) as lease, transaction.atomic():
+        with lock("numbers", ttl=5, timeout=1) as lease, transaction.atomic():
             lease.guard("numbers")
             return take_number(reference)
     if way == "migration":
@@ -51,10 +52,10 @@ def attempt_again_and_again(work: RandomWork, journal: Journal, thread: int, sto
         way, reference = random.choices(list(WAYS), list(WAYS.values()))[0], f"{work.name}-{thread}-{count}"
         try:
             number = _attempt(way, reference)
-        except (raftlog.CommandFailed, NotInLog) as error:
+        except (raftlog.exceptions.CommandFailed, NotInLog) as error:
             # Releasing a lock can fail after the work has committed.
             journal.write("?" if way == "lock" else "!", way, reference, type(error).__name__)
-        except (Error, raftlog.RaftlogError) as error:
+        except (Error, raftlog.exceptions.RaftlogError) as error:
             journal.write("?", way, reference, type(error).__name__)
         else:
             journal.write("=", way, reference, str(number))

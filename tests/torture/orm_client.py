@@ -128,7 +128,8 @@ class Worker:
 
     def _transaction(self, action: str, mode: str) -> None:
         """Run the action in atomic(). If it is retried, each attempt has a new reference."""
-        from raftlog import TransactionConflict, retry_on_conflict
+        from raftlog import retry_on_conflict
+        from raftlog.exceptions import TransactionConflict
         from tests.torture import orm_actions
 
         function = getattr(orm_actions, action)
@@ -168,7 +169,7 @@ class Worker:
 
     def _alone(self, action: str, function: Callable[[Called], Any], way: str = "") -> None:
         """Run statements outside of atomic(). Each of them is a transaction."""
-        from raftlog import TransactionConflict
+        from raftlog.exceptions import TransactionConflict
 
         called = self._called(action, way)
         with suppress(TransactionConflict):
@@ -178,7 +179,7 @@ class Worker:
         """Call the function, and record its outcome. Raises TransactionConflict."""
         from django.db.utils import OperationalError
 
-        from raftlog import OutcomeUnknown, ReadNotConfirmed, TransactionConflict
+        from raftlog.exceptions import OutcomeUnknown, ReadNotConfirmed, TransactionConflict
         from raftlog.exceptions.database import DatabaseLocked
 
         try:
@@ -203,9 +204,9 @@ class Worker:
 
         try:
             raftlog.outcome(proposal_id, timeout=ASK_TIMEOUT)
-        except raftlog.OutcomeUnknown:
+        except raftlog.exceptions.OutcomeUnknown:
             return records.UNANSWERED, None
-        except raftlog.TransactionConflict:
+        except raftlog.exceptions.TransactionConflict:
             return records.NOTHING, CONFLICT
         except NotInLog:
             return records.NOTHING, None

@@ -33,11 +33,11 @@ def call_again_and_again(work: RandomWork, journal: Journal, thread: int, stoppi
         journal.write("?", reference := f"{work.name}-{thread}-{number}")
         try:
             value = improvise.propose(reference)
-        except raftlog.SessionExpired:  # no fault explains this
+        except raftlog.exceptions.SessionExpired:  # no fault explains this
             raise
-        except raftlog.OutcomeUnknown:
+        except raftlog.exceptions.OutcomeUnknown:
             pass
-        except (raftlog.CommandFailed, NotInLog) as error:
+        except (raftlog.exceptions.CommandFailed, NotInLog) as error:
             journal.write("!", reference, type(error).__name__)
         else:
             journal.write("=", reference, value)

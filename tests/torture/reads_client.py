@@ -71,9 +71,9 @@ class Worker:
         operation = self.history.invoke(self.name, "write", value, key=register, at=clock.monotonic())
         try:
             Pair.objects.filter(pk=register).update(value=str(value))
-        except (NotInLog, raftlog.TransactionConflict):
+        except (NotInLog, raftlog.exceptions.TransactionConflict):
             self.history.forget(operation)
-        except raftlog.OutcomeUnknown:
+        except raftlog.exceptions.OutcomeUnknown:
             pass  # the operation has no answer, and may take effect at any time or never
         else:
             self.history.complete(operation, None, at=clock.monotonic())
@@ -87,7 +87,7 @@ class Worker:
         try:
             with self._barrier(action):
                 value = int(Pair.objects.values_list("value", flat=True).get(pk=register))
-        except raftlog.ReadNotConfirmed:
+        except raftlog.exceptions.ReadNotConfirmed:
             self.history.forget(operation)
         else:
             self.history.complete(operation, value, at=clock.monotonic())

@@ -32,7 +32,7 @@ def schedule_again_and_again(work: RandomWork, journal: Journal, thread: int, st
             f"{work.name}-{thread}-{number}-{call}": now + datetime.timedelta(seconds=random.uniform(0, LONGEST_DELAY))
             for call in range(CALLS)
         }
-        with contextlib.suppress(Error, raftlog.RaftlogError):  # the journal then shows no outcome
+        with contextlib.suppress(Error, raftlog.exceptions.RaftlogError):  # the journal then shows no outcome
             _schedule(times, journal)
             note_acknowledged(os.path.dirname(work.journal))
             # Often at the very moment of the call.

@@ -9,8 +9,8 @@ from django.views.debug import SafeExceptionReporterFilter
 from raftlog import conf
 from raftlog.apply.held import Held
 from raftlog.apply.transactions.results import Unexplained
-from raftlog.operations.backup.errors import BackupError
-from tests.operations.backup.storage_backends import backup_storage
+from raftlog.contrib.backups.errors import BackupError
+from tests.contrib.backups.storage_backends import backup_storage
 
 
 @pytest.mark.parametrize(

@@ -66,7 +66,8 @@ def offer(command, rate, seconds):
     """Start `rate` calls each second, however many are waiting, while holding a lock. Returns a count of each end."""
     import raftlog
     from benchmarks.commands.shop import commands
-    from raftlog.contrib.locks.lease import LockLost  # older builds lack raftlog.LockLost
+    from raftlog.contrib.locks import lock
+    from raftlog.contrib.locks.lease import LockLost  # older builds lack raftlog.exceptions.LockLost
 
     ends = Counter()
 
@@ -74,7 +75,7 @@ def offer(command, rate, seconds):
         try:
             await getattr(commands, command).apropose(item_id=random.randint(1, ITEMS), quantity=1)
             ends["completed" if time.monotonic() < end else "completed later"] += 1
-        except raftlog.RaftlogError as error:
+        except raftlog.exceptions.RaftlogError as error:
             ends[type(error).__name__] += 1
 
     async def start_calls():
@@ -87,7 +88,7 @@ def offer(command, rate, seconds):
                 await asyncio.sleep(0.02)
 
     try:
-        with raftlog.lock(f"process {os.getpid()}", ttl=5):
+        with lock(f"process {os.getpid()}", ttl=5):
             asyncio.run(start_calls())
     except LockLost:
         ends["LockLost"] += 1

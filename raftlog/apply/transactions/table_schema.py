@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.apply.transactions.row_ids import id_at_zero
 
-# raftlog's own tables, which each node creates locally. The tables of contrib apps (raftlog_locks_…) are replicated.
+# raftlog's own tables, which each node creates locally. The tables of contrib apps are replicated.
 NODE_LOCAL_TABLES: Final = ("raftlog_change", "raftlog_changefeed")  # their content differs between nodes
 OWN_TABLES: Final = (
     "raftlog_appliedindex",

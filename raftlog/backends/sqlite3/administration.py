@@ -14,7 +14,7 @@ from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
 from raftlog.backends.sqlite3.connection.file import follow_link, remove_journals
 from raftlog.backends.sqlite3.connection.side import connect
-from raftlog.operations.backup.empty import path_aside, rename_aside
+from raftlog.operations.recovery.empty import path_aside, rename_aside
 from raftlog.raft.log.access import adopt_database
 from raftlog.snapshots.file import Progress
 from raftlog.sql.files import load_sql

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from raftlog.contrib import require_app
 from raftlog.contrib.locks.lease import Lease, guard
+from raftlog.contrib.locks.requirements import require_app
 
 if TYPE_CHECKING:
     from raftlog.contrib.locks.api import LockContextManager
 
-__all__ = ["guard"]  # lock(), semaphore() and Lease are imported from `raftlog`
+__all__ = ["Lease", "guard", "lock", "semaphore"]
 
 
 def lock(
@@ -22,7 +22,7 @@ def lock(
     on_lost: Callable[[Lease], object] | None = None,
     label: str = "",
 ) -> LockContextManager:
-    """Hold a cluster-wide lock for the duration of a block: `with raftlog.lock("report", timeout=10) as lease:`.
+    """Hold a cluster-wide lock for the duration of a block: `with lock("report", timeout=10) as lease:`.
 
     Args:
         name: 1 to 200 characters.
@@ -59,7 +59,7 @@ def semaphore(
     label: str = "",
 ) -> LockContextManager:
     """Like `lock()`, but admit up to `limit` holders (1 to 10,000) at once. All callers must pass the same limit."""
-    require_app(__name__)
+    require_app()
     # These modules import models, which cannot be loaded while Django is importing this app.
     from raftlog.contrib.locks.acquire import Wanted
     from raftlog.contrib.locks.api import LockContextManager

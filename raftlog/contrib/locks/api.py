@@ -1,4 +1,4 @@
-"""Acquires and releases locks, for the context manager of `raftlog.lock()` and for callers without a block."""
+"""Acquires and releases locks, for the context manager of `lock()` and for callers without a block."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from typing import Final, NamedTuple
 from django.db import router
 
 import raftlog
-from raftlog.contrib import require_tables
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.acquire import RETRYABLE, Attempt, Wanted
 from raftlog.contrib.locks.lease import Lease
 from raftlog.contrib.locks.models import Claim
 from raftlog.contrib.locks.renew import renewer
+from raftlog.contrib.locks.requirements import require_tables
 from raftlog.contrib.locks.scope import LeaseScope
 from raftlog.contrib.locks.steps import Blocking, EventLoop, Steps, at_once
 from raftlog.contrib.locks.tables import LABEL, claims_of

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from django.db import router, transaction
 
-from raftlog.contrib import require_app
+from raftlog.contrib.locks.requirements import require_app
 from raftlog.contrib.locks.scope import LeaseScope
 from raftlog.exceptions import LockLost, PermanentError, StaleToken
 from raftlog.utils import clock
@@ -28,7 +28,7 @@ def microseconds(seconds: float) -> int:
 
 
 class Lease:
-    """A held lock, as given by `with raftlog.lock(…) as lease`. Thread-safe. A forked child does not inherit the lock.
+    """A held lock, as given by `with lock(…) as lease`. Thread-safe. A forked child does not inherit the lock.
 
     Attributes:
         name: The name of the lock.
@@ -134,7 +134,7 @@ def guard(resource: str, token: int) -> None:
         PermanentError: Called outside both `atomic()` and a command, where nothing could be rolled back.
         ValueError: The name is too long.
     """
-    require_app("raftlog.contrib.locks")
+    require_app()
     from raftlog.contrib.locks.models import NAME_LENGTH, NewestToken  # models need the app registry
 
     if len(resource) > NAME_LENGTH:

@@ -12,8 +12,8 @@ from types import FrameType
 from typing import Any, Final
 
 from raftlog.contrib.locks.lease import Lease
-from raftlog.contrib.locks.supervisor import LOST
-from raftlog.contrib.locks.wrapped import STOP_SIGNALS, Inherited, WrappedCommand
+from raftlog.management.supervisor import LOST
+from raftlog.management.wrapped import STOP_SIGNALS, Inherited, WrappedCommand
 from raftlog.utils import clock
 
 NOT_HELD: Final = 75  # exit code: the lock was not free, and the command was not run

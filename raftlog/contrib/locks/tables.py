@@ -7,9 +7,9 @@ from datetime import UTC
 from typing import Any
 
 from raftlog import max_staleness
-from raftlog.contrib import require_tables
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.models import Claim, LockClock
+from raftlog.contrib.locks.requirements import require_tables
 
 LABEL = "raftlog_locks"
 

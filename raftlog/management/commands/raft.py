@@ -2,7 +2,7 @@
 
 Each module in raftlog.management.raft is a subcommand, and its docstring is the help text. `add_arguments(parser)` adds
 the subcommand's options. `run(options, output)` does the work on the main thread and returns the exit code, or None for
-0. A subcommand that depends on a contrib app names that app in REQUIRED_APP.
+0. The optional parts add their own subcommands (parts.py).
 
 Subcommands read this host's database as it is, because they must work during an outage. One that runs the project's
 code sets FRESH_READS. One that prints the project's data sets PRINTS_DATA, so that `manage.py` in that data is not
@@ -22,8 +22,8 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError, CommandParser, DjangoHelpFormatter
 from django.db.utils import Error as DatabaseError
 
+from raftlog import parts
 from raftlog.conf.platforms import IS_WINDOWS, USE_WSL, require_unix
-from raftlog.contrib import require_app
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import DirectoryInUse
 from raftlog.management import raft
@@ -83,8 +83,6 @@ class Command(BaseCommand):
         subcommand = self.subcommands[options["subcommand"]]
         output.is_verbatim = getattr(subcommand, "PRINTS_DATA", False)
         try:
-            if hasattr(subcommand, "REQUIRED_APP"):
-                require_app(subcommand.REQUIRED_APP)
             with nullcontext() if getattr(subcommand, "FRESH_READS", False) else local_reads():
                 code = subcommand.run(options, output)
         except DirectoryInUse as error:
@@ -100,9 +98,10 @@ class Command(BaseCommand):
 
 def find_subcommands(wanted: str = "") -> dict[str, Any]:
     """Map names to subcommand modules. If `wanted` is one of them, only that module is imported, for a faster start."""
-    modules = {module.name.replace("_", "-"): module.name for module in pkgutil.iter_modules(raft.__path__)}
+    own = [f"{raft.__name__}.{module.name}" for module in pkgutil.iter_modules(raft.__path__)]
+    modules = {path.rpartition(".")[2].replace("_", "-"): path for path in [*own, *parts.subcommands()]}
     names = [wanted] if wanted in modules else sorted(modules)
-    return {name: import_module(f"{raft.__name__}.{modules[name]}") for name in names}
+    return {name: import_module(modules[name]) for name in names}
 
 
 def help_of(subcommand: Any) -> tuple[str, str]:

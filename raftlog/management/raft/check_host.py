@@ -24,37 +24,28 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from django.core import checks
 from django.core.management.base import CommandError, CommandParser
-from django.db import DatabaseError, connections
+from django.db import DatabaseError
 
-from raftlog.apply.administration import administration_of
-from raftlog.apply.port import port_of
-from raftlog.backends.postgresql.server_checks import configuration, connection_limits, survey
-from raftlog.backends.postgresql.server_checks.inspection import Attempt, ConnectionFailure, PublishedServer, ServerInfo
+from raftlog import parts
 from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
 from raftlog.checks import TAG
 from raftlog.checks.commands import check_waiting_calls
-from raftlog.conf import Settings, SettingsError, load_settings
+from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.management.output import Output, table
 from raftlog.operations.ask import fetch_status
-from raftlog.operations.backup.elsewhere import find_member
-from raftlog.operations.backup.errors import BackupError
-from raftlog.operations.backup.local_state import find_local_state
-from raftlog.operations.backup.storage_probe import probe_storage
-from raftlog.operations.divergence.definitions import compare_members
+from raftlog.operations.host_checks import FAILED, OK, WARNING, MissingLines, Row
+from raftlog.operations.recovery.elsewhere import find_member
+from raftlog.operations.recovery.local_state import find_local_state
 from raftlog.operations.status.report import NodeStatus
-from raftlog.operations.status.status import in_directory
 from raftlog.snapshots.unreplicated import refuse_unreplicated
-
-OK, FAILED, WARNING = "ok", "failed", "warning"
-STORAGE_TIMEOUT = 30.0  # seconds, which allows for the retries of a storage's client
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -68,13 +59,14 @@ def run(options: dict[str, Any], output: Output) -> int:
     missing: MissingLines = {}
     if not any(row[1] == FAILED for row in rows):
         settings = load_settings()
-        rows += [directory_row(settings), database_row(settings), *postgresql_rows(settings), port_row(settings)]
+        rows += [directory_row(settings), database_row(settings), port_row(settings)]
         rows += [("not replicated", WARNING, each) for each in find_local_state(settings)]
         rows += message_rows(check_waiting_calls(databases=[settings.database]))
-        rows += storage_rows(settings, max(STORAGE_TIMEOUT, options["timeout"]))
         rows += peer_rows(settings, lambda address: fetch_status(settings, address, timeout=options["timeout"]))
-        server_rows, missing = check_servers(settings, options["timeout"], options["processes"], options["threads"])
-        rows += server_rows
+        for module in parts.modules("host_checks", settings):
+            found = module.check_host(settings, options)
+            rows += found.rows
+            missing |= found.missing_lines
     output.show(table(["what", "result", "detail"], rows))
     for node_id, files in missing.items():
         for file, lines in files.items():
@@ -84,10 +76,6 @@ def run(options: dict[str, Any], output: Output) -> int:
     results = [dict(zip(("what", "result", "detail"), row, strict=True)) for row in rows]
     output.result({"ok": not failed, "checks": results, "missing_lines": missing})
     return int(failed)
-
-
-Row = tuple[str, str, str]
-MissingLines = dict[str, dict[str, list[str]]]  # member -> configuration file of its PostgreSQL server -> lines
 
 
 def settings_rows() -> list[Row]:
@@ -132,21 +120,6 @@ def database_row(settings: Settings) -> Row:
     return ("database", OK, f"{alias}: all changes go through the log")
 
 
-def postgresql_rows(settings: Settings) -> Iterator[Row]:
-    """The node needs its privileges and, behind a pooler, a direct connection to the same database."""
-    connection = connections[settings.database]
-    if connection.vendor != "postgresql":
-        return
-    try:
-        problem, setup_problems = port_of(connection).pooler_problem(), administration_of(connection).setup_problems()
-    except (DatabaseError, SettingsError) as error:
-        problem, setup_problems = str(error).strip(), []
-    if problem or settings.direct_connection:
-        yield "direct connection", FAILED if problem else OK, problem or "reaches the same database"
-    for subject, remedy in setup_problems:
-        yield subject, FAILED, remedy
-
-
 def port_row(settings: Settings) -> Row:
     host, port = settings.bind
     with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as listener:
@@ -160,17 +133,6 @@ def port_row(settings: Settings) -> Row:
                 return ("port", FAILED, f"{host}:{port}: {error}. Stop the process that uses the port, or change BIND.")
             return ("port", OK, f"{host}:{port}: this host's node is running")
     return ("port", OK, f"{host}:{port} is free")
-
-
-def storage_rows(settings: Settings, timeout: float) -> list[Row]:
-    if not settings.backup_storage:
-        return []
-    try:
-        probe_storage(settings, timeout)
-    except BackupError as error:
-        return [("backup storage", FAILED, f"{error}.")]
-    file = "an encrypted file" if settings.backup_encryption_keys else "an unencrypted file"
-    return [("backup storage", OK, f"saved, listed, read and deleted {file} in {settings.backup_storage!r}")]
 
 
 def peer_rows(settings: Settings, ask: Callable[[str], NodeStatus]) -> list[Row]:
@@ -188,75 +150,3 @@ def peer_rows(settings: Settings, ask: Callable[[str], NodeStatus]) -> list[Row]
         detail = f"{address}: {status.role}" if right else f"{address} is node {status.node_id}: fix MEMBERS"
         rows.append((f"peer {node_id}", OK if right else FAILED, detail))
     return rows
-
-
-def check_servers(settings: Settings, timeout: float, processes: int, threads: int) -> tuple[list[Row], MissingLines]:
-    """Test each member's PostgreSQL server from each other host."""
-    logged = {node_id: each.address for node_id, each in in_directory(settings).members.items()}
-    members = {**(logged or settings.members), settings.node_id: settings.address}
-    if not survey.is_needed(settings, members):
-        return [], {}
-    servers, attempts = survey.run(settings, members, timeout)
-    rows: list[Row] = []
-    missing: MissingLines = {}
-    planned = connection_limits.per_host(settings.database, processes, threads)
-    seen = {
-        name: connection_limits.observed(server) for name, server in servers.items() if isinstance(server, ServerInfo)
-    }
-    applications = sum(max(planned, seen.get(name, 0)) for name in members)
-    for node_id in sorted(members):
-        what, server = f"PostgreSQL on {node_id}", servers.get(node_id)
-        if server is None:
-            rows.append((what, WARNING, "not tested: no response"))
-            continue
-        if isinstance(server, ConnectionFailure):
-            rows.append((what, FAILED, server.error))
-            continue
-        clients = {name: address for name, address in members.items() if name != node_id}
-        if lines := configuration.missing_lines(settings, clients, server, attempts[node_id]):
-            missing[node_id] = lines
-        rows += [(what, *each) for each in server_results(settings, sorted(clients), server, attempts[node_id])]
-        rows += [(f"connections to {node_id}", *each) for each in limit_results(server, applications, len(members))]
-    return rows + definition_rows(settings, members), missing
-
-
-def definition_rows(settings: Settings, members: dict[str, str]) -> list[Row]:
-    report = compare_members(settings, members)
-    if len(report.compared) < 2:
-        return []
-    rows: list[Row] = [
-        (f"definitions on {node_id}", FAILED, f"{text}.") for node_id, text in report.sentences().items()
-    ]
-    return rows or [("definitions", OK, f"the same on {', '.join(report.compared)}")]
-
-
-def limit_results(server: ServerInfo, applications: int, members: int) -> Iterator[tuple[str, str]]:
-    """A limit that is too low is only a warning, because all connections may never be open at once."""
-    for limit in connection_limits.limits(server, applications, members):
-        found = f"{limit.name} is {limit.value}, and as the primary it needs {limit.required} ({limit.formula})"
-        yield (OK, found) if limit.value >= limit.required else (WARNING, f"{found}. {limit.remedy}.")
-
-
-def server_results(
-    settings: Settings, clients: list[str], server: PublishedServer, attempts: dict[str, Attempt]
-) -> Iterator[tuple[str, str]]:
-    reached = {
-        name: each
-        for name, each in attempts.items()
-        if isinstance(each, ServerInfo) and each.identity == server.identity
-    }
-    if reached:
-        yield OK, f"reached from {', '.join(reached)}"
-    elif not server.is_listening:
-        yield FAILED, f"nothing listens at its published address ({server.where})"
-    for name in sorted(attempts.keys() - reached.keys()):
-        wrong = f"{server.where} leads to another database. Correct RAFTLOG['PUBLISHED_CONNECTION']."
-        yield FAILED, f"from {name}: {attempts[name].error or wrong}"
-    if untested := [name for name in clients if name not in attempts]:
-        yield WARNING, f"not tested from {', '.join(untested)}. Check again once all nodes are running."
-    if (prepared := server.max_prepared_transactions) < server.max_connections:
-        effect = "a commit can fail under load" if prepared else "commits take turns and cannot be SERIALIZABLE"
-        yield WARNING, f"max_prepared_transactions is {prepared}, less than max_connections, so {effect}"
-    if settings.uses_tls and (plain := [name for name, each in reached.items() if not each.is_private]):
-        advice = "Set ssl = on in postgresql.conf, and OPTIONS['sslmode'] in DATABASES."
-        yield WARNING, f"unencrypted from {', '.join(plain)}, although the nodes use wss://. {advice}"

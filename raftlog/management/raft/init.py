@@ -35,6 +35,7 @@ from django.db import connections
 from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.storage import RecoveryError
 from raftlog.management.confirm import (
     add_confirm_arguments,
     confirm_loss,
@@ -43,12 +44,16 @@ from raftlog.management.confirm import (
 )
 from raftlog.management.output import PERCENT, Output, in_plain_text, render_steps
 from raftlog.operations.ask import fetch_status
-from raftlog.operations.backup.adopt import adopt, earlier_log, has_begun, refuse_unreplicable
-from raftlog.operations.backup.elsewhere import count_missing, find_member
-from raftlog.operations.backup.empty import move_directory, now_stamp
-from raftlog.operations.backup.errors import BackupError
-from raftlog.operations.backup.local_state import find_local_state
-from raftlog.operations.backup.losses import Loss, entries_not_applied
+from raftlog.operations.recovery.adopt import (
+    adopt,
+    earlier_log,
+    has_begun,
+    refuse_unreplicable,
+)
+from raftlog.operations.recovery.elsewhere import count_missing, find_member
+from raftlog.operations.recovery.empty import move_directory, now_stamp
+from raftlog.operations.recovery.local_state import find_local_state
+from raftlog.operations.recovery.losses import Loss, entries_not_applied
 from raftlog.operations.status.conditions import STOP, describe_condition, raft_step
 from raftlog.snapshots.unreplicated import count_rows, describe_rows, inspect_database
 from raftlog.utils.program import migrate_command, reword
@@ -90,11 +95,11 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
     """Ask for confirmation and move any earlier log aside. Returns the tables that will be adopted."""
     alias = settings.database
     if problem := litestream_problem(alias):
-        raise BackupError(f"{problem} Nothing was changed.")
+        raise RecoveryError(f"{problem} Nothing was changed.")
     refuse_unreplicable(alias)
     found = inspect_database(alias)
     if not found.tables:
-        raise BackupError(
+        raise RecoveryError(
             f"DATABASES[{alias!r}] has no tables, so there is nothing to adopt. For a new project, start the nodes "
             f"with `manage.py raft run`, then run `{migrate_command(alias)}`."
         )
@@ -120,7 +125,7 @@ def prepare(settings: Settings, options: dict[str, Any], output: Output) -> list
 
 
 def refuse_second_cluster(settings: Settings, tables: list[tuple[str, str]]) -> None:
-    """Raise BackupError if another host has already created a cluster from a copy of this database."""
+    """Raise RecoveryError if another host has already created a cluster from a copy of this database."""
     member = find_member(settings)
     if member is None:
         return
@@ -129,7 +134,7 @@ def refuse_second_cluster(settings: Settings, tables: list[tuple[str, str]]) -> 
     if sum(count_missing(member, settings.database, tables).values()) < rows:
         fields = {"address": settings.address, "member": member.node_id}
         detail = f"{member.node_id} already has rows of this database"
-        raise BackupError(
+        raise RecoveryError(
             in_plain_text(describe_condition("not_adopted_here", settings.node_id, **fields, detail=detail))
         )
 

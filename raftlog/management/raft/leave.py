@@ -28,10 +28,10 @@ from raftlog.backends import ENGINES
 from raftlog.conf import load_settings
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
 from raftlog.management.output import Output
-from raftlog.operations.backup.adopt import leave
-from raftlog.operations.backup.behind import reasons_to_be_behind
-from raftlog.operations.backup.empty import now_stamp
-from raftlog.operations.backup.losses import lost_by_leaving
+from raftlog.operations.recovery.adopt import leave
+from raftlog.operations.recovery.behind import reasons_to_be_behind
+from raftlog.operations.recovery.empty import now_stamp
+from raftlog.operations.recovery.losses import lost_by_leaving
 
 
 def add_arguments(parser: CommandParser) -> None:

@@ -38,12 +38,12 @@ from raftlog.management.confirm import (
 )
 from raftlog.management.output import Output, render_steps, table, utc
 from raftlog.operations.ask import fetch_status
-from raftlog.operations.backup.empty import move_aside
-from raftlog.operations.backup.found_restores import load_restores, save_restores
-from raftlog.operations.backup.losses import rows_that_no_member_has
-from raftlog.operations.backup.new_cluster import open_directory
-from raftlog.operations.backup.recover import Plan, execute_plan, make_plan
-from raftlog.operations.backup.survivors import Survivor, SurvivorError, encode_report, read, read_directory
+from raftlog.operations.recovery.empty import move_aside
+from raftlog.operations.recovery.found_restores import load_restores, save_restores
+from raftlog.operations.recovery.losses import rows_that_no_member_has
+from raftlog.operations.recovery.new_cluster import open_directory
+from raftlog.operations.recovery.recover import Plan, execute_plan, make_plan
+from raftlog.operations.recovery.survivors import Survivor, SurvivorError, encode_report, read, read_directory
 from raftlog.operations.status.conditions import raft_step, steps_for_temporary_learner
 from raftlog.operations.status.reach import SILENCE, cause_of
 from raftlog.raft.log import open_for_reading

@@ -53,17 +53,17 @@ from raftlog.admin.links import LinkedPages
 from raftlog.apply.failures import is_damage
 from raftlog.client.this_process import current_node
 from raftlog.conf import load_settings
-from raftlog.contrib.locks.supervisor import NOT_STARTED
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.exceptions.storage import DatabaseExchanged, DirectoryInUse, IdentityMismatch, LogDamaged, LogLost
 from raftlog.exceptions.transport import AddressInUse
 from raftlog.management.node_and_program import run_with_program
 from raftlog.management.output import Output, in_plain_text, render_condition
+from raftlog.management.supervisor import NOT_STARTED
 from raftlog.node.node import Node
 from raftlog.node.run import keep_last_end, run_node
 from raftlog.node.temporary_identity import become_temporary
-from raftlog.operations.backup.elsewhere import find_member
+from raftlog.operations.recovery.elsewhere import find_member
 from raftlog.operations.status.conditions import describe_condition, steps_for_temporary_learner
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.server.component import requests_of

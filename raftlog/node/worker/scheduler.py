@@ -18,7 +18,7 @@ from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.commands import schedule_table
 from raftlog.commands.scheduled_states import MAX_COUNTED, OVERDUE_AFTER, StateCounts, count_states, overdue_before
-from raftlog.operations.backup.cluster_ids import is_drill
+from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.server.calls import Call
 from raftlog.raft.server.component import Component
@@ -55,7 +55,7 @@ def _needs_more(queued: list[Call]) -> bool:
 
 
 class Scheduler(Component):
-    """Every node has one, and only the leader's works, except in a drill. Call wake() when the leader changes."""
+    """Every node has one, and only the leader's works, except in a drill."""
 
     def __init__(self, server: RaftServer, alias: str) -> None:
         super().__init__(server.state.raft.node_id, server.died)
@@ -72,6 +72,9 @@ class Scheduler(Component):
         self._has_changed = False  # whether an entry has changed the table since. The monitor guards this
         server.state.entry_watch = EntryWatch(schedule_table.may_change, self._note_change)
         self.add_thread("scheduler", self._main)
+
+    def on_event(self) -> None:
+        self.wake()
 
     def status(self) -> dict[str, Any]:
         failed, retrying, overdue = self.counts

@@ -14,6 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from raftlog import parts
 from raftlog.commands import codec
 from raftlog.commands.failures import report_stopped
 from raftlog.exceptions.commands import CommandCrashed
@@ -21,7 +22,6 @@ from raftlog.node.worker.deaths import Evidence, LeaderDeaths
 from raftlog.raft.consensus.entries import HEADER_BYTES
 from raftlog.raft.server.call_queue import MAX_CALLS
 from raftlog.raft.server.calls import Call, CallBatch, Mark, Marking, Report
-from raftlog.raft.server.lanes import LOCK_COMMANDS
 from raftlog.utils import clock
 
 MARKING_SHARE: Final = 0.25  # of a call's remaining time, which it may lose because suspect calls run one by one
@@ -69,7 +69,7 @@ class Suspects:
         if not (call.is_suspect and self._has_table) or call.failure:
             return False
         command = _command_of(call)
-        if command.startswith(LOCK_COMMANDS):  # these run none of the project's code
+        if parts.is_system_command(command):  # these run none of the project's code
             return False
         # Each mark costs a commit. With many callers or slow disks, the last ones would miss their deadlines.
         has_time = clock.monotonic() < call.arrived_at + MARKING_SHARE * (call.deadline - call.arrived_at)

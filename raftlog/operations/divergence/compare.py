@@ -88,6 +88,7 @@ class Comparison(Component):
         ask_peer: AskPeer,
         on_divergence: Callable[[Divergence], None],
         on_death: Callable[[str, BaseException], None],
+        save_lost_writes: SaveLostWrites = lambda indexes, reason: None,
     ) -> None:
         super().__init__(service.state.raft.node_id, on_death)
         # How this node's database differs, if a divergence has been found since startup. Set once, by _declare().
@@ -99,8 +100,7 @@ class Comparison(Component):
         # If nodes differ and no majority is known to agree, a description of the difference and its topic. Written by
         # the compare thread.
         self.undecided: tuple[str, WarningTopic] | None = None
-        # Saves acknowledged writes that the majority has rejected. The node sets this before the threads start.
-        self.save_lost_writes: SaveLostWrites = lambda indexes, reason: None
+        self.save_lost_writes = save_lost_writes  # saves acknowledged writes that the majority has rejected
         self._overruled: OverruledEntry | None = None  # set by _diverged()
         self._saved: History | None = None  # of the database whose lost writes have been saved
         self._failed_index = 0  # the last entry that _note_failure() has reported

@@ -5,17 +5,13 @@ from __future__ import annotations
 import bisect
 import datetime
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import Final, Protocol
 
+from raftlog import parts
 from raftlog.conf import Settings
 from raftlog.exceptions import HistoryUnavailable
-from raftlog.operations.backup.histories import StoredHistory, choose_history, find_histories
-from raftlog.operations.backup.names import LogPosition
-from raftlog.operations.backup.storage import BackupStorage
-from raftlog.operations.backup.store import BackupStore
 from raftlog.operations.inspection.read_log import LogSource, agrees_with
 from raftlog.raft.consensus.entries import EntryBatch
-from raftlog.snapshots.signing import signing_keys
 from raftlog.utils import clock
 
 # Entry 1 is a cluster's first configuration. The log of an adopted database begins after that entry.
@@ -24,12 +20,16 @@ WRITE_TIMEOUT: Final = 2.0  # seconds for the log's file to get an entry that th
 POLL_INTERVAL: Final = 0.02
 
 
-class _UsablePiece(NamedTuple):
-    """The range of an archived file that belongs to this cluster's log. A restore may have undone the rest."""
+class Archive(Protocol):
+    """Entries from before the log's first, which an optional part supplies (parts.py)."""
 
-    first_index: int
-    last_index: int
-    history: StoredHistory
+    def first_index(self, end: int) -> int:
+        """Return the oldest index from which the archive has all entries before `end`, or else `end`."""
+
+    def read(self, index: int) -> list[EntryBatch]:
+        """Return consecutive batches, one of which has this entry, or none if the archive lacks it."""
+
+    def close(self) -> None: ...
 
 
 class KeptEntries:
@@ -38,23 +38,23 @@ class KeptEntries:
     `archives` has the ID of each cluster whose archive is read, with the last index to take from that archive,
     the oldest cluster first (rule: former clusters).
 
-    The methods raise HistoryUnavailable, the errors of the source, BackupError and WrongSignature.
+    The methods raise HistoryUnavailable, the errors of the source, RecoveryError and WrongSignature.
     """
 
     def __init__(
         self, settings: Settings, source: LogSource, archives: dict[str, int], last_index: int, last_term: int
     ) -> None:
         self.last_index = last_index
-        self._settings = settings
         self._source = source
-        self._archives = archives
-        self._pieces: list[_UsablePiece] = []  # as of the last listing
-        self._batches: list[EntryBatch] = []  # of the piece that was read last
-        self._storage = BackupStorage(settings, settings.backup_storage)
+        self._batches: list[EntryBatch] = []  # that were read from the archive last
         self._wait_for_log(last_term)
+        suppliers = parts.modules("history", settings)
+        opened = (module.open_archive(settings, source, archives, last_index) for module in suppliers)
+        self._archive: Archive | None = next(opened, None)
 
     def close(self) -> None:
-        self._storage.close()
+        if self._archive is not None:
+            self._archive.close()
 
     def _wait_for_log(self, last_term: int) -> None:
         """An entry may be applied before it is on this host's disk, which may then still have a deposed leader's."""
@@ -81,17 +81,13 @@ class KeptEntries:
             if batch and batch.first_index == first:  # otherwise the log has just been compacted
                 return batch
         if not any(batch.first_index <= first <= batch.last_index for batch in self._batches):
-            self._batches = self._read_piece(first)
+            self._batches = self._read_archived(first)
         return next(batch for batch in self._batches if first <= batch.last_index).slice(first, last)
 
     def first_index(self) -> int:
         """Return the oldest index from which all entries are kept."""
-        self._list_pieces()
         first = self._source.first_index
-        for piece in sorted(self._pieces, key=lambda piece: piece.last_index, reverse=True):
-            if piece.first_index < first <= piece.last_index + 1:
-                first = piece.first_index
-        return max(first, FIRST_WRITE)
+        return max(self._archive.first_index(first) if self._archive else first, FIRST_WRITE)
 
     def index_at(self, moment: datetime.datetime) -> int:
         """Return the index of the first entry at or after `moment`, or the next index if there is none."""
@@ -115,51 +111,7 @@ class KeptEntries:
             "BACKUP_KEEP"
         )
 
-    # The archive
-
-    def _list_pieces(self) -> None:
-        if not self._settings.backup_storage:
-            return
-        pieces, successor = [], self._first_in_log()
-        for cluster_id, limit in reversed(self._archives.items()):
-            store = BackupStore(self._storage, self._settings.cluster, cluster_id)
-            if history := self._own_history(store, successor if successor and successor.index <= limit else None):
-                usable = [stored for stored in history.pieces if stored.previous.index < limit]
-                pieces += [
-                    _UsablePiece(each.previous.index + 1, min(each.last.index, limit), history) for each in usable
-                ]
-                successor = history.first
-        self._pieces = sorted(pieces, key=lambda piece: piece.first_index)
-
-    def _first_in_log(self) -> LogPosition | None:
-        index = self._source.first_index
-        batch = self._source.read(index, index) if index <= self.last_index else None
-        return LogPosition.in_batch(batch, batch.first_index) if batch else None
-
-    def _own_history(self, store: BackupStore, known: LogPosition | None) -> StoredHistory | None:
-        """Return the pieces that lead to `known`, an entry of this host's log (rule: one history)."""
-        possible = []
-        for history in find_histories(store, store.listing()._replace(snapshots=[])):
-            is_own = history.contains(known) if known else None
-            if is_own:
-                return history
-            if is_own is None:
-                possible.append(history)
-        return choose_history(possible) if len(possible) > 1 else next(iter(possible), None)
-
-    def _read_piece(self, index: int) -> list[EntryBatch]:
-        usable = self._piece_with(index)
-        if usable is None:  # the entry may have been archived since the last listing
-            self._list_pieces()
-            usable = self._piece_with(index)
-        if usable is None:
+    def _read_archived(self, index: int) -> list[EntryBatch]:
+        if self._archive is None or not (batches := self._archive.read(index)):
             raise self._not_kept(f"entry {index} is")
-        _, last, history = usable
-        piece = history.read(index, signing_keys(self._settings.backup_secrets))
-        return [batch.slice(batch.first_index, last) for batch in piece.batches if batch.first_index <= last]
-
-    def _piece_with(self, index: int) -> _UsablePiece | None:
-        """Pieces may overlap, because a new leader may archive entries again."""
-        end = bisect.bisect_right(self._pieces, index, key=lambda piece: piece.first_index)
-        earlier = (self._pieces[position] for position in reversed(range(end)))
-        return next((piece for piece in earlier if index <= piece.last_index), None)
+        return batches

@@ -15,10 +15,9 @@ from raftlog.apply.transactions.write_set import CallRecord, Fragment, Fragments
 from raftlog.conf import Settings
 from raftlog.exceptions import HistoryUnavailable, PermanentError
 from raftlog.exceptions.consensus import InvalidEntry
-from raftlog.exceptions.storage import StorageError
+from raftlog.exceptions.storage import RecoveryError, StorageError
 from raftlog.exceptions.transport import TransportError
 from raftlog.operations.ask import is_listening
-from raftlog.operations.backup.errors import BackupError
 from raftlog.operations.inspection.kept_entries import FIRST_WRITE, KeptEntries
 from raftlog.operations.inspection.read_log import DirectorySource, LogSource, NodeSource
 from raftlog.operations.membership.members import Cluster
@@ -68,7 +67,7 @@ def _as_public_errors() -> Iterator[None]:
     """These do not become HistoryUnavailable, after which a caller may skip entries that in fact still exist."""
     try:
         yield
-    except (BackupError, InvalidEntry, RequestFailed, StorageError, TransportError, WrongSignature) as error:
+    except (RecoveryError, InvalidEntry, RequestFailed, StorageError, TransportError, WrongSignature) as error:
         raise PermanentError(f"the history cannot be read: {error}") from error
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from raftlog.conf import load_settings
-from raftlog.operations.backup.cluster_ids import is_drill
+from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.operations.status.conditions import CONDITIONS, describe_condition, readable_on_the_wire
 from raftlog.operations.status.reach import SILENCE, cause_of, reason_of
 from raftlog.operations.status.report import ClusterReport, HeldEntry, MemberReport

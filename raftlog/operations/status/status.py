@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.operations.backup.cluster_ids import is_drill
-from raftlog.operations.backup.survivors import SurvivorError, read_directory
+from raftlog.operations.recovery.cluster_ids import is_drill
+from raftlog.operations.recovery.survivors import SurvivorError, read_directory
 from raftlog.operations.status.conditions import describe_condition, steps_for_temporary_learner
 from raftlog.operations.status.dates import dates_of
 from raftlog.operations.status.diagnosis import FAR_BEHIND, SILENT, diagnose, merge_diverged

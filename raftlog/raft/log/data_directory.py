@@ -8,7 +8,7 @@
 - wanted: locked by processes that are waiting for the lock (see interest.py)
 - last_end: why the node is not running
 - suspect_call: the term in which this node is running a marked call (see node/worker/deaths.py)
-- restores: the restores that have replaced this node's cluster (see operations/backup/found_restores.py)
+- restores: the restores that have replaced this node's cluster (see operations/recovery/found_restores.py)
 - damaged-NAME: directories of files quarantined by a repair, which no program reads
 - NAME.new: a file under construction, removed at the next startup
 

@@ -19,9 +19,6 @@ SEVERAL_VOTERS: Final = "several_voters"
 # The node has created its cluster under settings that named no other member, and has been the only voter since. This
 # marker is synced, because the readiness probe relies on it.
 CREATED_ALONE: Final = "created_alone"
-# A member's node has BACKUP_ENCRYPTION_KEYS, so a process without them stores nothing. The node renews this marker
-# before each backup (operations/backup/member_keys.py).
-ENCRYPTED_BACKUPS: Final = "encrypted_backups"
 # The host is out of service. `raft drain` creates and removes this marker.
 DRAINED: Final = "drained"
 # Each HTTP request on this host holds a shared lock on this file (client/in_flight.py).

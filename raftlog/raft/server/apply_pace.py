@@ -23,11 +23,10 @@ _SLICE_BYTES: Final = 64 << 10
 class ApplyPace:
     """Monitor: held. Times are monotonic seconds, and only the state machine thread changes those of batches."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_urgent: Callable[[bytes], bool] | None = None) -> None:
         self.max_entries = 0  # the maximum batch size, or 0 if batching saves nothing
         self.is_eager = False  # whether every entry is applied immediately, as if a caller were waiting
-        # Whether somebody may wait for a payload without telling the node. Set once, if there is a database.
-        self.is_urgent: Callable[[bytes], bool] | None = None
+        self.is_urgent = is_urgent  # see EntryRules
         self._examined_index = self._urgent_index = 0  # the last entry that was passed to it, and that was urgent
         self.feed_is_read_until = -inf  # node/activity.py extends it while a process on this host reads the feed
         self.ended_at = -inf  # of the last batch

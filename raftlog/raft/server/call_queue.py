@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.server.call_measures import CallMeasures
 from raftlog.raft.server.calls import GROUP_TIME, Call, Report
+from raftlog.raft.server.entry_rules import DEFAULT_RULES
 from raftlog.raft.server.lanes import ANTICIPATION, Lane, Lanes, Pause
 from raftlog.raft.server.ports import CallRefusal
 
@@ -46,14 +47,14 @@ class _Queued:
 class CallQueue:
     """The calls that have no outcome yet, including the ones that the worker is running."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_system_command: Callable[[str], bool] = DEFAULT_RULES.is_system_command) -> None:
         # The dispatcher sets these two once: the name of a payload's command, and whether a function is running now.
         self.command_of: Callable[[bytes], str] = lambda payload: ""
         self.is_running_call: Callable[[], bool] = lambda: False
         # When this node last became the leader, or -inf if that was by a transfer (rule: suspect calls).
         self.failover_at = -inf
         self.measures = CallMeasures()
-        self._lanes = Lanes()
+        self._lanes = Lanes(is_system_command)
         self._calls: dict[bytes, _Queued] = {}  # by key, in order of arrival
         self._batch: dict[bytes, _Queued] = {}  # likewise, from take() until update(), even if they have left
         self._taken_at = 0.0
@@ -92,7 +93,7 @@ class CallQueue:
         """Return why a call should not be added, if it would probably miss its deadline."""
         command = self.command_of(payload)
         lane = self._lanes.of_command(command)
-        if not lane.length or lane is self._lanes.locks or payload[KEY] in self._calls:
+        if not lane.length or lane is self._lanes.system or payload[KEY] in self._calls:
             return None
         wait, limit = self._lanes.expected_wait(lane), MAX_WAIT_SHARE * (deadline - now)
         if wait <= limit and (lane.duration.value or lane.length < MAX_UNMEASURED):

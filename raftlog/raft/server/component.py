@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
@@ -71,6 +72,19 @@ class Component:
     def start(self) -> None:
         for thread in self.threads:
             thread.start()
+
+    def on_serving(self) -> None:
+        """The process of `raft run` is about to accept connections. Its own queries now reach this node."""
+
+    def on_event(self) -> None:
+        """Raft has reported an event, such as a new leader. This runs on the event thread, and must not block."""
+
+    def log_must_keep_after(self) -> int:
+        """Return the index after which compaction must keep all entries for this component."""
+        return sys.maxsize
+
+    def before_stop(self, timeout: float) -> None:
+        """The node is about to stop, and still works. This may take up to `timeout` seconds."""
 
     def ask_to_stop(self) -> None:
         self.stopping.set()

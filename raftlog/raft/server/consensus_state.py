@@ -32,7 +32,7 @@ from msgspec.structs import replace
 from raftlog.exceptions import NotProposed
 from raftlog.exceptions.consensus import InvalidEntry, ProtocolViolation
 from raftlog.exceptions.proposals import NodeUnavailable
-from raftlog.raft.consensus.entries import KEY, client_header
+from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.consensus.events import Event
 from raftlog.raft.consensus.messages import RaftMessage
 from raftlog.raft.consensus.raft import Raft, Ready
@@ -54,6 +54,7 @@ from raftlog.raft.server import ports
 from raftlog.raft.server.apply_pace import ApplyPace
 from raftlog.raft.server.calls import Call, CallBatch
 from raftlog.raft.server.deferred import DeferredCalls, run
+from raftlog.raft.server.entry_rules import DEFAULT_RULES, EntryRules
 from raftlog.raft.server.entry_watch import EntryWatch
 from raftlog.raft.server.hook_waiters import HookWaiters
 from raftlog.raft.server.lease_publisher import LeasePublisher
@@ -82,6 +83,7 @@ class ConsensusState(LogWriter):
         max_waiting_proposals: int,
         on_event: Callable[[Event], None],
         wall_clock: Callable[[], int] = clock.wall_microseconds,
+        rules: EntryRules = DEFAULT_RULES,
     ) -> None:
         super().__init__(raft, log_store, monitor)
         self.stopping = False  # set permanently by stop(), and also read without the monitor
@@ -100,13 +102,12 @@ class ConsensusState(LogWriter):
         self._wall_clock = wall_clock
         raft.set_wall_clock(wall_clock(), monitor.monotonic())
         self.coordinator = Coordinator(raft, wall_clock())
-        self.proposals = Proposals(raft, self.coordinator.locks, self.log_time, max_waiting_proposals)
-        # Raises InvalidEntry for a payload that must not be appended. node/node.py sets this before the threads start.
-        self.check_entry: Callable[[bytes], object] = client_header
-        self.apply_pace = ApplyPace()
+        self.proposals = Proposals(raft, self.coordinator.locks, self.log_time, max_waiting_proposals, rules)
+        self.check_entry = rules.check_entry
+        self.apply_pace = ApplyPace(rules.is_urgent)
         self.hook_waiters = HookWaiters()  # it has a lock of its own
         self.entry_watch: EntryWatch | None = None  # that of the scheduler, if the node has a database
-        self.lease = LeasePublisher(raft, monitor.monotonic)
+        self.lease = LeasePublisher(raft, monitor.monotonic, rules)
         self._hard_state_store = hard_state_store
         self._on_event = on_event
         # The newest finite Ready.deadline, by which a delayed commit index or delayed entries must be sent. The

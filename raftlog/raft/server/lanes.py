@@ -9,14 +9,13 @@ Times are in seconds. Monitor: held, in every method.
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final, NamedTuple
 
 from raftlog.raft.server.calls import GROUP_TIME
 
-LOCK_COMMANDS: Final = "raftlog_locks."  # begins the names of the commands of contrib.locks
 SLOW_CALL: Final = 0.1  # a lane is slow if its calls take longer
 ANTICIPATION: Final = 0.05  # the longest time for which a pause waits for somebody else's next call or write
 SHORT_WINDOW: Final = 8  # groups from which a mean is taken
@@ -97,24 +96,25 @@ class Lane:
 
 
 class Lanes:
-    """Each command has a lane for proposed calls and one for scheduled calls. The commands of locks share a lane."""
+    """Each command has a lane for proposed calls and one for scheduled calls. System commands share a lane."""
 
-    def __init__(self) -> None:
-        self.locks = Lane()
+    def __init__(self, is_system_command: Callable[[str], bool]) -> None:
+        self._is_system_command = is_system_command
+        self.system = Lane()
         self.overhead = RecentMean()  # of a group: its wait for locks, and its commit
         self.slow_pause = Pause()
         self._of_commands: defaultdict[tuple[str, bool], Lane] = defaultdict(Lane)
         self._virtual_time = 0.0
-        self._were_locks_last = False
+        self._was_system_last = False
 
     def of_command(self, name: str, *, is_scheduled: bool = False) -> Lane:
-        return self.locks if name.startswith(LOCK_COMMANDS) else self._of_commands[name, is_scheduled]
+        return self.system if self._is_system_command(name) else self._of_commands[name, is_scheduled]
 
     def choose(self, waiting: Collection[Lane], now: float) -> list[Lane]:
-        """Return the lanes of the next batch. Locks go first, but not twice in a row if another lane is ready."""
-        others = self._choose_by_time([lane for lane in waiting if lane is not self.locks], now)
-        self._were_locks_last = self.locks in waiting and not (others and self._were_locks_last)
-        return [self.locks] if self._were_locks_last else others
+        """Return the lanes of the next batch. System commands go first, but not twice in a row if others are ready."""
+        others = self._choose_by_time([lane for lane in waiting if lane is not self.system], now)
+        self._was_system_last = self.system in waiting and not (others and self._was_system_last)
+        return [self.system] if self._was_system_last else others
 
     def _choose_by_time(self, waiting: list[Lane], now: float) -> list[Lane]:
         for lane in waiting:
@@ -131,7 +131,7 @@ class Lanes:
         return any(lane.length and lane not in running for lane in self._all())
 
     def _all(self) -> list[Lane]:
-        return [self.locks, *self._of_commands.values()]
+        return [self.system, *self._of_commands.values()]
 
     def expected_wait(self, lane: Lane) -> float:
         """While the calls in `lane` run, every other lane gets as much time, if it can use that."""

@@ -18,6 +18,7 @@ from raftlog.raft.consensus.entries import TRANSACTION
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.read_leases import last_possible_commit, lease_expiry
 from raftlog.raft.coordinator.visibility import CHANGE_ROWS
+from raftlog.raft.server.entry_rules import DEFAULT_RULES, EntryRules
 from raftlog.raft.server.lease_page import NO_LEASE, Lease, LeasePage
 from raftlog.raft.server.table_marks import EVERYTHING
 
@@ -31,13 +32,12 @@ _SLICE_BYTES: Final = 1 << 20
 class LeasePublisher:
     """Call note_demand() before, and publish() after, each Raft.take_ready()."""
 
-    def __init__(self, raft: Raft, monotonic: Callable[[], float]) -> None:
+    def __init__(self, raft: Raft, monotonic: Callable[[], float], rules: EntryRules = DEFAULT_RULES) -> None:
         self._raft = raft
         # Applications in this process read the page without the monitor. Changes: move_to().
         self.page = LeasePage(monotonic=monotonic)
         self.page.clear()
-        # Returns the marks of a TRANSACTION entry. node/node.py sets this once, if there is a database.
-        self.marks_of_transaction: Callable[[bytes], int] = lambda payload: EVERYTHING
+        self.marks_of_transaction = rules.marks_of_transaction
         self._is_given_up = False
         self._published = NO_LEASE
         # The last index and the marks of each batch of entries that the database does not show yet, and all of them.

@@ -6,6 +6,8 @@ then adds further entries to the same batch, for as long as nobody needs the met
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.server import ports
 from raftlog.raft.server.apply import MAX_APPLY_BYTES
@@ -16,11 +18,11 @@ from raftlog.raft.server.deferred import run
 class PrimaryProgress(ports.ApplyProgress):
     """Called by the state machine thread. Monitor: takes it, in every method."""
 
-    def __init__(self, state: ConsensusState) -> None:
-        self._state = state
+    def __init__(self, get_state: Callable[[], ConsensusState]) -> None:
+        self._get_state = get_state  # the state machine is made before the server
 
     def note_visible(self, index: int, outcomes: list[ports.Outcome], epoch: int) -> None:
-        state = self._state
+        state = self._get_state()
         with state.monitor:
             now, raft = state.monitor.monotonic(), state.raft
             raft.note_visible(max(index, raft.visible_index), epoch)  # a batch may be applied a second time
@@ -31,7 +33,7 @@ class PrimaryProgress(ports.ApplyProgress):
         run(deferred)
 
     def next_entries(self, index: int) -> EntryBatch | None:
-        state = self._state
+        state = self._get_state()
         raft = state.raft
         with state.monitor:
             # A single host reads without asking its node, so nothing would tell that the apply metadata is needed.

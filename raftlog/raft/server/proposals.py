@@ -30,6 +30,7 @@ from raftlog.raft.consensus.state import Role
 from raftlog.raft.coordinator.lock_table import HOLD_LIMIT, Caller, LockTable
 from raftlog.raft.server.call_queue import CallQueue
 from raftlog.raft.server.deferred import DeferredCalls
+from raftlog.raft.server.entry_rules import DEFAULT_RULES, EntryRules
 from raftlog.raft.server.measures import Histogram
 from raftlog.raft.server.pending_responses import PendingResponses
 from raftlog.raft.server.ports import (
@@ -72,7 +73,14 @@ class Waiter:
 class Proposals:
     """All proposals of this node's callers."""
 
-    def __init__(self, raft: Raft, locks: LockTable, log_time: Callable[[float], int], max_waiting: int) -> None:
+    def __init__(
+        self,
+        raft: Raft,
+        locks: LockTable,
+        log_time: Callable[[float], int],
+        max_waiting: int,
+        rules: EntryRules = DEFAULT_RULES,
+    ) -> None:
         self._raft = raft
         self._locks = locks  # if this server leads, the write lock keeps some proposals from being appended
         self._log_time = log_time
@@ -93,12 +101,8 @@ class Proposals:
         # The message of the current leader's last LeaderBusy, for callers that time out, or "".
         self._leader_busy = ""
         self._transfer_term = 0  # the last term in which a leader has asked this node to take over
-        self.calls = CallQueue()  # for this leader's worker
-        # Whether committed proposals outlive their deadlines. node/node.py sets this once, if there is a database.
-        self.keeps_committed = False
-        # Whether the caller of a payload needs only the primary to apply the entry. node/node.py sets this once, on
-        # PostgreSQL.
-        self.needs_only_primary: Callable[[bytes], bool] = lambda payload: False
+        self.calls = CallQueue(rules.is_system_command)  # for this leader's worker
+        self._rules = rules
         self.responses = PendingResponses()
 
     def __len__(self) -> int:
@@ -182,7 +186,7 @@ class Proposals:
         passing, held_back = self._partition(message.payloads)
         if held_back and not self._locks.has_room(held_back):
             return self._forward_response(message.sender, message.request_id, 0, "overloaded")
-        sends_outcomes = bool(self._raft.leader_epoch) and all(map(self.needs_only_primary, message.payloads))
+        sends_outcomes = bool(self._raft.leader_epoch) and all(map(self._rules.needs_only_primary, message.payloads))
         response = self._append_forwarded(
             message.sender, message.request_id, passing, callers, now, expects_commit=not sends_outcomes
         )
@@ -490,7 +494,7 @@ class Proposals:
         text = "no answer within the time limit" + (self._leader_busy and f"; {self._leader_busy}")
         if min(self._waiting_until, default=inf) <= now:
             ended = [key for key, waiter in self.waiters.items() if waiter.deadline <= now]
-        if self.keeps_committed:
+        if self._rules.keeps_committed:
             committed = set(filter(self.is_committed, ended))
             ended = [key for key in ended if key not in committed]
             for key in committed:

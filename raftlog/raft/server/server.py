@@ -34,6 +34,7 @@ from raftlog.raft.server import ports
 from raftlog.raft.server.apply import StateMachineThread
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.deferred import run
+from raftlog.raft.server.entry_rules import DEFAULT_RULES, EntryRules
 from raftlog.raft.server.event_fields import event_fields
 from raftlog.raft.server.lease_page import Lease, LeasePage, new_descriptor
 from raftlog.raft.server.log_sync import log_sync_main
@@ -67,6 +68,9 @@ class RaftServer(ports.Proposer):
         rng: random.Random,
         on_event: Callable[[Event], None] = lambda event: None,
         on_applied: ports.OnApplied = lambda index, outcomes: None,
+        on_learner_removed: Callable[[str], None] = lambda node_id: None,
+        is_applying: Callable[[], bool] = lambda: False,
+        rules: EntryRules = DEFAULT_RULES,
     ) -> None:
         self.state = ConsensusState(
             raft,
@@ -75,6 +79,7 @@ class RaftServer(ports.Proposer):
             Monitor(),
             max_waiting_proposals=max_waiting_proposals,
             on_event=self._on_event,
+            rules=rules,
         )
         self._tell_event = on_event
         # Set once, with `failure` and `failed_by`, when a thread has died: the process must end.
@@ -84,9 +89,7 @@ class RaftServer(ports.Proposer):
         self.machine = machine
         # snapshots/component.py or a test cluster replaces this before start(), if there is a database.
         self.maintenance = ports.MaintenanceHooks()
-        # Whether apply makes progress, rather than waiting for the database or a lock. The node sets this before
-        # start().
-        self.is_applying: Callable[[], bool] = lambda: False
+        self._is_applying = is_applying  # whether apply makes progress, rather than waiting for the database or a lock
         # Answers check_space(). node/disk_space.py sets this before start().
         self.space_check: Callable[[ports.RequiredSpace], str] = lambda space: ""
         self._max_payload_bytes = max_payload_bytes
@@ -97,8 +100,7 @@ class RaftServer(ports.Proposer):
         self.peers: dict[str, Peer] = {}
         self.state.peers = self.peers
         self._temporary_learners: set[str] = set()  # as of the last _follow_members()
-        # Called outside the monitor with the name of a former temporary learner. The node sets this before start().
-        self.on_learner_removed: Callable[[str], None] = lambda node_id: None
+        self._on_learner_removed = on_learner_removed  # called outside the monitor, for a former temporary learner
         self._channel_factory = channel_factory
         self._jitter = rng.random
         self._is_started = False  # start() sets this. From then on a new peer's thread starts at once
@@ -158,7 +160,7 @@ class RaftServer(ports.Proposer):
         for left in ending:
             left.close()
         for peer in departed:
-            self.on_learner_removed(peer)
+            self._on_learner_removed(peer)
 
     def _on_event(self, event: Event) -> None:
         """Handle an event. Called by the thread that has just left the monitor."""
@@ -407,7 +409,7 @@ class RaftServer(ports.Proposer):
                 is_committed = serves and state.apply_pace.is_delayed(state.monitor.monotonic())
             else:
                 is_committed = state.proposals.is_committed(key)
-        return is_committed and self.is_applying()
+        return is_committed and self._is_applying()
 
     def watch_hooks(self, key: bytes, timeout: float, done: Callable[[], None]) -> None:
         """See ports.Proposer. Monitor: not needed."""

@@ -9,7 +9,7 @@ from pathlib import Path
 from django.conf import settings
 from django.db import connection, transaction
 
-from raftlog import CommandFailed
+from raftlog.exceptions import CommandFailed
 from tests.differential.commands.boxoffice.commands import PAUSED, Refused, Steps, pause, perform
 from tests.differential.commands.boxoffice.models import Event, Ticket
 from tests.differential.commands.programs import EVENTS

@@ -6,7 +6,7 @@ from contextlib import closing
 import pytest
 from django.core.management import CommandError
 
-from raftlog.operations.backup.survivors import read_directory
+from raftlog.operations.recovery.survivors import read_directory
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.log import open_storage

@@ -10,12 +10,11 @@ from django.db import connections
 
 from raftlog import conf
 from raftlog.exceptions.proposals import NodeUnavailable
-from raftlog.exceptions.storage import DirectoryInUse
+from raftlog.exceptions.storage import DirectoryInUse, RecoveryError
 from raftlog.management.output import Output
 from raftlog.management.raft import repair as module
 from raftlog.management.raft.repair import repair_database
-from raftlog.operations.backup import elsewhere
-from raftlog.operations.backup.errors import BackupError
+from raftlog.operations.recovery import elsewhere
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
@@ -101,7 +100,7 @@ def test_the_database_and_the_log_stay_if_no_snapshot_can_be_had(settings, datab
     """The peers look healthy, but nothing listens at their addresses."""
     monkeypatch.setattr(module, "fetch_status", lambda settings, target: NodeStatus(**HEALTHY))
     monkeypatch.setattr(module, "applied_index", lambda alias: 20)
-    with pytest.raises(BackupError, match=r"no peer has a snapshot that this host can restore \(b: .*; c: "):
+    with pytest.raises(RecoveryError, match=r"no peer has a snapshot that this host can restore \(b: .*; c: "):
         repair(settings, from_peers=True)
     assert database.exists()
     with closing(reopened(settings)) as storage:

@@ -16,12 +16,12 @@ from raftlog.apply.transactions import fragments
 from raftlog.apply.transactions.write_set import SKIPPED, actor_of, decode_outline
 from raftlog.commands.registry import registry
 from raftlog.conf import load_settings
+from raftlog.contrib.backups.archive import Piece, save_piece
+from raftlog.contrib.backups.storage import BackupStorage
+from raftlog.contrib.backups.store import BackupStore
 from raftlog.exceptions import HistoryUnavailable, InsideTransaction, PermanentError
-from raftlog.operations.backup.archive import Piece, save_piece
-from raftlog.operations.backup.names import LogPosition
-from raftlog.operations.backup.storage import BackupStorage
-from raftlog.operations.backup.store import BackupStore
 from raftlog.operations.inspection import kept_entries
+from raftlog.operations.inspection.committed_log import LogPosition
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.log_base import LogBase
@@ -102,7 +102,7 @@ def test_a_call_has_its_time_actor_arguments_and_outcome(leader):
         take.propose(name="nail", quantity=2)
         with pytest.raises(OutOfStock):
             take.propose(name="nail", quantity=2)
-    with pytest.raises(raftlog.CommandFailed):
+    with pytest.raises(raftlog.exceptions.CommandFailed):
         fail.propose(kind="value")
 
     added, taken, refused, failed = raftlog.history()

@@ -17,7 +17,7 @@ from raftlog import conf
 from raftlog.management.commands.raft import Command
 from raftlog.management.output import Output, render_condition
 from raftlog.management.raft.status import show
-from raftlog.operations.backup.found_restores import FoundRestore
+from raftlog.operations.recovery.found_restores import FoundRestore
 from raftlog.operations.status.conditions import CONDITIONS, STOP, describe_condition
 from raftlog.operations.status.report import HeldEntry, NodeStatus
 from raftlog.operations.status.status import collect, health, sentence

@@ -9,13 +9,16 @@ from shop.commands import order
 from shop.models import Order
 
 import raftlog
+from raftlog.contrib.feed import changes
+from raftlog.contrib.locks import lock
+from raftlog.contrib.locks.singleton import singleton
 from raftlog.testing.cluster.cluster import Cluster
 from raftlog.testing.inline import Inline
 from raftlog.testing.processes import ProcessCluster
 
 for name in raftlog.__all__:
     getattr(raftlog, name)
-for name in ("channels", "settings", "signals", "testing.django"):
+for name in ("contrib.feed.consumers", "settings", "signals", "testing.django"):
     importlib.import_module(f"raftlog.{name}")
 
 
@@ -31,9 +34,9 @@ USES = {
     "apropose": lambda: asyncio.run(order.apropose(note="")),
     "outcome": lambda: raftlog.outcome(f"{'0' * 32}:1"),
     "linearizable": lambda: enter(raftlog.linearizable()),
-    "lock": lambda: enter(raftlog.lock("report")),
-    "singleton": raftlog.singleton(print),
-    "changes": lambda: next(iter(raftlog.changes())),
+    "lock": lambda: enter(lock("report")),
+    "singleton": singleton(print),
+    "changes": lambda: next(iter(changes())),
     "history": lambda: list(raftlog.history()),
     "raft": lambda: call_command("raft", "status"),
     "migrate": lambda: call_command("migrate", database="replicated"),

@@ -45,9 +45,11 @@ def waiting_for_hooks(command, count, **arguments):
 
 if __name__ == "__main__":
     django.setup()
+    from raftlog.contrib.feed import changes
+    from raftlog.contrib.locks import lock
     from tests.processes.errands import commands
 
-    names = {**vars(commands), "raftlog": raftlog, "propose_twice": propose_twice}
+    names = {**vars(commands), "raftlog": raftlog, "propose_twice": propose_twice, "changes": changes, "lock": lock}
     names |= {"atomic": transaction.atomic(), "at_once": at_once, "waiting_for_hooks": waiting_for_hooks}
     for line in sys.stdin:
         if not connection.in_atomic_block:

@@ -19,7 +19,7 @@ class Leader:
     """A queue and a worker, in simulated time. `hang` runs into its time limit."""
 
     def __init__(self):
-        self.queue = CallQueue()
+        self.queue = CallQueue(lambda command: command in (RENEW, RELEASE))
         self.queue.command_of = lambda payload: payload[HEADER_BYTES:].decode()
         self.now = 0.0
         self.overhead = COMMIT

@@ -28,7 +28,7 @@ def test_a_failed_call_changes_nothing(account):
 
 
 def test_an_undeclared_exception_is_reported():
-    with pytest.raises(raftlog.CommandFailed, match="DoesNotExist"):
+    with pytest.raises(raftlog.exceptions.CommandFailed, match="DoesNotExist"):
         propose(charge, -1, 1)
 
 
@@ -46,7 +46,7 @@ def test_a_call_sees_ordinary_writes(account, key):
 
 
 def test_a_proposal_inside_a_transaction_is_refused(account):
-    with transaction.atomic(using=REPLICATED), pytest.raises(raftlog.InsideTransaction):
+    with transaction.atomic(using=REPLICATED), pytest.raises(raftlog.exceptions.InsideTransaction):
         propose(charge, account, 1)
     assert balance(account) == 5000
 

@@ -14,7 +14,7 @@ def test_repeats_of_a_call_get_the_first_result(account, key):
     once = charge.using(idempotency_key=key)
     assert in_threads(4, lambda: propose(once, account, 5000)) == [0] * 4
     assert propose(once, account, 5000) == balance(account) == 0
-    with pytest.raises(raftlog.IdempotencyKeyReused):
+    with pytest.raises(raftlog.exceptions.IdempotencyKeyReused):
         propose(once, account, 1)
 
 
@@ -27,7 +27,7 @@ def test_a_failure_does_not_use_up_the_key(account, key):
 
 
 def test_an_outcome_is_found_once_there_is_one(account, key):
-    with pytest.raises(raftlog.OutcomeUnknown):
+    with pytest.raises(raftlog.exceptions.OutcomeUnknown):
         call(raftlog, "outcome", idempotency_key=key)
     propose(charge.using(idempotency_key=key), account, 1)
     assert call(raftlog, "outcome", idempotency_key=key) == 4999
@@ -68,6 +68,6 @@ def test_a_request_that_is_retried_after_an_error_charges_once(browser, account,
 
 
 def test_a_view_cannot_propose_inside_the_transaction_of_its_key(browser, account, key):
-    with pytest.raises(raftlog.InsideTransaction):
+    with pytest.raises(raftlog.exceptions.InsideTransaction):
         browser.post(f"/proposes-without-mark/{account}", headers={"Idempotency-Key": key})
     assert balance(account) == 5000

@@ -1,6 +1,6 @@
 from django.test import TestCase, TransactionTestCase
 
-from raftlog.contrib import singleton
+from raftlog.contrib.locks import singleton
 from raftlog.testing.django import RaftInlineTestCase
 from tests.setups.tools import steps
 

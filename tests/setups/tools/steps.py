@@ -8,7 +8,8 @@ import pytest
 from django.utils import timezone
 
 import raftlog
-from raftlog.contrib import singleton
+from raftlog.contrib.feed import follow_changes
+from raftlog.contrib.locks import lock, singleton
 from raftlog.contrib.locks.models import Claim, LockClock
 from raftlog.models import ScheduledCall
 from tests.setups.callers import propose, schedule
@@ -32,17 +33,17 @@ def use_databases():
     assert propose(charge.using(idempotency_key="the same in each test"), account, 1) == 4999
     assert balance(account) == 4999
     schedule(charge.using(run_after=timedelta(hours=1)), account, 1)
-    assert raftlog.singleton(lambda: "ran")() == "ran"
+    assert singleton.singleton(lambda: "ran")() == "ran"
     assert Claim.objects.count() == 1
     assert singleton.Election("default", ttl=30).campaign() is None
-    raftlog.lock("never released", ttl=30).__enter__()
+    lock("never released", ttl=30).__enter__()
     return account
 
 
 def use_inline(inline):
     account = use_databases()
-    inline.fail_next(raftlog.NotProposed)
-    with pytest.raises(raftlog.NotProposed):
+    inline.fail_next(raftlog.exceptions.NotProposed)
+    with pytest.raises(raftlog.exceptions.NotProposed):
         propose(charge, account, 1)
     assert inline.travel(timedelta(hours=1)) == timezone.now()
     assert balance(account) == 4998
@@ -54,6 +55,6 @@ def use_cluster(start):
     cluster = start(nodes=3, election_timeout=0.5, timeout=30)
     use_databases()
     assert asyncio.run(Account.objects.acount()) == 1  # in asgiref's thread, which all tests share
-    raftlog.follow_changes()
+    follow_changes()
     cluster.assert_equal()
     propose(note_afterwards, "outlasts the caller's wait", 1.5)

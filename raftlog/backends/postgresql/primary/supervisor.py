@@ -116,8 +116,11 @@ class PrimarySupervisor(Component):
         primary = self.primary
         return {"primary": None if primary is None else msgspec.structs.asdict(primary)}
 
-    def hand_over(self, timeout: float) -> None:
-        """Before the node stops, wait until another member is the primary, because open transactions need this one."""
+    def on_event(self) -> None:
+        self.wake()
+
+    def before_stop(self, timeout: float) -> None:
+        """Wait until another member is the primary, because open transactions need this one."""
         deadline = clock.monotonic() + timeout
         if self.is_primary and not self._problem and self._service.best_successor():
             self._state.prefer_other_leader("busy", "it is stopping")

@@ -10,6 +10,7 @@ import pytest
 from django.db import models, transaction
 from django.test.utils import isolate_apps
 
+from raftlog.apply.metadata.table_names import names_in_feed
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.transactions import step_builder
 from raftlog.apply.transactions.results import ApplyStatus
@@ -17,7 +18,6 @@ from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.backends.postgresql.apply import check_constraints
 from raftlog.backends.postgresql.catalog.table_schema import Schema
 from raftlog.backends.postgresql.table_reader import TableReader
-from raftlog.feed.changes import names_in_feed
 from raftlog.operations.divergence.table_reader import COMPUTED
 from raftlog.sql import large_statements
 from tests.backends import postgresql

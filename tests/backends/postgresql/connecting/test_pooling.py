@@ -10,13 +10,14 @@ import pytest
 from django.db import IntegrityError, transaction
 
 from raftlog import checks
+from raftlog.backends.postgresql.host_checks import connection_rows
 from raftlog.client.in_command import in_command
 from raftlog.client.node_log import log_for
 from raftlog.client.transaction_log import InlineLog
 from raftlog.conf import load_settings
 from raftlog.exceptions.apply import ApplyStopped
 from raftlog.exceptions.database import NotReplicable
-from raftlog.management.raft.check_host import FAILED, OK, postgresql_rows
+from raftlog.operations.host_checks import FAILED, OK
 from tests import services
 from tests.backends.postgresql import Database, NodeLike, Running, connect
 from tests.waiting import wait_until
@@ -148,7 +149,7 @@ def test_the_node_applies_only_over_a_direct_connection(stack, database, pgbounc
 def test_raft_check_names_the_setting(stack, database, pgbouncer, settings, direct, result, detail):
     settings.RAFTLOG = {"DATABASE": "another"} | ({"DIRECT_CONNECTION": direct} if direct else {})
     another(stack, database, PORT=pgbouncer)
-    [row] = postgresql_rows(load_settings())
+    [row] = connection_rows(load_settings())
     assert row[1] == result
     assert detail in row[2]
 

@@ -6,8 +6,9 @@ import pytest
 from django.db import connections
 from msgspec import structs
 
+from raftlog.backends.postgresql.host_checks import limit_results
 from raftlog.backends.postgresql.server_checks import connection_limits, inspection
-from raftlog.management.raft.check_host import OK, WARNING, limit_results
+from raftlog.operations.host_checks import OK, WARNING
 from tests.backends.postgresql import connect
 from tests.backends.postgresql.ordinary_roles import ordinary_roles
 

@@ -15,7 +15,7 @@ from raftlog.backends.postgresql.snapshot.scratch import scratch_database
 from raftlog.client.node_log import log_for
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.exceptions.storage import SnapshotError
-from raftlog.operations.backup import adopt
+from raftlog.operations.recovery import adopt
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.snapshots import make as snapshots
@@ -33,7 +33,7 @@ from tests.backends.postgresql.snapshots import (
     set_applied_index,
     snapshot_of,
 )
-from tests.operations.backup.file_modes import mode_of, no_umask
+from tests.file_modes import mode_of, no_umask
 
 pytestmark = pytest.mark.postgresql
 

@@ -10,7 +10,7 @@ from raftlog.backends.postgresql.snapshot import pg_dump
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.snapshots import make as snapshots
 from tests.backends.postgresql.snapshots import ALIAS, database, set_applied_index, snapshot_of
-from tests.operations.backup.file_modes import mode_of
+from tests.file_modes import mode_of
 
 pytestmark = pytest.mark.postgresql
 

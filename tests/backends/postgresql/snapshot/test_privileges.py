@@ -9,9 +9,8 @@ from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.backends.postgresql.connecting import connection_parameters
 from raftlog.backends.postgresql.schema.roles import problems_of_this_host
 from raftlog.backends.postgresql.snapshot.database import run_upkeep
-from raftlog.exceptions.storage import SnapshotError
-from raftlog.operations.backup.adopt import refuse_unreplicable
-from raftlog.operations.backup.errors import BackupError
+from raftlog.exceptions.storage import RecoveryError, SnapshotError
+from raftlog.operations.recovery.adopt import refuse_unreplicable
 from raftlog.snapshots import make as snapshots
 from tests import services
 from tests.backends import postgresql
@@ -102,7 +101,7 @@ def test_the_project_never_gets_the_nodes_role(host):
 def test_forced_row_security_is_reported_until_the_node_has_its_own_role(host):
     assert problems_of_this_host(ALIAS) == []
     host.settings.direct_connection = ""
-    with pytest.raises(BackupError, match=r"table note has FORCE ROW LEVEL SECURITY.*CREATE ROLE .* BYPASSRLS"):
+    with pytest.raises(RecoveryError, match=r"table note has FORCE ROW LEVEL SECURITY.*CREATE ROLE .* BYPASSRLS"):
         refuse_unreplicable(ALIAS)
 
 

@@ -6,7 +6,7 @@ from itertools import takewhile
 import pytest
 from django.db import connection
 
-from raftlog import CommandFailed
+from raftlog.exceptions import CommandFailed
 from tests.apply.warehouse import commands
 from tests.backends import postgresql
 from tests.commands.caller import group_sizes

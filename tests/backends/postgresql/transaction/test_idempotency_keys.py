@@ -58,7 +58,7 @@ def test_a_repeat_inside_atomic_gets_the_result_unless_its_snapshot_is_older(lev
     if level == "READ_COMMITTED":
         assert overlapping(place, transaction.atomic(place)) == (7, True)
     else:
-        with pytest.raises(raftlog.TransactionConflict):
+        with pytest.raises(raftlog.exceptions.TransactionConflict):
             overlapping(place, transaction.atomic(place))
 
 
@@ -84,12 +84,12 @@ def test_a_repeat_that_cannot_wait_is_told_to_retry(leader, setting):
 
     with uncommitted(lambda: (place(), post())):
         commands.run_sql(sql=f"SET {setting} = 500")
-        with pytest.raises(raftlog.RetryableError):
+        with pytest.raises(raftlog.exceptions.RetryableError):
             place()
         response = post()
     assert (response.status_code, response["Retry-After"]) == (409, "1")
 
 
 def test_a_claimed_key_has_no_outcome_yet(leader):
-    with raftlog.idempotent("k"), pytest.raises(raftlog.OutcomeUnknown):
+    with raftlog.idempotent("k"), pytest.raises(raftlog.exceptions.OutcomeUnknown):
         raftlog.outcome(idempotency_key="k")

@@ -8,8 +8,8 @@ import pytest
 
 from raftlog.backends.sqlite3.inspection import litestream
 from raftlog.conf import load_settings
+from raftlog.exceptions.storage import RecoveryError
 from raftlog.management.raft import check_host, init
-from raftlog.operations.backup.errors import BackupError
 from tests.apply.conftest import default_database
 
 
@@ -26,7 +26,7 @@ def test_its_tables_fail_the_check_and_the_adoption_until_the_advice_is_followed
     settings = load_settings({"DATA_DIR": tmp_path / "raft"})
     with closing(sqlite3.connect(database)) as raw:
         raw.executescript("CREATE TABLE _litestream_seq (id, seq); CREATE TABLE _litestream_lock (id)")
-        with pytest.raises(BackupError, match=r"Litestream .* Nothing was changed"):
+        with pytest.raises(RecoveryError, match=r"Litestream .* Nothing was changed"):
             init.prepare(settings, {}, None)
         _, result, advice = check_host.database_row(settings)
         assert result == check_host.FAILED

@@ -7,7 +7,7 @@ from django_tenants.utils import schema_context
 from shop.commands import add, dry_run, schema, switch
 from shop.models import Note
 
-import raftlog
+from raftlog.contrib.locks import lock
 
 __all__ = ["add", "async_to_sync", "dry_run", "locked", "notes", "schedule_for_both", "schema", "switch", "within"]
 
@@ -39,5 +39,5 @@ def schedule_for_both():
 
 
 def locked():
-    with raftlog.lock("report"):
+    with lock("report"):
         return schema.propose()

@@ -3,9 +3,8 @@ import urllib.request
 from django.db import transaction
 from django.test import LiveServerTestCase, TestCase, TransactionTestCase
 
-from raftlog import lock
 from raftlog.conf import load_settings
-from raftlog.contrib import singleton
+from raftlog.contrib.locks import lock, singleton
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.ask import fetch_status
 from shop.commands import rename

@@ -1,0 +1,108 @@
+"""What `raft check-host` tests on PostgreSQL: this host's connections, and every member's server (parts.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from django.db import DatabaseError, connections
+
+from raftlog.apply.administration import administration_of
+from raftlog.apply.port import port_of
+from raftlog.backends.postgresql.server_checks import configuration, connection_limits, survey
+from raftlog.backends.postgresql.server_checks.inspection import Attempt, ConnectionFailure, PublishedServer, ServerInfo
+from raftlog.conf import Settings, SettingsError
+from raftlog.operations.divergence.definitions import compare_members
+from raftlog.operations.host_checks import FAILED, OK, WARNING, HostResults, MissingLines, Row
+from raftlog.operations.status.status import in_directory
+
+
+def check_host(settings: Settings, options: dict[str, Any]) -> HostResults:
+    own_rows = list(connection_rows(settings))
+    server_rows, missing = check_servers(settings, options["timeout"], options["processes"], options["threads"])
+    return HostResults(own_rows + server_rows, missing)
+
+
+def connection_rows(settings: Settings) -> Iterator[Row]:
+    """The node needs its privileges and, behind a pooler, a direct connection to the same database."""
+    connection = connections[settings.database]
+    try:
+        problem, setup_problems = port_of(connection).pooler_problem(), administration_of(connection).setup_problems()
+    except (DatabaseError, SettingsError) as error:
+        problem, setup_problems = str(error).strip(), []
+    if problem or settings.direct_connection:
+        yield "direct connection", FAILED if problem else OK, problem or "reaches the same database"
+    for subject, remedy in setup_problems:
+        yield subject, FAILED, remedy
+
+
+def check_servers(settings: Settings, timeout: float, processes: int, threads: int) -> tuple[list[Row], MissingLines]:
+    """Test each member's PostgreSQL server from each other host."""
+    logged = {node_id: each.address for node_id, each in in_directory(settings).members.items()}
+    members = {**(logged or settings.members), settings.node_id: settings.address}
+    if not survey.is_needed(settings, members):
+        return [], {}
+    servers, attempts = survey.run(settings, members, timeout)
+    rows: list[Row] = []
+    missing: MissingLines = {}
+    planned = connection_limits.per_host(settings.database, processes, threads)
+    seen = {
+        name: connection_limits.observed(server) for name, server in servers.items() if isinstance(server, ServerInfo)
+    }
+    applications = sum(max(planned, seen.get(name, 0)) for name in members)
+    for node_id in sorted(members):
+        what, server = f"PostgreSQL on {node_id}", servers.get(node_id)
+        if server is None:
+            rows.append((what, WARNING, "not tested: no response"))
+            continue
+        if isinstance(server, ConnectionFailure):
+            rows.append((what, FAILED, server.error))
+            continue
+        clients = {name: address for name, address in members.items() if name != node_id}
+        if lines := configuration.missing_lines(settings, clients, server, attempts[node_id]):
+            missing[node_id] = lines
+        rows += [(what, *each) for each in server_results(settings, sorted(clients), server, attempts[node_id])]
+        rows += [(f"connections to {node_id}", *each) for each in limit_results(server, applications, len(members))]
+    return rows + definition_rows(settings, members), missing
+
+
+def definition_rows(settings: Settings, members: dict[str, str]) -> list[Row]:
+    report = compare_members(settings, members)
+    if len(report.compared) < 2:
+        return []
+    rows: list[Row] = [
+        (f"definitions on {node_id}", FAILED, f"{text}.") for node_id, text in report.sentences().items()
+    ]
+    return rows or [("definitions", OK, f"the same on {', '.join(report.compared)}")]
+
+
+def limit_results(server: ServerInfo, applications: int, members: int) -> Iterator[tuple[str, str]]:
+    """A limit that is too low is only a warning, because all connections may never be open at once."""
+    for limit in connection_limits.limits(server, applications, members):
+        found = f"{limit.name} is {limit.value}, and as the primary it needs {limit.required} ({limit.formula})"
+        yield (OK, found) if limit.value >= limit.required else (WARNING, f"{found}. {limit.remedy}.")
+
+
+def server_results(
+    settings: Settings, clients: list[str], server: PublishedServer, attempts: dict[str, Attempt]
+) -> Iterator[tuple[str, str]]:
+    reached = {
+        name: each
+        for name, each in attempts.items()
+        if isinstance(each, ServerInfo) and each.identity == server.identity
+    }
+    if reached:
+        yield OK, f"reached from {', '.join(reached)}"
+    elif not server.is_listening:
+        yield FAILED, f"nothing listens at its published address ({server.where})"
+    for name in sorted(attempts.keys() - reached.keys()):
+        wrong = f"{server.where} leads to another database. Correct RAFTLOG['PUBLISHED_CONNECTION']."
+        yield FAILED, f"from {name}: {attempts[name].error or wrong}"
+    if untested := [name for name in clients if name not in attempts]:
+        yield WARNING, f"not tested from {', '.join(untested)}. Check again once all nodes are running."
+    if (prepared := server.max_prepared_transactions) < server.max_connections:
+        effect = "a commit can fail under load" if prepared else "commits take turns and cannot be SERIALIZABLE"
+        yield WARNING, f"max_prepared_transactions is {prepared}, less than max_connections, so {effect}"
+    if settings.uses_tls and (plain := [name for name, each in reached.items() if not each.is_private]):
+        advice = "Set ssl = on in postgresql.conf, and OPTIONS['sslmode'] in DATABASES."
+        yield WARNING, f"unencrypted from {', '.join(plain)}, although the nodes use wss://. {advice}"

@@ -1,0 +1,1 @@
+"""Backups and the archive of committed entries, with `raft backup` and `raft restore`."""

@@ -1,0 +1,25 @@
+"""The errors of backups and restores."""
+
+from __future__ import annotations
+
+from raftlog.exceptions.storage import RecoveryError
+
+
+class BackupError(RecoveryError):
+    """A backup could not be created, found or read."""
+
+
+class DamagedFile(BackupError):
+    """The storage answers, but a file is missing, truncated or modified."""
+
+
+class KeyUnavailable(BackupError):
+    """This host cannot encrypt or decrypt a file. That says nothing about whether the file is complete."""
+
+
+class StaleHost(BackupError):
+    """No backup was made, because this host's database may lack writes that the cluster has committed."""
+
+
+class BackupInProgress(BackupError):
+    """Another process or thread is making a backup on this host."""

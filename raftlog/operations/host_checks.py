@@ -1,0 +1,19 @@
+"""The results of `raft check-host`, to which the optional parts add their own (parts.py)."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Final
+
+OK: Final = "ok"
+FAILED: Final = "failed"
+WARNING: Final = "warning"
+
+Row = tuple[str, str, str]  # what was checked, one of the three results above, and the detail
+MissingLines = dict[str, dict[str, list[str]]]  # member -> configuration file of its database server -> lines
+
+
+@dataclass
+class HostResults:
+    rows: list[Row] = field(default_factory=list)
+    missing_lines: MissingLines = field(default_factory=dict)

@@ -1,0 +1,19 @@
+"""What a node gives to an optional part, from which that part makes its components (parts.py)."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from raftlog.conf import Settings
+from raftlog.operations.ask import Connections
+from raftlog.raft.server.component import AskPeer
+from raftlog.raft.server.server import RaftServer
+
+
+class NodeContext(NamedTuple):
+    settings: Settings
+    service: RaftServer
+    peers: Connections
+    ask_member: AskPeer  # like peers.ask(), but this node is a member too
+    has_database: bool  # False if a test or a benchmark has given the node another state machine
+    is_dedicated: bool  # whether the process is `raft run`, and not one that acts as the node while it writes

@@ -1,0 +1,1 @@
+"""Recovery from the loss of a majority or of a database, and moving a database into or out of a cluster."""

@@ -1,0 +1,112 @@
+"""Finds rows on this host that no other member has. Subcommands check for them before moving a database aside.
+
+A running member is sent the same requests as for a row comparison (divergence/row_requests.py). Its database is read
+in chunks and may change in the meantime, in which case a changed row counts as missing.
+
+This code runs on a subcommand's main thread.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Sequence
+from typing import Any, Final, NamedTuple
+
+import msgspec
+from django.db import connections
+
+from raftlog.apply.transactions.write_set import row_hash
+from raftlog.conf import Settings
+from raftlog.exceptions import RaftlogError
+from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.divergence.table_reader import TableReader
+from raftlog.operations.divergence.table_sums import CHUNK, remainders
+from raftlog.operations.inspection.committed_log import DESCRIBE_ENTRY
+from raftlog.operations.recovery.survivors import other_members
+from raftlog.raft.consensus.log_base import LogBase
+from raftlog.snapshots.unreplicated import Found
+
+TIMEOUT: Final = 30.0  # seconds to wait for a response
+
+
+class Member(NamedTuple):
+    """Another member whose node is running and belongs to a cluster."""
+
+    settings: Settings
+    node_id: str
+    address: str
+
+    def ask(self, name: str, arguments: dict[str, Any]) -> Any:
+        """Send a request to this node. Raises RaftlogError, OSError."""
+        return ask(self.settings, name, arguments, target=self.address, timeout=TIMEOUT)
+
+    def holds(self, found: Found) -> bool:
+        """Return whether its log has the database's last applied entry, and hence all earlier ones. Raises OSError."""
+        try:
+            answer = self.ask(DESCRIBE_ENTRY, {"index": found.applied_index})
+        except RaftlogError:
+            return False  # compacted, or never there
+        base = msgspec.convert(answer, LogBase)
+        return (base.configuration.cluster_id, base.term) == (found.cluster_id, found.applied_term)
+
+
+def find_member(settings: Settings) -> Member | None:
+    """The first other member that answers and belongs to a cluster."""
+    for node_id, address in other_members(settings).items():
+        with contextlib.suppress(RaftlogError, OSError):
+            if fetch_status(settings, address).cluster_id:
+                return Member(settings, node_id, address)
+    return None
+
+
+@contextlib.contextmanager
+def table_reader(alias: str) -> Iterator[TableReader]:
+    """Open a reader for this host's database. Raises Django's database errors."""
+    connection: Any = connections[alias]
+    with connection.wrap_database_errors, contextlib.closing(connection.table_reader()) as reader:
+        yield reader
+
+
+def changed_by_others(
+    alias: str, tables: Sequence[tuple[str, str]], *, unhashed: bool = False
+) -> list[tuple[str, str]]:
+    """Return those of `tables` whose rows differ from what the log produced and, if asked, those that cannot tell."""
+    with table_reader(alias) as reader:
+        found = remainders(reader, lambda: None)
+        names = {name for name, _, remainder in found if remainder.is_edit or (unhashed and remainder.since)}
+    return [(schema, name) for schema, name in tables if names & {name, f"{schema}.{name}"}]
+
+
+def count_missing(member: Member, alias: str, tables: Sequence[tuple[str, str]]) -> dict[str, int]:
+    """Count, per table, the rows that `member` lacks or has with different values. Tables with none are omitted.
+
+    Raises RaftlogError, OSError.
+    """
+    with table_reader(alias) as reader:
+        with reader.snapshot() as snapshot:
+            known = set(snapshot.tables())
+        names = [name if name in known else f"{schema}.{name}" for schema, name in tables]
+        counts = {name: _count_missing(member, reader, name) for name in names}
+    return {name: count for name, count in counts.items() if count}
+
+
+def _count_missing(member: Member, reader: TableReader, table: str) -> int:
+    count, after = 0, None
+    while True:
+        with reader.snapshot() as snapshot:
+            if not (images := snapshot.images(table, after, None, CHUNK)):
+                return count
+            upto = snapshot.key_of(table, images[-1])
+        there, after = _hashes(member, table, after, upto), upto
+        count += sum(row_hash(image) not in there for image in images)
+
+
+def _hashes(member: Member, table: str, after: list[Any] | None, upto: list[Any]) -> set[bytes]:
+    """Return the hashes of the member's rows with keys in the range (after, upto]."""
+    hashes: set[bytes] = set()
+    while True:
+        found = member.ask("fingerprint_hashes", {"table": table, "after": after, "upto": upto})
+        hashes.update(hashed for _, hashed in found)
+        if len(found) < 2 * CHUNK:
+            return hashes
+        after = found[-1][0]

@@ -1,0 +1,61 @@
+"""Fetches the snapshot that will replace this host's database, before `raft repair` discards the old one.
+
+The snapshot is first restored in a dry run, because the host may be unable to load it, for example if it lacks an
+extension or runs an older release. The file is left where the node looks for one at startup (snapshots/pull.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import closing
+
+from raftlog.conf import Settings
+from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.storage import RecoveryError, SnapshotError
+from raftlog.operations.ask import connect
+from raftlog.snapshots.file import Progress
+from raftlog.snapshots.incoming import DIRECTORY, About, Incoming
+from raftlog.snapshots.make import dry_run_snapshot
+from raftlog.snapshots.pull import POLL, TIMEOUT
+from raftlog.snapshots.space import require_space
+from raftlog.utils import clock
+from raftlog.utils.backoff import RateLimit
+
+
+def fetch_replacement(settings: Settings, peers: Mapping[str, str], minimum_index: int, on_progress: Progress) -> None:
+    """Try each of `peers` (node id -> address) in turn. Raises RecoveryError if none has a snapshot that works here."""
+    incoming, problems = Incoming(settings.data_dir / DIRECTORY), []
+    incoming.load()
+    for peer, address in peers.items():
+        try:
+            _fetch(settings, address, incoming, minimum_index, on_progress)
+            incoming.complete(on_progress)
+            dry_run_snapshot(settings.database, incoming.snapshot, on_progress, is_live=False)
+        except (RaftlogError, OSError) as error:
+            problems.append(f"{peer}: {error}")
+            incoming.drop()
+        else:
+            return
+    raise RecoveryError(
+        f"no peer has a snapshot that this host can restore ({'; '.join(problems)}). Nothing was changed"
+    )
+
+
+def _fetch(settings: Settings, address: str, incoming: Incoming, minimum_index: int, on_progress: Progress) -> None:
+    wanted = {"minimum_index": minimum_index, "snapshot": incoming.about.snapshot, "by": settings.node_id}
+    with closing(connect(settings, address)) as peer:
+        while not (answer := peer.request("snapshot_open", wanted, timeout=TIMEOUT))["snapshot"]:
+            on_progress(answer["done"], answer["total"])
+            clock.sleep(POLL)
+        about = About(answer["snapshot"], answer["index"], answer["bytes"])
+        incoming.begin(about)
+        require_space("receiving a snapshot", [(incoming.snapshot, about.bytes - incoming.received)])
+        named = {"snapshot": about.snapshot, "by": settings.node_id}
+        limit = RateLimit(settings.snapshot_bytes_per_second, clock.monotonic())
+        while (received := incoming.received) < about.bytes:
+            if not (data := peer.request("snapshot_read", named | {"offset": received}, timeout=TIMEOUT)):
+                raise SnapshotError(f"its snapshot ends after {received} of {about.bytes} bytes")
+            incoming.append(data)
+            on_progress(received + len(data), about.bytes)
+            clock.sleep(limit.delay(len(data), clock.monotonic()))
+        peer.request("snapshot_close", named, timeout=TIMEOUT)

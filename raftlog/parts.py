@@ -1,0 +1,97 @@
+"""The table of the optional parts, which is all that the core knows of them.
+
+The core never imports a part by its name. It asks for a module by its role, and gets that module of each part which
+this project uses and which has one:
+
+| Module | Function | Purpose |
+| --- | --- | --- |
+| `components` | `components(context)` | The node's components (operations/node_context.py) |
+| `checks` | `find_problems(settings)` | Messages of the system check |
+| `host_checks` | `check_host(settings, options)` | Results of `raft check-host` (operations/host_checks.py) |
+| `status` | `conditions(report, settings)` | Conditions of `raft status`, which `CONDITIONS` describes |
+| `history` | `open_archive(...)` | Entries that the log no longer has (operations/inspection/kept_entries.py) |
+| `testing` | `stop_background_work()` | Ends its threads after each test |
+
+Each module in a part's directory `subcommands/` is a subcommand of `manage.py raft`, whether or not the project uses
+that part yet.
+"""
+
+from __future__ import annotations
+
+import functools
+import pkgutil
+import sys
+from collections.abc import Iterator
+from importlib import import_module
+from pathlib import Path
+from types import ModuleType
+from typing import Final, NamedTuple
+
+from django.apps import AppConfig, apps
+from django.db import connections
+
+from raftlog.conf import Settings
+
+
+class Part(NamedTuple):
+    """A package, and what asks for it."""
+
+    package: str
+    vendor: str = ""  # the replicated database has this vendor
+    settings: tuple[str, ...] = ()  # one of these keys of RAFTLOG is set
+    is_app: bool = False  # it is in INSTALLED_APPS
+    on_import: bool = False  # the project has imported it
+
+    def is_used(self, settings: Settings | None) -> bool:
+        if (self.is_app and apps.is_installed(self.package)) or (self.on_import and self.package in sys.modules):
+            return True
+        if settings is None:
+            return False
+        if self.vendor and settings.database in connections.settings:
+            return bool(connections[settings.database].vendor == self.vendor)
+        return any(getattr(settings, key.lower()) for key in self.settings)
+
+
+PARTS: Final = (
+    Part("raftlog.backends.postgresql", vendor="postgresql"),
+    Part("raftlog.contrib.backups", settings=("BACKUP_STORAGE", "BACKUP_ENCRYPTION_KEYS")),
+    Part("raftlog.contrib.deploy"),
+    Part("raftlog.contrib.feed", on_import=True),
+    Part("raftlog.contrib.locks", is_app=True),
+)
+
+
+def modules(role: str, settings: Settings | None = None) -> Iterator[ModuleType]:
+    """Import the module named `role` of each part in use. Without `settings`, only apps and imported parts count."""
+    for part in PARTS:
+        if role in _module_names(part.package) and part.is_used(settings):
+            yield import_module(f"{part.package}.{role}")
+
+
+def subcommands() -> list[str]:
+    """Return the dotted names of all parts' subcommands, without importing anything."""
+    packages = [f"{part.package}.subcommands" for part in PARTS]
+    return [f"{package}.{name}" for package in packages for name in sorted(_module_names(package))]
+
+
+def available_apps() -> list[str]:
+    """Return the parts that can be added to INSTALLED_APPS."""
+    return [part.package for part in PARTS if part.is_app and _module_names(part.package)]
+
+
+def installed_apps() -> list[AppConfig]:
+    """Return the parts that are in INSTALLED_APPS."""
+    packages = {part.package for part in PARTS}
+    return [app for app in apps.get_app_configs() if app.name in packages]
+
+
+def is_system_command(name: str) -> bool:
+    """Return whether a command belongs to a part. Such a command is short, and runs none of the project's code."""
+    app = apps.app_configs.get(name.partition(".")[0])
+    return app is not None and any(app.name == part.package for part in PARTS)
+
+
+@functools.cache
+def _module_names(package: str) -> frozenset[str]:
+    directory = Path(__file__).parents[1].joinpath(*package.split("."))
+    return frozenset(module.name for module in pkgutil.iter_modules([str(directory)]))

@@ -1,0 +1,29 @@
+"""Fixtures of the tests of backups."""
+
+import pytest
+
+from raftlog.apply.metadata.former_clusters import Origin
+from raftlog.conf import load_settings
+from raftlog.contrib.backups import archiver, newest
+from raftlog.contrib.backups.storage import BackupStorage
+from raftlog.contrib.backups.store import BackupStore
+from tests.contrib.backups.fakes import CLUSTER_ID
+from tests.operations.recovery.conftest import replicated
+
+__all__ = ["replicated"]
+
+
+@pytest.fixture
+def shop(settings, tmp_path, monkeypatch):
+    """The settings of a cluster that was founded empty, and that archives to a directory."""
+    location = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": tmp_path / "store"}}
+    settings.STORAGES = {"backups": location}
+    settings.RAFTLOG = {"CLUSTER": "shop", "DATA_DIR": tmp_path, "BACKUP_STORAGE": "backups", "ARCHIVE_INTERVAL": 60}
+    for module in (archiver, newest):
+        monkeypatch.setattr(module, "database_origin", lambda settings, cluster_id: Origin.empty(cluster_id))
+    return load_settings()
+
+
+@pytest.fixture
+def store(shop):
+    return BackupStore(BackupStorage(shop, "backups"), "shop", CLUSTER_ID)

@@ -1,5 +1,0 @@
-"""Fixtures of the contrib apps' tests."""
-
-from tests.contrib.locks import lock_node, one_lock_node
-
-__all__ = ["lock_node", "one_lock_node"]
