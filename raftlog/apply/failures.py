@@ -9,6 +9,8 @@ The functions take no lock and may be called from any thread.
 
 from __future__ import annotations
 
+import errno
+import os
 import re
 from typing import Final
 
@@ -44,6 +46,9 @@ POSTGRESQL_LACKS: Final = ("42P01", "42703")  # undefined_table, undefined_colum
 # The database's files are corrupt.
 SQLITE_DAMAGED: Final = (11, 26)  # SQLITE_CORRUPT, SQLITE_NOTADB
 POSTGRESQL_DAMAGED: Final = ("XX001", "XX002")  # data_corrupted, index_corrupted
+
+SQLITE_FULL: Final = 13
+POSTGRESQL_DISK_FULL: Final = "53100"
 
 _DETERMINISTIC: Final[dict[str, type[Exception]]] = {"IntegrityError": IntegrityError, "DataError": DataError}
 _DRIVERS: Final = ("sqlite3", "psycopg", "psycopg2")
@@ -87,6 +92,15 @@ def is_damage(error: Exception) -> bool:
     if getattr(cause, "sqlstate", None) in POSTGRESQL_DAMAGED:
         return True
     return getattr(cause, "sqlite_errorcode", 0) & 0xFF in SQLITE_DAMAGED  # the higher bits are the extended error code
+
+
+def is_full_disk(error: Exception) -> bool:
+    """Whether the database has no room on its disk."""
+    cause = error.__cause__ if isinstance(error, DjangoDatabaseError) else error
+    if getattr(cause, "sqlite_errorcode", 0) == SQLITE_FULL or getattr(cause, "sqlstate", "") == POSTGRESQL_DISK_FULL:
+        return True
+    # PostgreSQL has no SQLSTATE for a quota, and libpq reports none for a failed connection.
+    return any(os.strerror(code) in str(error) for code in (errno.ENOSPC, errno.EDQUOT))
 
 
 # Refusals (rule: always a result). An error that is about the statement is the same on every host that has the same

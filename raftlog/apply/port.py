@@ -20,6 +20,7 @@ from raftlog.apply.transactions.applier import AdmitGroup, BaseApplier
 from raftlog.apply.transactions.fingerprint import Unhashed
 from raftlog.apply.transactions.report import ApplyReport
 from raftlog.apply.transactions.write_set import CallGroup, UpkeepStatement, WriteSet
+from raftlog.raft.server.problems import Problem
 
 
 class LocalTransaction(Protocol):
@@ -45,9 +46,9 @@ class TransactionPort:
         """Return the connection to the application, at the end of BackendPort.applying()."""
         raise NotImplementedError
 
-    def waits_for(self) -> str:
-        """Describe the program that blocks this connection, or return "" if there is none. Thread-safe."""
-        return ""
+    def waits_for(self) -> Problem | None:
+        """Describe the program that blocks this connection, if there is one. Thread-safe."""
+        return None
 
     def short_transaction(self, mode: Mode) -> AbstractContextManager[Any] | None:
         """Return a transaction for entries that change no schema, or None if unsupported.

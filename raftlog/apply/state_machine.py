@@ -29,7 +29,7 @@ from django.db.utils import Error as DjangoDatabaseError
 from raftlog.apply.batch import BatchEffects
 from raftlog.apply.connection import ApplyConnection
 from raftlog.apply.dispatch import REBUILD_ADVICE, Dispatcher
-from raftlog.apply.failures import is_cancellation, is_deadlock, is_infrastructure, is_refusal
+from raftlog.apply.failures import is_cancellation, is_damage, is_deadlock, is_full_disk, is_infrastructure, is_refusal
 from raftlog.apply.held import Held, Watch
 from raftlog.apply.metadata.applied import OTHER_APPLIER_ADVICE, Applied, read_applied
 from raftlog.apply.metadata.changes import FeedWriter
@@ -43,6 +43,7 @@ from raftlog.conf import load_settings
 from raftlog.exceptions.apply import ApplyStopped, DatabaseReplaced, UnknownEntry
 from raftlog.raft.consensus.entries import TRANSACTION, EntryBatch
 from raftlog.raft.server.ports import ApplyProgress, Outcome
+from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.redaction import error_without_values
 
@@ -64,10 +65,18 @@ def _has_only_transactions(batch: EntryBatch) -> bool:
     return all(payload[0] == TRANSACTION for payload in batch.payloads)
 
 
+def _code_of(error: Exception) -> ProblemCode:
+    if isinstance(error, UnknownEntry):
+        return ProblemCode.UNKNOWN_ENTRY
+    if is_damage(error):
+        return ProblemCode.DATABASE_DAMAGED
+    return ProblemCode.DATABASE_FULL if is_full_disk(error) else ProblemCode.APPLY_FAILS
+
+
 class DatabaseStateMachine:
     """Implements ports.StateMachine over `connections[alias]`.
 
-    Any thread may create the machine and read `last_applied`, `session_count`, `healthy`, `last_error` and `watch`
+    Any thread may create the machine and read `last_applied`, `session_count`, `problem` and `watch`
     without a lock. Unless stated otherwise, only the apply thread changes fields and calls methods.
     """
 
@@ -78,13 +87,12 @@ class DatabaseStateMachine:
         self,
         alias: str,
         *,
-        on_unknown_entry: Callable[[str], None] | None = None,
+        on_unknown_entry: Callable[[Problem], None] | None = None,
         progress: ApplyProgress | None = None,
     ) -> None:
         self.alias = alias
-        # False while the database is unavailable, an entry is held, or apply has stopped. `last_error` says why.
-        self.healthy = True
-        self.last_error = ""
+        # Set while the database is unavailable, an entry is held, or apply has stopped.
+        self.problem: Problem | None = None
         self._check_error: str | None = None  # a `last_error` that notice_other_writers() set and may clear
         self._watched_port: object = None  # the connection's port at the last notice_other_writers()
         # Called with the reason when this node's code is too old for an entry; apply() then waits until the node stops.
@@ -138,10 +146,18 @@ class DatabaseStateMachine:
         """The cluster's feature version as of `last_applied`. Thread-safe."""
         return self._applied.feature_version
 
-    def waits_for(self) -> str:
-        """Describe the program that blocks this thread's writes, or return "" if there is none. Thread-safe."""
+    @property
+    def healthy(self) -> bool:
+        return self.problem is None
+
+    @property
+    def last_error(self) -> str:
+        return str(self.problem or "")
+
+    def waits_for(self) -> Problem | None:
+        """Describe the program that blocks this thread's writes, if there is one. Thread-safe."""
         port = getattr(self._database, "transactions", None)  # read once: close() may drop the connection meanwhile
-        return port.waits_for() if port is not None else ""
+        return port.waits_for() if port is not None else None
 
     @property
     def release(self) -> str:
@@ -214,9 +230,9 @@ class DatabaseStateMachine:
                 if self._stopping.is_set():
                     raise ApplyStopped(f"stopped while entry {held.index} was held") from held
             except ApplyStopped as stopped:
-                self._unhealthy(str(stopped))
+                self._unhealthy(str(stopped), stopped)
                 if isinstance(stopped, UnknownEntry) and self.on_unknown_entry is not None:
-                    self.on_unknown_entry(str(stopped))
+                    self.on_unknown_entry(Problem(ProblemCode.UNKNOWN_ENTRY, str(stopped)))
                     self._stopping.wait()
                 raise
             except DjangoDatabaseError as error:
@@ -339,7 +355,7 @@ class DatabaseStateMachine:
                 self.last_error,
                 extra=log_fields("apply_resumed", index=effects.applied.index),
             )
-            self.healthy, self.last_error = True, ""
+            self.problem = None
         if isinstance(effects.cut, ApplyStopped):
             raise effects.cut
 
@@ -361,14 +377,14 @@ class DatabaseStateMachine:
                 self.chores.popleft()()
                 self._open()[0].was_changed_elsewhere()  # or the chore would count as another program
             if self.last_error == self._check_error:
-                self.healthy, self.last_error = True, ""
+                self.problem = None
             self.watch.raise_if_snapshot_wanted()
         except DjangoDatabaseError as error:
             if isinstance(error, DatabaseReplaced):
                 raise
             text = f"{type(error).__name__}: {error}"
             self._check_error = text if self.last_error in ("", self._check_error) else None
-            self._unhealthy(text)
+            self._unhealthy(text, error)
             if self._database is not None:
                 self._database.close()
 
@@ -426,7 +442,7 @@ class DatabaseStateMachine:
         self._applied, diverged = self._load()
         self._is_divergence_saved = bool(diverged)
         self.watch.start_over(History(self._applied.index, self._applied.fingerprint), diverged)
-        self.healthy, self.last_error = True, ""
+        self.problem = None
 
     def caught_up(self) -> None:
         """Let applications use the database."""
@@ -435,7 +451,7 @@ class DatabaseStateMachine:
     def _wait_for_database(self, error: DjangoDatabaseError, what: str, delay: float) -> None:
         """Log the error, close the connection and wait. Raises ApplyStopped unless the database is unavailable."""
         text = error_without_values(f"{what}: {type(error).__name__}: {error}")
-        self._unhealthy(text)
+        self._unhealthy(text, error)
         database = self._database
         if database is None or not is_infrastructure(error, database.driver_error):
             raise ApplyStopped(f"{text}. Fix this in this host's database and restart the node") from error
@@ -443,7 +459,7 @@ class DatabaseStateMachine:
         if self._stopping.wait(delay):
             raise ApplyStopped(f"stopped while the database was unavailable; {text}") from error
 
-    def _unhealthy(self, text: str) -> None:
+    def _unhealthy(self, text: str, error: Exception | None = None) -> None:
         if text != self.last_error:
             logger.error("cannot apply %s", text, extra=log_fields("apply_failed", reason=text))
-        self.healthy, self.last_error = False, text
+        self.problem = Problem(_code_of(error) if error else ProblemCode.APPLY_FAILS, text)

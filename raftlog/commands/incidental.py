@@ -61,8 +61,9 @@ def parameters_to_store(error: ValidationError, package: str) -> dict[str, Any]:
     if "model_name" in params and isinstance(params.get("model"), models.Model):
         del params["model"]
     if is_raised_by_library(error, package) and "value" in params:
+        value = params["value"]
         for name in _VALIDATED:
-            if name in params and params[name] is error.params["value"] and not _quotes(name, error, params):
+            if name in params and params[name] is value and not _quotes(name, error, params):
                 del params[name]
     return params
 

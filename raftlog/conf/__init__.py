@@ -3,8 +3,8 @@
 All keys are optional. By default, a node called "node1" forms a single-node cluster at ws://127.0.0.1:8000.
 
 `load_settings()` reads django.conf.settings.RAFTLOG and the RAFTLOG_* environment variables that override that setting,
-and is thread-safe. The function collects every mistake as a `Problem` with the key and a fix, which the system checks
-report as raftlog.E001 to E010 (docs/reference/checks.md).
+and is thread-safe. The function collects every mistake as a `SettingsProblem` with the key and a fix, which the system
+checks report as raftlog.E001 to E010 (docs/reference/checks.md).
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ _PUBLISHED_PARAMETERS = ("host", "hostaddr", "port", "dbname", "sslmode")
 
 
 @dataclass(frozen=True, slots=True)
-class Problem:
+class SettingsProblem:
     """One mistake in the settings: what is wrong, under which key, and what to do."""
 
     code: str  # "E002": the id of the system check, without "raftlog."
@@ -76,7 +76,7 @@ class Problem:
 class SettingsError(ImproperlyConfigured):
     """RAFTLOG cannot be used as it is. `problems` holds every mistake, each with its fix."""
 
-    def __init__(self, problems: list[Problem]) -> None:
+    def __init__(self, problems: list[SettingsProblem]) -> None:
         self.problems = problems
         super().__init__("\n".join(f"(raftlog.{problem.code}) {problem}" for problem in problems))
 
@@ -223,7 +223,7 @@ def _short_directory(data_dir: Path) -> Path:
     found = directory.lstat()
     if not stat.S_ISDIR(found.st_mode) or found.st_uid != owner or found.st_mode & 0o067:
         message = f"{directory} must be a private directory (mode 0700) owned by user {owner}."
-        raise SettingsError([Problem("E004", "DATA_DIR", message, "Remove it, or choose a shorter DATA_DIR.")])
+        raise SettingsError([SettingsProblem("E004", "DATA_DIR", message, "Remove it, or choose a shorter DATA_DIR.")])
     return directory
 
 
@@ -246,7 +246,7 @@ def load_settings(raw: Mapping[str, Any] | None = None, *, identity: TemporaryId
     reader = _Reader(getattr(django_settings, "RAFTLOG", {}))
     overrides, mistakes = environment.read(_TYPES)
     reader.raw = {**reader.raw, **overrides}
-    reader.problems += [Problem(*mistake) for mistake in mistakes]
+    reader.problems += [SettingsProblem(*mistake) for mistake in mistakes]
     try:
         return reader.read(identity)
     except SettingsError as error:
@@ -286,7 +286,7 @@ def hide_from_error_reports() -> None:
             raw[key] = SecretString(raw[key])
 
 
-def find_problems(raw: Mapping[str, Any] | None = None) -> list[Problem]:
+def find_problems(raw: Mapping[str, Any] | None = None) -> list[SettingsProblem]:
     """The mistakes that load_settings() would raise."""
     try:
         load_settings(raw)
@@ -300,14 +300,14 @@ class _Reader:
 
     def __init__(self, raw: Any) -> None:
         self.raw: Mapping[str, Any] = {}
-        self.problems: list[Problem] = []
+        self.problems: list[SettingsProblem] = []
         if isinstance(raw, Mapping):
             self.raw = raw
         else:
             self.problem("E001", "", f"RAFTLOG must be a dictionary, not {type(raw).__name__}.", "Use RAFTLOG = {…}.")
 
     def problem(self, code: str, key: str, message: str, hint: str) -> None:
-        self.problems.append(Problem(code, key, without_credentials(message), hint))
+        self.problems.append(SettingsProblem(code, key, without_credentials(message), hint))
 
     def read(self, identity: TemporaryIdentity | None) -> Settings:
         """Validate and return the settings. Raises SettingsError."""
@@ -347,7 +347,9 @@ class _Reader:
         self._check_published(values["published_connection"])
         settings = Settings(**values)
         # Values are only compared with each other once each is valid by itself.
-        if problems := self.problems or [Problem(*found) for found in (*_conflicts(settings), *_unusable(settings))]:
+        if problems := self.problems or [
+            SettingsProblem(*found) for found in (*_conflicts(settings), *_unusable(settings))
+        ]:
             raise SettingsError(problems)
         return settings
 
@@ -523,12 +525,12 @@ class _Reader:
         return [key.encode() if isinstance(key, str) else key for key in keys]
 
 
-def short_django_secrets() -> list[Problem]:
+def short_django_secrets() -> list[SettingsProblem]:
     """Return a problem for SECRET_KEY and for each of its fallbacks, if that key is too short to derive a key from."""
     secrets = {"SECRET_KEY": django_settings.SECRET_KEY}
     secrets |= {f"SECRET_KEY_FALLBACKS[{n}]": key for n, key in enumerate(django_settings.SECRET_KEY_FALLBACKS)}
     return [
-        Problem(
+        SettingsProblem(
             "E008",
             "SECRET_KEYS",
             f"{name} has fewer than {MIN_SECRET_BYTES} bytes. Anyone who guesses it can read and write the whole "

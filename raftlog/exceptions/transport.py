@@ -21,6 +21,10 @@ class HandshakeRefused(TransportError):
         return f"{self.reason} (close code {self.code})"
 
 
+class TlsFailed(TransportError):
+    """This host's TLS files are unusable, or the other side has ended the TLS handshake."""
+
+
 class AddressInUse(TransportError):
     """Another program is listening on this node's address."""
 

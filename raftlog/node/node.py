@@ -454,7 +454,10 @@ class Node:
         if connections[settings.database].vendor == "postgresql":
             yield DefinitionCheck(service, comparison.read_definitions, self._ask_member)
         yield Digests(
-            node_id, service.died, comparison.open_reader, lambda: machine.watch.diverged or state.not_serving
+            node_id,
+            service.died,
+            comparison.open_reader,
+            lambda: str(machine.watch.diverged or state.not_serving or ""),
         )
         yield Snapshots(
             settings, storage, service, machine, self._peers.ask, scanner.find_edits, self._log_must_keep_after

@@ -51,13 +51,16 @@ DRAIN_TIMEOUT: Final = 5.0  # seconds to wait for outstanding answers before the
 FORK_TIMEOUT: Final = 4.0  # seconds that a fork waits for the node to stop
 
 WHY = "Run `manage.py raft run` to see how to fix this"
-OTHER_STAYS = "another process was this host's node for the whole time limit"  # that process is writing, or hangs
 HOW_TO_START = (
     "start this host's node with `manage.py raft run` or, if the host is not a member, start this program with "
     "`manage.py raft run --temporary -- PROGRAM`"
 )
 
 Done = Callable[[list[Outcome]], None]
+
+
+class OtherProcessIsNode(NodeUnavailable):
+    """Another process was this host's node for the whole time limit. That process is writing, or hangs."""
 
 
 class Queued(NamedTuple):
@@ -67,7 +70,7 @@ class Queued(NamedTuple):
     deadline: float
     done: Done
     # Called with the reason, instead of `done`, if the node cannot be started.
-    refused: Callable[[str], None] | None = None
+    refused: Callable[[NodeUnavailable], None] | None = None
 
 
 class HostProposer(Proposer):
@@ -170,7 +173,7 @@ class HostProposer(Proposer):
             except NodeUnavailable as error:
                 done(0, str(error))
 
-        self._become_for(Queued([], deadline, arrived, lambda text: done(0, text)))
+        self._become_for(Queued([], deadline, arrived, lambda error: done(0, str(error))))
 
     def confirm_primary(self, timeout: float, done: ReadDone) -> None:
         """See ports.Proposer. Without `raft run` this states no epoch, which is always safe. Raises NodeUnavailable."""
@@ -214,9 +217,7 @@ class HostProposer(Proposer):
                 self._changed.wait_for(lambda: not self._gives_way or self._node is None, claim.timeout)
         try:
             service = self._service_for(claim.key, max(claim.timeout, claim.leader_timeout / 2))
-        except NodeUnavailable as error:
-            if not str(error).startswith(OTHER_STAYS):
-                raise
+        except OtherProcessIsNode as error:
             return ClaimAnswer(ClaimStatus.LOCKED, reason=str(error).removesuffix(". Try again"))
         answer = service.claim_write_lock(claim)
         if answer.status is not ClaimStatus.HELD:
@@ -277,7 +278,7 @@ class HostProposer(Proposer):
                 arrived.set_result(self._client if self._node is None else self._node.service)
 
         deadline = clock.monotonic() + timeout
-        self._become_for(Queued([], deadline, here, lambda text: arrived.set_exception(NodeUnavailable(text))))
+        self._become_for(Queued([], deadline, here, arrived.set_exception))
         return arrived.result()
 
     def release_write_lock(self, key: bytes) -> None:
@@ -409,8 +410,8 @@ class HostProposer(Proposer):
 
     def _keep_waiting(self, in_use: DirectoryInUse, attempt: int) -> bool:
         """Return whether the supervisor still needs the data directory, which another process holds."""
-        late = f"{OTHER_STAYS}: {in_use}. Try again"
-        self._refuse_queue(late, due_by=clock.monotonic())
+        late = f"another process was this host's node for the whole time limit: {in_use}. Try again"
+        self._refuse_queue(late, due_by=clock.monotonic(), kind=OtherProcessIsNode)
         with self._changed:
             if self._forks:
                 return False  # the supervisor thread tries again after the fork
@@ -516,7 +517,9 @@ class HostProposer(Proposer):
             if not self._outstanding and self._node is None:
                 self._changed.notify_all()
 
-    def _refuse_queue(self, text: str, due_by: float = float("inf")) -> None:
+    def _refuse_queue(
+        self, text: str, due_by: float = float("inf"), kind: type[NodeUnavailable] = NodeUnavailable
+    ) -> None:
         """Fail the queued calls whose deadline is no later than `due_by`. Call this without holding `_changed`."""
         with self._changed:
             over = [queued for queued in self._queue if queued.deadline <= due_by]
@@ -524,6 +527,6 @@ class HostProposer(Proposer):
         result = msgspec.msgpack.encode((NodeUnavailable.__name__, text))
         for queued in over:
             if queued.refused is not None:
-                queued.refused(text)
+                queued.refused(kind(text))
                 continue
             queued.done([Outcome(payload[KEY], NOT_PROPOSED, 0, result) for payload in queued.payloads])

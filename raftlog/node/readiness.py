@@ -16,13 +16,12 @@ from django.db import connections
 from raftlog.apply.port import port_of
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.node.shared_trouble import HostCondition, affects_all_hosts, is_full_disk
-from raftlog.operations.status.diagnosis import name_of
+from raftlog.node.shared_trouble import HostCondition, affects_all_hosts
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.quorum import VoteResult, vote_result
-from raftlog.raft.coordinator.reads import IS_BEHIND
 from raftlog.raft.log.markers import CREATED_ALONE, DRAINED, OPEN_WORK, REQUESTS, STOPPING, is_marked, mark
 from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.problems import ProblemCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import in_background
 from raftlog.utils.log_fields import log_fields
@@ -36,6 +35,7 @@ HOST_CONDITION: Final = "host_condition"  # the request for that
 # A follower syncs inside the monitor, so each step of a check can wait for another sync (rule: adaptive timeouts).
 EXTENSIONS_PER_CHECK: Final = 4
 MAX_DELAY: Final = 30.0  # seconds
+READ_NOT_CONFIRMED: Final = "read_not_confirmed"
 IS_DRAINED: Final = "is drained, so it fails its readiness probe. To end that, run `manage.py raft drain --undo` there"
 
 
@@ -48,7 +48,7 @@ class NotReadyReason(NamedTuple):
 
 def reasons_in(status: NodeStatus) -> list[NotReadyReason]:
     """Return the problems that a node reports in its status."""
-    return [NotReadyReason("no_leader" if p.startswith("no leader") else name_of(p), p) for p in status.problems]
+    return [NotReadyReason(problem.code, problem.text) for problem in status.problems]
 
 
 def _cannot_commit(status: NodeStatus) -> list[NotReadyReason]:
@@ -147,7 +147,7 @@ class Readiness(Component):
             return [NotReadyReason("separate_cluster", f"this node {reason}")]
         reasons = reasons_in(status)
         # Full disks can prevent an election. In that case, the peers' answers show whether there is a majority.
-        if any(each.name != "no_leader" and not is_full_disk(each.text) for each in reasons):
+        if any(each.code != ProblemCode.NO_LEADER and not each.is_full_disk for each in status.problems):
             return reasons
         if commit_failures := _cannot_commit(status):
             return reasons + commit_failures
@@ -157,7 +157,7 @@ class Readiness(Component):
         """Whether the cause is a full disk or a long entry, and no other host is better."""
         state = self._service.state
         own = self.host_condition(status)
-        is_applying = reasons[0].text.startswith(IS_BEHIND) and state.apply_pace.began_at < inf
+        is_applying = reasons[0].name == READ_NOT_CONFIRMED and state.apply_pace.began_at < inf
         if not (own.has_full_disk or is_applying):
             if state.raft.configuration.is_voter(self._node_id):
                 return False
@@ -185,7 +185,7 @@ class Readiness(Component):
             has_working_leader = bool(raft.leader_id) and raft.log.matches(raft.commit_index, raft.current_term)
         return HostCondition(
             last_applied=status.last_applied,
-            has_full_disk=any(map(is_full_disk, status.problems)),
+            has_full_disk=any(each.is_full_disk for each in status.problems),
             has_failed_to_read=self._has_failed_to_read,
             disk_extension=self._slow_disk_extension(),
             can_serve=has_working_leader and not self._out_of_service_reasons(status),
@@ -238,7 +238,7 @@ class Readiness(Component):
             reason = refusal.result()
         except RaftlogError as error:
             reason = str(error)
-        return [NotReadyReason("read_not_confirmed", reason)] if reason else []
+        return [NotReadyReason(READ_NOT_CONFIRMED, reason)] if reason else []
 
     def _try_database(self) -> list[NotReadyReason]:
         connection = connections[self._settings.database]

@@ -6,20 +6,12 @@ they all failed their probes, the load balancer would refuse even the pages that
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
-from typing import Final
 
 import msgspec
 
 from raftlog.raft.consensus.configuration import Configuration
 from raftlog.raft.consensus.quorum import VoteResult, vote_result
-
-# The log's problem, and the errors of SQLite, PostgreSQL and the operating system while an entry is applied.
-_FULL_DISK: Final = re.compile(
-    r"the disk is full|apply: .*(database or disk is full|No space left on device|quota exceeded)",
-    re.DOTALL | re.IGNORECASE,
-)
 
 
 class HostCondition(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,10 +22,6 @@ class HostCondition(msgspec.Struct, frozen=True, kw_only=True):
     has_failed_to_read: bool = False  # in its latest check
     disk_extension: float = 0.0  # the seconds that slow disks add to its timeouts
     can_serve: bool = True  # it has a working leader, and nothing that is never excused, such as draining
-
-
-def is_full_disk(problem: str) -> bool:
-    return _FULL_DISK.match(problem) is not None
 
 
 def affects_all_hosts(configuration: Configuration, hosts: Mapping[str, HostCondition], missing_index: int) -> bool:

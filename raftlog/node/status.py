@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
+
+from msgspec.structs import replace
 
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.operations.recovery.cluster_ids import DRILL_NOTICE, is_drill
@@ -18,6 +20,7 @@ from raftlog.raft.consensus.state import Role
 from raftlog.raft.coordinator.lock_table import LockRequest
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.peer import Peer
+from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import NodeThread
 
@@ -61,24 +64,9 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeS
             is_temporary=raft.is_temporary,
         )
         history = raft.log.configurations.copy()  # temporary learners make it too long to search inside the monitor
-        problems = [f"the disk is full: {state.disk_full}"] if state.disk_full else []
-        if state.disk_stalled:
-            problems.append(state.disk_stalled)
-        if damaged := state.reasons_not_to_lead["damaged"]:
-            problems.append(f"{damaged}. Stop this node, and run `manage.py raft repair`")
-        if raft.recovery_id:
-            problems.append(describe_recovery(raft))
-        if state.not_serving:
-            problems.append(state.not_serving)
-        if not raft.leader_id:
-            problems.append("no leader is known")
-        if raft.lacks_database:
-            problems.append(
-                f"the database has applied entry {raft.last_applied}, and the log begins after entry "
-                f"{raft.log.base.index}: a snapshot is needed"
-            )
+        problems = list(_problems(state))
     if isinstance(machine, DatabaseStateMachine):
-        problems += [f"apply: {text}" for text in (machine.last_error, machine.waits_for()) if text]
+        problems += [replace(each, text=f"apply: {each}") for each in (machine.problem, machine.waits_for()) if each]
         status.database = machine.release
     status.problems = problems
     status.former_members = former_members([configuration for _, configuration in history])
@@ -93,6 +81,29 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeS
         for thread in threads
     }
     return status
+
+
+def _problems(state: ConsensusState) -> Iterator[Problem]:
+    """The caller must hold the monitor."""
+    raft = state.raft
+    if state.disk_full:
+        yield Problem(ProblemCode.DISK_FULL, f"the disk is full: {state.disk_full}")
+    if state.disk_stalled:
+        yield Problem(ProblemCode.DISK_STALLED, state.disk_stalled)
+    if damaged := state.reasons_not_to_lead["damaged"]:
+        yield Problem(ProblemCode.LOG_DAMAGED, f"{damaged}. Stop this node, and run `manage.py raft repair`")
+    if raft.recovery_id:
+        yield Problem(ProblemCode.REPAIRING, describe_recovery(raft))
+    if state.not_serving:
+        yield state.not_serving
+    if not raft.leader_id:
+        yield Problem(ProblemCode.NO_LEADER, "no leader is known")
+    if raft.lacks_database:
+        yield Problem(
+            ProblemCode.SNAPSHOT_NEEDED,
+            f"the database has applied entry {raft.last_applied}, and the log begins after entry "
+            f"{raft.log.base.index}: a snapshot is needed",
+        )
 
 
 def former_members(history: list[Configuration]) -> dict[str, MemberStatus]:

@@ -28,6 +28,7 @@ from raftlog.raft.consensus.configuration import Server
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.log import Storage
 from raftlog.raft.server.component import Component, request
+from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus, in_background
 from raftlog.raft.transport.client_messages import RequestFailed
@@ -155,7 +156,7 @@ class TemporaryMembership(Component):
                 self._note_problem(self._ask_to_join() if must_ask else "")
             except ConfigurationChangeRefused as refusal:
                 self._may_be_member = False
-                self._state.stop_serving(str(refusal))
+                self._state.stop_serving(Problem(ProblemCode.OTHER, str(refusal)))
                 self._on_refused(str(refusal))
                 set_status("waiting for the node to stop")
                 self.stopping.wait()

@@ -12,6 +12,7 @@ from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.server.component import Component, request
+from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.snapshots.engine import snapshot_engine
 from raftlog.utils.log_fields import log_fields
@@ -38,7 +39,8 @@ class Upkeep(Component):
     def status(self) -> dict[str, Any]:
         latest = self._vacuum
         is_running = latest is not None and not latest["is_over"]
-        return {"vacuum": latest, "problems": [f"{VACUUMING}, so it applies no entries meanwhile"] * is_running}
+        problem = Problem(ProblemCode.OTHER, f"{VACUUMING}, so it applies no entries meanwhile")
+        return {"vacuum": latest, "problems": [problem] * is_running}
 
     # Vacuum
 

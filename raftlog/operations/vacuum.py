@@ -44,7 +44,7 @@ def _vacuum(
         return {"error": f"it has not applied entry {index}. Try again once it has caught up.{nodes.problems()}"}
     ask(settings, "vacuum", target=address, timeout=TIMEOUT)
     while not (state := (status := fetch_status(settings, address, TIMEOUT)).vacuum) or not state["is_over"]:
-        if state is None or (not state["total"] and any(text.startswith("apply:") for text in status.problems)):
+        if state is None or (not state["total"] and any(each.blocks_apply for each in status.problems)):
             return {"error": "the node has restarted, or cannot apply entries: see `manage.py raft status`"}
         on_progress(state["done"], state["total"], f"{node_id}: vacuuming")
         clock.sleep(POLL_INTERVAL)

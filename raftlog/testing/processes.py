@@ -463,7 +463,7 @@ class ProcessCluster:
                 shown = {
                     key: status[key] for key in ("role", "current_term", "leader_id", "commit_index", "last_applied")
                 }
-                lines.append(f"{node.node_id}: {shown} {status['problems'] or ''}")
+                lines.append(f"{node.node_id}: {shown} {'; '.join(each['text'] for each in status['problems'])}")
             else:
                 state = "does not answer" if node.is_running else "is not running"
                 lines.append(f"{node.node_id}: {state}; it printed last:\n{node.output(15)}")

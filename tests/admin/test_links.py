@@ -11,6 +11,7 @@ from raftlog.admin import cluster, elections, links, members
 from raftlog.operations.status.report import MemberStatus, NodeStatus
 from raftlog.operations.status.status import StatusAnswer, summarize
 from raftlog.raft.server.component import requests_of
+from raftlog.raft.transport.connection_failures import failure_of
 from raftlog.utils import clock
 
 MEMBERS = {name: f"ws://{name}:8000" for name in "ab"}
@@ -45,7 +46,7 @@ def opened(pages, key):
 
 @pytest.fixture(autouse=True)
 def _report(monkeypatch):
-    answer = StatusAnswer(None, "Connection refused")
+    answer = StatusAnswer(None, failure_of(ConnectionRefusedError("Connection refused")))
     known = NodeStatus(members={name: MemberStatus(address=address, voter=True) for name, address in MEMBERS.items()})
     report = replace(summarize({"a": answer, "b": answer}, "a", known, MEMBERS), health="No voter is up.")
     for module in (links, cluster, members, elections):

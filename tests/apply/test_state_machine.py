@@ -84,8 +84,8 @@ def test_a_node_that_meets_an_unknown_entry_applies_nothing_until_it_is_stopped(
     was_reported = threading.Event()
     reports = []
 
-    def on_unknown_entry(text):
-        reports.append(text)
+    def on_unknown_entry(problem):
+        reports.append(problem)
         was_reported.set()
 
     machine.on_unknown_entry = on_unknown_entry
@@ -104,12 +104,12 @@ def test_a_node_that_meets_an_unknown_entry_applies_nothing_until_it_is_stopped(
     thread = threading.Thread(target=body)
     thread.start()
     assert was_reported.wait(60)
-    assert "entry 4: " in reports[0]
-    assert machine.last_error == reports[0]
+    assert "entry 4: " in reports[0].text
+    assert (machine.problem, machine.problem.code) == (reports[0], "unknown_entry")
     assert not raised
     machine.stop()
     thread.join(60)
-    assert [str(stopped) for stopped in raised] == [reports[0]]
+    assert [str(stopped) for stopped in raised] == [reports[0].text]
     assert machine.last_applied == 3
 
 

@@ -1,5 +1,6 @@
 """The subcommands backup, restore, recover, init and leave: what they refuse, and their exit codes."""
 
+import errno
 import io
 import json
 
@@ -9,12 +10,14 @@ from django.test import override_settings
 
 from raftlog.contrib.backups.subcommands import backup
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.transport import HandshakeRefused, TransportError
 from raftlog.management import confirm
 from raftlog.management.raft import recover
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
 from raftlog.raft.log import open_storage
+from raftlog.raft.transport import close_codes
 
 
 def raft(*arguments):
@@ -121,18 +124,24 @@ def test_recover_chooses_the_survivor_with_the_newest_log(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("hangs", "text"),
-    [(False, r"c is not gone: it responds at ws://127\.0\.0\.1:9"), (True, r"c may not be gone: no answer within")],
+    ("error", "text"),
+    [
+        (None, r"c is not gone: it responds at ws://127\.0\.0\.1:9"),
+        (HandshakeRefused(close_codes.TIMEOUT, "no answer"), "c may not be gone: no answer"),
+        (TransportError("the connection was lost"), "c may not be gone"),
+        (TransportError("Connection refused, timed out"), "c may not be gone"),
+        (OSError(errno.EMFILE, "Too many open files"), "c may not be gone"),
+    ],
 )
-def test_a_member_that_is_there_at_a_new_address_is_not_taken_for_lost(tmp_path, monkeypatch, hangs, text):
+def test_a_member_that_is_there_at_a_new_address_is_not_taken_for_lost(tmp_path, monkeypatch, error, text):
     """All hosts have new addresses. The log still has the old ones, and the settings have the new ones."""
     members = {"a": "ws://127.0.0.1:1", "c": "ws://127.0.0.1:9"}
 
     def fetch_status(settings, address, timeout):
         if address != members["c"]:
-            raise NodeUnavailable("refused")
-        if hangs:
-            raise NodeUnavailable("no answer within the time limit (close code 4408)")
+            raise NodeUnavailable("reworded") from ConnectionRefusedError()
+        if error:
+            raise NodeUnavailable(str(error)) from error
         return NodeStatus(node_id="c", cluster_id="c" * 32)
 
     monkeypatch.setattr(recover, "fetch_status", fetch_status)

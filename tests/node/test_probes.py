@@ -12,6 +12,7 @@ from raftlog.node.probes import Probes
 from raftlog.node.readiness import NotReadyReason
 from raftlog.operations.status.probe_paths import HEALTHZ, METRICS, READYZ
 from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.server.problems import Problem
 
 DISK_FULL = "the disk is full: no room for /srv/shop/raft/log-0000000001.segment"
 
@@ -82,8 +83,8 @@ def test_a_drained_node_is_healthy_but_not_ready():
     ],
 )
 def test_only_trusted_clients_see_metrics_and_the_text_of_problems(token, sender, is_trusted):
-    problems = [DISK_FULL, "OSError: /srv/shop/db.sqlite3: something new", "no leader is known"]
-    application = make(token, problems)
+    problems = [DISK_FULL, "OSError: /srv/shop/db.sqlite3: something new", "reworded"]
+    application = make(token, list(map(Problem, ["disk_full", "problem", "no_leader"], problems)))
     status, text = get(application, HEALTHZ, **sender)
     expected = {"ok": False, "problems": ["disk_full", "problem", "no_leader"]}
     assert (status, json.loads(text)) == (503, expected | ({"details": problems} if is_trusted else {}))

@@ -58,7 +58,7 @@ def fault(cluster, node_id, what):
 
 
 def problems(found, node_id):
-    return "; ".join(found[node_id]["problems"]) if found[node_id] else "no answer"
+    return "; ".join(each["text"] for each in found[node_id]["problems"]) if found[node_id] else "no answer"
 
 
 def wait_until_healthy(cluster, node_id):

@@ -174,7 +174,8 @@ def test_a_process_with_the_stock_engine_is_reported_as_the_likely_cause(cluster
     stock = victim.environment | {"DJANGO_SETTINGS_MODULE": "tests.processes.stock_settings"}
     subprocess.run([*victim.command, *SHELL, write], env=stock, check=True)
     wait_for_divergence(cluster, victim.node_id, clock.monotonic())
-    assert "a process that runs with Django's own ENGINE" in " ".join(victim.status(timeout=10)["problems"])
+    problems = victim.status(timeout=10)["problems"]
+    assert any("a process that runs with Django's own ENGINE" in each["text"] for each in problems)
     heal(cluster, victim.node_id)
 
 

@@ -35,7 +35,7 @@ def wait_for_writes(cluster, writer, count):
 
 
 def problems_of(status):
-    return " ".join(status["problems"]) if status else ""
+    return " ".join(each["text"] for each in status["problems"]) if status else ""
 
 
 def assert_refuses_to_start(node, segment):

@@ -48,7 +48,7 @@ def write(host, value):
 
 
 def has_stopped_serving(status):
-    return status and any("a restore on a has replaced" in problem for problem in status["problems"])
+    return status and any("a restore on a has replaced" in problem["text"] for problem in status["problems"])
 
 
 def assert_out_of_service(host):

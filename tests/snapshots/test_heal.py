@@ -36,7 +36,7 @@ def test_a_node_without_its_database_starts_only_if_there_are_other_members(
                     node.start()
             else:
                 node.start()
-                assert any("a snapshot is needed" in problem for problem in node.status().problems)
+                assert any(problem.code == "snapshot_needed" for problem in node.status().problems)
                 node.stop()
         finally:
             connections["default"].close()

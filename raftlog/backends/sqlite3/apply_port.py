@@ -24,6 +24,7 @@ from raftlog.apply.transactions.write_set import WriteSet, decode_write_set
 from raftlog.backends.sqlite3.connection.file import follow_link
 from raftlog.backends.sqlite3.interceptor import ApplyingInterceptor
 from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
+from raftlog.raft.server.problems import Problem
 from raftlog.utils import clock
 
 LARGE_WAL: Final = 16 << 20  # bytes; four times the size at which SQLite checkpoints by default
@@ -76,7 +77,7 @@ class ApplyPort(TransactionPort):
         transaction.write_lock.goes_first = False
         transaction.applier.versions.forget()
 
-    def waits_for(self) -> str:
+    def waits_for(self) -> Problem | None:
         return self._transaction.write_lock.waits_for()
 
     @contextlib.contextmanager

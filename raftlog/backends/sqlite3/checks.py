@@ -22,27 +22,27 @@ PRAGMA_SETTING: Final = re.compile(r"""\bPRAGMA\s+(?:\w+\.)?(\w+)\s*[=(]\s*['"]?
 CONNECTION_DEFAULTS: Final = {"foreign_keys": pragmas.ON, "legacy_alter_table": pragmas.OFF}
 
 
-class Problem(NamedTuple):
+class CheckFailure(NamedTuple):
     code: str  # such as "E016"
     message: str
     hint: str
 
 
-def find_in_options(connection: BaseDatabaseWrapper) -> Iterator[Problem]:
+def find_in_options(connection: BaseDatabaseWrapper) -> Iterator[CheckFailure]:
     """E016, E017: OPTIONS, and the version of SQLite."""
     alias, options = connection.alias, connection.settings_dict["OPTIONS"]
     for name, value in PRAGMA_SETTING.findall(str(options.get("init_command", "")).lower()):
         changes_default = name in CONNECTION_DEFAULTS and value not in CONNECTION_DEFAULTS[name]
         if pragmas.refusal(name, value) or changes_default:
             message = f"DATABASES[{alias!r}]['OPTIONS']['init_command'] sets PRAGMA {name} to {value}."
-            yield Problem("E016", message, "Remove that statement, because replication depends on this setting.")
+            yield CheckFailure("E016", message, "Remove that statement, because replication depends on this setting.")
     if sqlite3.sqlite_version_info < OLDEST_SQLITE:
         needed = ".".join(map(str, OLDEST_SQLITE))
         message = f"This Python uses SQLite {sqlite3.sqlite_version}, but raftlog requires {needed} or newer."
-        yield Problem("E017", message, "Use a Python that is linked to a newer SQLite.")
+        yield CheckFailure("E017", message, "Use a Python that is linked to a newer SQLite.")
 
 
-def find_in_schema(connection: BaseDatabaseWrapper) -> Iterator[Problem]:
+def find_in_schema(connection: BaseDatabaseWrapper) -> Iterator[CheckFailure]:
     """E019: tables and triggers that cannot be replicated."""
     alias = connection.alias
     if not os.path.exists(str(connection.settings_dict["NAME"])):  # the node has yet to create it from the log
@@ -58,6 +58,6 @@ def find_in_schema(connection: BaseDatabaseWrapper) -> Iterator[Problem]:
         if (reason := why_no_virtual_tables()) and (kind == "table" or not can_switch_triggers_off()):
             described = "virtual table" if kind == "table" else kind
             message = f"DATABASES[{alias!r}] has the {described} {name}, which {reason}."
-            yield Problem("E019", message, "Alternatively, drop it and do its work in the application.")
+            yield CheckFailure("E019", message, "Alternatively, drop it and do its work in the application.")
     for reason in virtual_tables.refused.values():
-        yield Problem("E019", f"In DATABASES[{alias!r}], {reason}. It cannot be replicated.", FILL_OTHERWISE)
+        yield CheckFailure("E019", f"In DATABASES[{alias!r}], {reason}. It cannot be replicated.", FILL_OTHERWISE)

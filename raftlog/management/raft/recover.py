@@ -45,8 +45,8 @@ from raftlog.operations.recovery.new_cluster import open_directory
 from raftlog.operations.recovery.recover import Plan, execute_plan, make_plan
 from raftlog.operations.recovery.survivors import Survivor, SurvivorError, encode_report, read, read_directory
 from raftlog.operations.status.conditions import raft_step, steps_for_temporary_learner
-from raftlog.operations.status.reach import SILENCE, cause_of
 from raftlog.raft.log import open_for_reading
+from raftlog.raft.transport.connection_failures import failure_of
 from raftlog.snapshots.unreplicated import inspect_database
 
 
@@ -151,16 +151,16 @@ def ignore_restore(settings: Settings, cluster_id: str, options: dict[str, Any],
 
 
 def refuse_if_alive(plan: Plan, settings: Settings, timeout: float) -> None:
-    """Raise SurvivorError if a lost member responds at that member's address in the log or in MEMBERS."""
+    """Raise SurvivorError if a lost member may be running at its address in the log or in MEMBERS."""
     lost = [(node_id, plan.configuration.servers[node_id].address) for node_id in plan.lost]
     moved = [(node_id, settings.members[node_id]) for node_id in plan.lost if node_id in settings.members]
     for node_id, address in dict.fromkeys(lost + moved):
         try:
             status = fetch_status(settings, address, timeout=timeout)
         except (RaftlogError, OSError) as error:
-            if "close code" in str(error) or cause_of(str(error)) not in SILENCE:  # something accepts connections
+            if not failure_of(error).may_be_gone:
                 raise SurvivorError(
-                    f"{node_id} may not be gone: {error}. Stop its process or shut down its host first."
+                    f"{node_id} may not be gone: {error}. Stop whatever listens at {address}, or its host, first."
                 ) from error
             continue
         if status.node_id == node_id and status.cluster_id == plan.configuration.cluster_id:

@@ -305,5 +305,5 @@ def healthy_peers(settings: Settings) -> tuple[list[str], list[str]]:
         elif status.healthy:
             healthy.append(node_id)
         else:
-            reasons.append(f"{node_id}: {'; '.join(status.problems)}")
+            reasons.append(f"{node_id}: {'; '.join(map(str, status.problems))}")
     return healthy, reasons

@@ -147,7 +147,7 @@ def links(report: ClusterReport) -> list[RenderableType]:
         return []
     names = [row.node_id for row in rows]
     found = [
-        {peer: reach.WORDS[reach.cause_of(error)] if error else "ok" for peer, error in row.reaches.items()}
+        {peer: reach.WORDS.get(error.cause, "fails") if error else "ok" for peer, error in row.reaches.items()}
         for row in rows
     ]
     cells = [[f"from {name}", *map(words.get, names)] for name, words in zip(names, found, strict=True)]

@@ -34,6 +34,7 @@ from raftlog.operations.divergence.row_requests import ANSWERS
 from raftlog.operations.divergence.table_reader import TableReader
 from raftlog.operations.status.report import HeldEntry
 from raftlog.raft.server.component import Component, Request, request
+from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
 from raftlog.utils import clock
@@ -118,7 +119,7 @@ class Comparison(Component):
         self._watch.has_peers = lambda: not self.is_alone()
         self._watch.is_replayed = self._is_replayed
         if self._watch.diverged:  # from before a restart
-            service.state.stop_serving(self._watch.diverged)
+            service.state.stop_serving(Problem(ProblemCode.DIVERGED, self._watch.diverged))
 
     def status(self) -> dict[str, Any]:
         """Return this component's items for `raft status`."""
@@ -130,7 +131,7 @@ class Comparison(Component):
             warnings[text] = topic
         problems = []
         if self.divergence is not None and not self._watch.diverged:
-            problems.append(f"the database has diverged {self.divergence}")
+            problems.append(Problem(ProblemCode.DIVERGED, f"the database has diverged {self.divergence}"))
         return {
             "fingerprint": {
                 "index": index,
@@ -452,9 +453,8 @@ class Comparison(Component):
             if self.divergence is not None or history is not self._watch.history:
                 return
             if stop_serving:
-                self._service.stop_serving(
-                    "this node's database has diverged from the majority's; searching for the differences"
-                )
+                text = "this node's database has diverged from the majority's; searching for the differences"
+                self._service.stop_serving(Problem(ProblemCode.DIVERGED, text))
             divergence = self._diagnose(name)
             text = f"this node's database has diverged {divergence}"
             if stop_serving:
@@ -462,7 +462,7 @@ class Comparison(Component):
                 if not self._watch.diverge(history, text):
                     self._ask_for_restart()
                     return
-                self._service.state.stop_serving(text)
+                self._service.state.stop_serving(Problem(ProblemCode.DIVERGED, text))
             self.divergence = divergence
             fields = log_fields("divergence_found", node=self._node_id, index=divergence.index, reason=text)
             logger.critical("%s: %s", self._node_id, text, extra=fields)
@@ -470,7 +470,7 @@ class Comparison(Component):
 
     def _ask_for_restart(self) -> None:
         """The new database needs no repair, but a node that has stopped serving resumes only when it is restarted."""
-        self._service.state.stop_serving(REPLACED_AFTER_DIVERGENCE)
+        self._service.state.stop_serving(Problem(ProblemCode.OTHER, REPLACED_AFTER_DIVERGENCE))
         fields = log_fields("divergence_found", node=self._node_id, reason=REPLACED_AFTER_DIVERGENCE)
         logger.critical("%s: %s", self._node_id, REPLACED_AFTER_DIVERGENCE, extra=fields)
 

@@ -17,6 +17,7 @@ from raftlog.operations.recovery.losses import count_writes_after
 from raftlog.operations.recovery.recover import can_elect
 from raftlog.operations.recovery.survivors import Survivor, SurvivorError, other_members, read_directory
 from raftlog.raft.consensus.configuration import Configuration, Server, configuration_from_data
+from raftlog.raft.server.problems import ProblemCode
 from raftlog.snapshots.unreplicated import Found, inspect_database
 
 
@@ -52,7 +53,7 @@ def _ask_members(settings: Settings, found: Found) -> list[str]:
             reasons.append(f"{node_id} now belongs to another cluster, whose data may be newer")
         elif count:
             reasons.append(f"it lacks {count:,} write{'s' * (count != 1)} that {node_id} has")
-        elif not status.cluster_id or any(text.startswith("repairing") for text in status.problems):
+        elif not status.cluster_id or any(each.code == ProblemCode.REPAIRING for each in status.problems):
             silent.append(f"{node_id} has lost part of its log")
         else:
             heard.add(status.node_id)

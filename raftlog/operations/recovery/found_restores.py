@@ -9,6 +9,7 @@ import msgspec
 from raftlog.exceptions.storage import StorageFailed
 from raftlog.raft.log import Storage
 from raftlog.raft.log.data_directory import RESTORES, replace_file
+from raftlog.raft.server.problems import Problem, ProblemCode
 
 
 class FoundRestore(msgspec.Struct, frozen=True):
@@ -24,6 +25,9 @@ class FoundRestore(msgspec.Struct, frozen=True):
             f"a restore on {self.node_id} has replaced this cluster with cluster {self.new_cluster_id}, "
             "so this node has stopped serving"
         )
+
+    def as_problem(self) -> Problem:
+        return Problem(ProblemCode.CLUSTER_REPLACED, str(self), {"member": self.node_id})
 
 
 def load_restores(storage: Storage, cluster_id: str) -> list[FoundRestore]:

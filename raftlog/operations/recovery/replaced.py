@@ -48,7 +48,7 @@ class RestoreCheck(Component):
     def check_before_start(self) -> None:
         """Check before Raft's threads start, or the old members could elect a leader and accept a write first."""
         if found := self._recorded() or self._find(PEER_TIMEOUT):
-            self._service.state.stop_serving(str(found))
+            self._service.state.stop_serving(found.as_problem())
             self._record(found)
 
     def _main(self, set_status: SetStatus) -> None:
@@ -59,7 +59,7 @@ class RestoreCheck(Component):
             set_status("asking the unreachable voters whether they were restored")
             if not self._recorded() and (found := self._find(TIMEOUT)):
                 self._record(found)
-                self._service.stop_serving(str(found))
+                self._service.stop_serving(found.as_problem())
 
     def _recorded(self) -> FoundRestore | None:
         return next((each for each in self._restores if not each.is_ignored), None)

@@ -52,7 +52,7 @@ class CatchingUp:
         """Return a sentence for each problem that the nodes report."""
         found = []
         for node_id, status in self.statuses.items():
-            texts = [pulling["problem"]] if (pulling := _pulling(status)) else status.problems
+            texts = [pulling["problem"]] if (pulling := _pulling(status)) else list(map(str, status.problems))
             found += [f" {node_id} reports: {text.rstrip('.')}." for text in texts if text]
         return "".join(found)
 

@@ -38,9 +38,6 @@ class Condition(NamedTuple):
     # Whether a voter with this condition still counts as up, meaning that the voter votes, stores the log and serves
     # its host.
     is_up: bool = False
-    # A regular expression that matches the node's own report of this problem, which becomes {detail}.
-    # Empty if the node does not report the problem.
-    reported_as: str = ""
 
 
 _ENDED: Final = "is not running: {detail}"
@@ -167,44 +164,37 @@ CONDITIONS: Final[dict[str, Condition]] = {
         "entry that fails, run `manage.py raft repair --accept {index}`. Or restore to the entry before:",
         (_STOP, f"{{node}}$ {_RAFT} restore {{restore_options}} --replace", _RUN),
     ),
-    # Problems that a node reports itself. The first matching expression wins.
+    # Problems that a node reports itself, by their ProblemCode. {detail} is the problem's text.
     "cluster_replaced": Condition(
         "{detail}",
         "If the restore was a mistake, stop the restored node and this one, and run `raft recover --ignore-restore` on "
         "{node}. Otherwise, join the restored cluster:",
         (_STOP, _REJOIN, _RUN, _ADD),
-        reported_as=r"^a restore on (?P<member>.+) has replaced this cluster",
     ),
-    "disk_full": Condition(
-        "{detail}", "Free some disk space; the node resumes automatically.", reported_as=r"^the disk is full"
-    ),
-    "disk_stalled": Condition(
-        "{detail}", "Check the disk; the node resumes automatically.", reported_as=r"^the disk is not responding"
-    ),
-    "repairing": Condition("{detail}", "It will vote again once it has the lost entries.", reported_as=r"^repairing"),
-    "log_damaged": Condition("{detail}", steps=(_STOP, _REPAIR_LOG, _RUN), reported_as=r"^its log is damaged"),
-    "diverged": Condition("{detail}", steps=(_STOP, _REPAIR_DATABASE, _RUN), reported_as=r"database has diverged"),
+    "disk_full": Condition("{detail}", "Free some disk space; the node resumes automatically."),
+    "database_full": Condition("{detail}", "Free some disk space for the database; the node resumes automatically."),
+    "disk_stalled": Condition("{detail}", "Check the disk; the node resumes automatically."),
+    "repairing": Condition("{detail}", "It will vote again once it has the lost entries."),
+    "log_damaged": Condition("{detail}", steps=(_STOP, _REPAIR_LOG, _RUN)),
+    "diverged": Condition("{detail}", steps=(_STOP, _REPAIR_DATABASE, _RUN)),
     "unknown_entry": Condition(
         "{detail}",
         "Deploy the newer code on its host, then restart the node:",
         (_STOP, _RUN),
-        reported_as=r"\bentry \d+(:| is) .*(does not know|cannot apply)",
     ),
-    "snapshot_needed": Condition("{detail}", "It fetches one automatically.", reported_as=r"a snapshot is needed$"),
+    "snapshot_needed": Condition("{detail}", "It fetches one automatically."),
     "write_lock_held": Condition(
         "{detail}",
         "Resume that process, or terminate it:",
         ("{node}$ kill -CONT {pid}",),
-        reported_as=r"kill -CONT (?P<pid>\d+)",
     ),
     "database_damaged": Condition(
         "{detail}",
         "Rebuild the database:",
         (_STOP, _REPAIR_DATABASE, _RUN),
-        reported_as=r"^apply: .*(database disk image is malformed|file is not a database)",
     ),
-    "apply_fails": Condition("{detail}", "It retries automatically.", reported_as=r"^apply: "),
-    "problem": Condition("{detail}", reported_as=""),
+    "apply_fails": Condition("{detail}", "It retries automatically."),
+    "problem": Condition("{detail}"),
     # PostgreSQL's primary
     "primary_fails": Condition(
         "is the primary, but {detail}",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
@@ -10,10 +9,12 @@ from typing import Any, Final
 from raftlog.conf import load_settings
 from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.operations.status.conditions import CONDITIONS, describe_condition, readable_on_the_wire
-from raftlog.operations.status.reach import SILENCE, cause_of, reason_of
+from raftlog.operations.status.reach import Errors
 from raftlog.operations.status.report import ClusterReport, HeldEntry, MemberReport
 from raftlog.raft.consensus import extension
 from raftlog.raft.consensus.clocks import describe_clock_error, format_duration
+from raftlog.raft.server.problems import Problem, ProblemCode
+from raftlog.raft.transport.connection_failures import ConnectionFailure, FailureCause
 
 # Seconds without contact to the leader after which a member is not up, even if it responds to us.
 SILENT: Final = 2.0
@@ -25,6 +26,13 @@ LIKELY_CAUSES: Final[dict[str, str]] = {
     extension.Cause.SILENCE: "the network loses or delays messages, or the leaders' hosts freeze",
     extension.Cause.LOST_CONNECTION: "the leaders' processes are killed, or their connections are reset",
 }
+_OF_RUNNING_NODE: Final = (
+    FailureCause.HANGS,
+    FailureCause.WRONG_SECRET,
+    FailureCause.WRONG_NAME,
+    FailureCause.WRONG_NODE,
+    FailureCause.WRONG_CERTIFICATE,
+)
 
 Found = dict[str, Any]  # as describe_condition() returns it
 Cause = tuple[str, str]  # a key of CONDITIONS, and the {detail} for its texts
@@ -61,8 +69,7 @@ def _of_node(row: MemberReport, report: ClusterReport, here: str) -> Iterator[Fo
     if row.held_entry:
         fields |= _ways_past(row.held_entry, row.cluster_id or "")
     for name, detail in _causes(row, report, fields["member"], here):
-        match = re.search(CONDITIONS[name].reported_as, detail, re.DOTALL)
-        reported = match.groupdict() if match else {}
+        reported = next((each.fields for each in row.problems or [] if each.code == name), {})
         topic = (row.warning_topics or {}).get(detail, "")
         yield describe_condition(name, node_id, topic=topic, detail=detail, **(fields | reported))
 
@@ -81,10 +88,10 @@ def _causes(row: MemberReport, report: ClusterReport, member: str, here: str) ->
     elif not row.reachable:
         if row.kind == "waiting" and report.cluster_id:
             yield "never_added", ""
-        elif not report.runs_in_clients:
-            yield _of_silence(row, report, member, here)
+        elif row.error and not report.runs_in_clients:
+            yield _of_silence(row.error, _errors_to(row, report), member, here)
     elif problem := _replaced_by_restore(row):
-        yield "cluster_replaced", problem
+        yield "cluster_replaced", problem.text
     elif name := _why_unknown(row, report):
         yield name, str(row.cluster_id)
     else:
@@ -93,9 +100,9 @@ def _causes(row: MemberReport, report: ClusterReport, member: str, here: str) ->
         yield from _reported_by_itself(row, report.leader_id)
 
 
-def _replaced_by_restore(row: MemberReport) -> str:
-    """Return the node's report that a restore has replaced its cluster, or ""."""
-    return next((problem for problem in row.problems or [] if name_of(problem) == "cluster_replaced"), "")
+def _replaced_by_restore(row: MemberReport) -> Problem | None:
+    """Return the node's report that a restore has replaced its cluster, if any."""
+    return next((each for each in row.problems or [] if each.code == ProblemCode.CLUSTER_REPLACED), None)
 
 
 def _seen_by_others(row: MemberReport) -> Iterator[Cause]:
@@ -117,9 +124,10 @@ def _reported_by_itself(row: MemberReport, leader_id: str | None) -> Iterator[Ca
         yield "entry_held", row.held_entry.reason
         names.add("apply_fails")
     for problem in row.problems or []:
-        if not problem.startswith("no leader"):
-            if (name := name_of(problem)) not in names:  # a node may report one problem in two ways
-                yield name, problem
+        if problem.code != ProblemCode.NO_LEADER:
+            name = problem.code if problem.code in CONDITIONS else ProblemCode.OTHER
+            if name not in names:  # a node may report one problem in two ways
+                yield str(name), problem.text
             names.add(name)
         elif leader_id not in (None, row.node_id) and not (row.silent or row.runs):  # else that is the reason
             yield "cut_off", ""
@@ -134,22 +142,26 @@ def _reported_by_itself(row: MemberReport, leader_id: str | None) -> Iterator[Ca
         yield "disk_nearly_full", ""
 
 
-def _of_silence(row: MemberReport, report: ClusterReport, member: str, here: str) -> Cause:
+def shows_process(error: ConnectionFailure | None) -> bool:
+    """Whether an error comes from a process that listens at the node's address, and names a condition."""
+    return error is not None and error.cause in _OF_RUNNING_NODE
+
+
+def _of_silence(error: ConnectionFailure, errors_of_others: Errors, member: str, here: str) -> Cause:
     """Derive the condition of an unresponsive node from the connection error, and from what other nodes find."""
-    name, reason = cause_of(row.error), reason_of(row.error)
-    errors = _errors_to(row, report)
-    if name in SILENCE and "" in errors.values():
-        return "partitioned", f"{' and '.join(sorted({here, *filter(errors.get, errors)}))} ({reason})"
-    details = {
-        "wrong_secret": member,
-        "wrong_name": reason.partition(" (close code")[0],
-        "wrong_node": reason.removeprefix("another node: "),
-        "wrong_certificate": f"{here} ({reason})",
-    }
-    return name, details.get(name, reason)
+    if shows_process(error):
+        details: dict[str, str] = {
+            FailureCause.WRONG_SECRET: member,
+            FailureCause.WRONG_CERTIFICATE: f"{here} ({error.text})",
+        }
+        return str(error.cause), details.get(error.cause, error.text)
+    if None in errors_of_others.values():
+        cut_off = {here, *filter(errors_of_others.get, errors_of_others)}
+        return "partitioned", f"{' and '.join(sorted(cut_off))} ({error.text})"
+    return "no_route" if error.cause == FailureCause.NO_ROUTE else "unreachable", error.text
 
 
-def _errors_to(row: MemberReport, report: ClusterReport) -> dict[str, str]:
+def _errors_to(row: MemberReport, report: ClusterReport) -> Errors:
     """Return the result of each other node's attempt to connect to this one (reach.py)."""
     node_id = row.node_id
     return {each.node_id: each.reaches[node_id] for each in report.members if node_id in each.reaches}
@@ -158,9 +170,11 @@ def _errors_to(row: MemberReport, report: ClusterReport) -> dict[str, str]:
 def _of_failed_links(row: MemberReport, report: ClusterReport) -> Iterator[Cause]:
     """Conditions of a node that responds to this host, but not to all the others."""
     errors = {peer: error for peer, error in _errors_to(row, report).items() if error}
-    for name, causes in (("partitioned", SILENCE), ("wrong_certificate", ("wrong_certificate",))):
-        if peers := [peer for peer, error in errors.items() if cause_of(error) in causes]:
-            yield name, f"{' and '.join(peers)} ({errors[peers[0]]})"
+    cut_off = [peer for peer, error in errors.items() if not shows_process(error)]
+    rejected = [peer for peer, error in errors.items() if error.cause == FailureCause.WRONG_CERTIFICATE]
+    for name, peers in (("partitioned", cut_off), ("wrong_certificate", rejected)):
+        if peers:
+            yield name, f"{' and '.join(peers)} ({errors[peers[0]].text})"
 
 
 def _why_unknown(row: MemberReport, report: ClusterReport) -> str:
@@ -174,23 +188,13 @@ def _why_unknown(row: MemberReport, report: ClusterReport) -> str:
     return ""
 
 
-def name_of(problem: str) -> str:
-    """The name of the condition for a problem that a node reports."""
-    names = (
-        name
-        for name, each in CONDITIONS.items()
-        if each.reported_as and re.search(each.reported_as, problem, re.DOTALL)
-    )
-    return next(names, "problem")
-
-
 def _whose_fault(name: str, found: list[Found], report: ClusterReport, here: str) -> list[Found]:
     """Blame this host's secret or certificate if most other nodes reject it, or if some do and it finds no leader."""
     silent = {row.node_id: row for row in report.members if not row.reachable}
     refusing = [each["node_id"] for each in found if each["name"] == name and each["node_id"] in silent]
     if not refusing or (report.leader_id is not None and len(refusing) <= len(report.members) // 2):
         return found
-    reason = f" ({reason_of(silent[refusing[0]].error)})" if name == "wrong_certificate" else ""
+    reason = f" ({error.text})" if (error := silent[refusing[0]].error) and name == "wrong_certificate" else ""
     own = describe_condition(name, here, detail=" and ".join(refusing) + reason)
     return [own, *(condition for condition in found if condition["name"] != name)]
 
@@ -200,9 +204,16 @@ def merge_diverged(found: list[Found], report: ClusterReport) -> list[Found]:
     diverged = {each["node_id"] for each in found if each["name"] == "diverged"}
     voters = {row.node_id for row in report.members if row.kind in ("voter", "leaving")}
     if len(voters) < 2 or not voters <= diverged:
-        return [each for each in found if each["name"] != "warning" or each["text"].partition(": ")[0] not in diverged]
+        return [each for each in found if not _repeats_divergence(each, diverged, report)]
     condition = describe_condition("all_diverged", member=report.leader_id or min(voters))
     return [condition, *(each for each in found if each["node_id"] not in diverged)]
+
+
+def _repeats_divergence(condition: Found, diverged: set[str], report: ClusterReport) -> bool:
+    """Whether this is a node's warning about a peer that reports its divergence itself."""
+    differing = next((row.differing_peers for row in report.members if row.node_id == condition["node_id"]), None) or {}
+    about_them = tuple(text for peer, text in differing.items() if peer in diverged)
+    return condition["name"] == "warning" and str(condition["text"]).endswith(about_them)
 
 
 def _of_primary(report: ClusterReport) -> Iterator[Found]:

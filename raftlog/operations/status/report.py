@@ -10,6 +10,9 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from raftlog.raft.server.problems import Problem
+from raftlog.raft.transport.connection_failures import ConnectionFailure
+
 UNKNOWN: Final = "unknown"
 
 # A part of the status whose keys are defined by the component that reports the part.
@@ -105,7 +108,7 @@ class NodeStatus(Struct, kw_only=True):
     former_members: dict[str, MemberStatus] = {}
     temporary_learners: dict[str, TemporaryLearnerStatus] = {}  # they are not among the `members`
     is_temporary: bool = False  # whether this node runs as one
-    problems: list[str] = []
+    problems: list[Problem] = []
     warnings: list[str] = []
     warning_topics: dict[str, str] = {}  # a warning -> its WarningTopic, if it has one
     database: str = ""  # the release of SQLite or PostgreSQL
@@ -156,10 +159,11 @@ class SelfReported(Struct, kw_only=True):
     first_index: int | None = None
     healthy: bool | None = None
     drained: bool | None = None
-    problems: list[str] | None = None
+    problems: list[Problem] | None = None
     warnings: list[str] | None = None
     warning_topics: dict[str, str] | None = None
     divergence: Section | None = None
+    differing_peers: dict[str, str] | None = None
     held_entry: HeldEntry | None = None
     commit_failure: CommitFailure | None = None
     server_failure: str | None = None
@@ -191,9 +195,10 @@ class MemberReport(SelfReported, kw_only=True):
     logged_incarnation: str = ""
     reachable: bool = False
     up: bool = False  # the member is reachable, and has no condition that keeps it from serving
-    error: str = ""
+    error: ConnectionFailure | None = None
     last_end: tuple[str, str] | None = None
-    reaches: dict[str, str] = {}  # peer -> why a new connection from this node to that peer failed, or "" on success
+    # Peer -> why a new connection from this node to that peer failed, or None on success.
+    reaches: dict[str, ConnectionFailure | None] = {}
     links: dict[str, bool] = {}  # peer -> whether this node has a connection to that peer
     last_contact: float | None = None
     silent: bool = False

@@ -17,8 +17,8 @@ from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.operations.recovery.survivors import SurvivorError, read_directory
 from raftlog.operations.status.conditions import describe_condition, steps_for_temporary_learner
 from raftlog.operations.status.dates import dates_of
-from raftlog.operations.status.diagnosis import FAR_BEHIND, SILENT, diagnose, merge_diverged
-from raftlog.operations.status.reach import SILENCE, Errors, Probe, cause_of
+from raftlog.operations.status.diagnosis import FAR_BEHIND, SILENT, diagnose, merge_diverged, shows_process
+from raftlog.operations.status.reach import Errors, Probe
 from raftlog.operations.status.report import (
     UNKNOWN,
     ClusterReport,
@@ -31,6 +31,7 @@ from raftlog.raft.consensus.configuration import configuration_as_data
 from raftlog.raft.consensus.read_leases import LeaseState
 from raftlog.raft.log.data_directory import read_last_end
 from raftlog.raft.server.threads import in_background
+from raftlog.raft.transport.connection_failures import ConnectionFailure, FailureCause, failure_of
 from raftlog.utils import clock
 from raftlog.utils.program import reword
 
@@ -58,14 +59,14 @@ class StatusAnswer(NamedTuple):
     """
 
     status: NodeStatus | None
-    error: str
+    error: ConnectionFailure | None
     address: str = ""
     # (condition name, reason) if this host's node exited on its own.
     last_end: tuple[str, str] | None = None
     reaches: Errors | None = None
 
 
-NOT_ASKED: Final = StatusAnswer(None, "was not asked")
+NOT_ASKED: Final = StatusAnswer(None, ConnectionFailure(FailureCause.UNKNOWN, "was not asked"))
 
 
 def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | None = None) -> ClusterReport:
@@ -101,7 +102,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
         answers[here] = end(asked)
     elif last_end := read_last_end(settings.data_dir):
         owner = known.node_id or here  # the settings may belong to another host
-        silent = answers.get(owner, StatusAnswer(None, "", settings.address))
+        silent = answers.get(owner, StatusAnswer(None, None, settings.address))
         answers[owner] = silent._replace(last_end=(last_end.condition, last_end.reason))
     if probe is not None:
         found = probe({node_id: answer.address or None for node_id, answer in answers.items() if answer.status})
@@ -151,23 +152,22 @@ def _end(deadline: float, question: Future[StatusAnswer]) -> StatusAnswer:
     try:
         return question.result(max(0.0, deadline - clock.monotonic()))
     except TimeoutError:
-        return StatusAnswer(None, "no answer in time")
+        return StatusAnswer(None, ConnectionFailure(FailureCause.HANGS, "no answer in time"))
 
 
 def _best(answers: list[StatusAnswer]) -> StatusAnswer:
     """Pick the best response from a member's several addresses: a status, or else an error that a process caused."""
-    return max(answers, key=lambda answer: (answer.status is not None, cause_of(answer.error) not in SILENCE))
+    return max(answers, key=lambda answer: (answer.status is not None, shows_process(answer.error)))
 
 
 def _ask(ask: Ask, node_id: str, address: str | None) -> StatusAnswer:
     try:
         status = ask(address)
     except (RaftlogError, OSError) as error:
-        text = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
-        return StatusAnswer(None, text, address or "")
+        return StatusAnswer(None, failure_of(error), address or "")
     if status.node_id not in ("", node_id):
-        return StatusAnswer(None, f"another node: {status.node_id}", address or "")
-    return StatusAnswer(replace(status, node_id=node_id), "", address or "")
+        return StatusAnswer(None, ConnectionFailure(FailureCause.WRONG_NODE, f"node {status.node_id}"), address or "")
+    return StatusAnswer(replace(status, node_id=node_id), None, address or "")
 
 
 def _leader(statuses: Iterable[NodeStatus]) -> NodeStatus | None:

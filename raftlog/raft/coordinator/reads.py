@@ -21,7 +21,6 @@ from raftlog.raft.coordinator.visibility import changes_no_rows
 ReadDone = Callable[[int, str], None]
 
 RETRY_INTERVAL = 0.02  # seconds before a refused read is retried
-IS_BEHIND = "this node is behind"  # begins the reason if the leader has confirmed the read
 
 
 class _Read(NamedTuple):
@@ -106,7 +105,9 @@ class Reads:
         if late:
             self.waiting_for_apply = [waiting for waiting in self.waiting_for_apply if waiting[2].deadline > now]
             heapq.heapify(self.waiting_for_apply)
-            text = f"{IS_BEHIND}: it has applied entry {self._raft.last_applied}, and the read needs a later one"
+            text = (
+                f"this node is behind: it has applied entry {self._raft.last_applied}, and the read needs a later one"
+            )
             ended += [(read.done, 0, text) for _, _, read in late]
         if now >= self.retry_at:
             self.retry_at = inf

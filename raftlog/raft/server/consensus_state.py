@@ -61,6 +61,7 @@ from raftlog.raft.server.lease_publisher import LeasePublisher
 from raftlog.raft.server.log_writer import Impairment, LogWriter
 from raftlog.raft.server.monitor import Monitor
 from raftlog.raft.server.ports import PeerMessage
+from raftlog.raft.server.problems import Problem
 from raftlog.raft.server.proposals import Proposals
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
@@ -87,8 +88,8 @@ class ConsensusState(LogWriter):
     ) -> None:
         super().__init__(raft, log_store, monitor)
         self.stopping = False  # set permanently by stop(), and also read without the monitor
-        # Why this node neither serves reads and proposals nor leads, or "". Set permanently by stop_serving().
-        self.not_serving = ""
+        # Why this node neither serves reads and proposals nor leads, if so. Set permanently by stop_serving().
+        self.not_serving: Problem | None = None
         # The number of messages dropped as protocol violations. Changes: step().
         self.violations = 0
         # Every other member. Changes: RaftServer, inside the monitor.
@@ -206,7 +207,8 @@ class ConsensusState(LogWriter):
             now = self.monitor.monotonic()
             if self.not_serving:
                 for payloads, _, done in proposals:
-                    refused = [ports.not_proposed(payload[KEY], NotProposed, self.not_serving) for payload in payloads]
+                    reason = self.not_serving.text
+                    refused = [ports.not_proposed(payload[KEY], NotProposed, reason) for payload in payloads]
                     deferred.append((done, refused))
             else:
                 deferred += self.proposals.submit(proposals, now, resent)
@@ -220,7 +222,7 @@ class ConsensusState(LogWriter):
         with self.monitor:
             now = self.monitor.monotonic()
             if self.not_serving:
-                deferred: DeferredCalls = [(done, 0, self.not_serving)]
+                deferred: DeferredCalls = [(done, 0, self.not_serving.text)]
             else:
                 if accepts_lease:  # its process may not have the page yet
                     self.lease.page.want(now)
@@ -472,7 +474,7 @@ class ConsensusState(LogWriter):
 
     # Stopping
 
-    def stop_serving(self, reason: str) -> None:
+    def stop_serving(self, problem: Problem) -> None:
         """Refuse reads and proposals from now on, and do not stand for election. Monitor: takes it.
 
         This is for a node whose database has diverged or is stuck. A waiting proposal fails with NotProposed, or with
@@ -480,9 +482,9 @@ class ConsensusState(LogWriter):
         """
         with self.monitor:
             now = self.monitor.monotonic()
-            self.not_serving = reason
+            self.not_serving = problem
             self.raft.stop_serving(now)
-            deferred = self._end_callers(NotProposed, reason) + self.process_ready(now, wake=self.peers)
+            deferred = self._end_callers(NotProposed, problem.text) + self.process_ready(now, wake=self.peers)
         run(deferred)
 
     def prefer_other_leader(self, cause: Impairment, reason: str) -> None:

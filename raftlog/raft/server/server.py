@@ -41,6 +41,7 @@ from raftlog.raft.server.log_sync import log_sync_main
 from raftlog.raft.server.monitor import Monitor
 from raftlog.raft.server.peer import Peer
 from raftlog.raft.server.ports import PeerMessage
+from raftlog.raft.server.problems import Problem
 from raftlog.raft.server.threads import NodeThread, SetStatus
 from raftlog.raft.server.timers import election_timer_main, step_down_timer_main
 
@@ -248,14 +249,14 @@ class RaftServer(ports.Proposer):
         connected = [node_id for node_id, peer in self.peers.items() if peer.connected]
         return self.state.raft.best_successor(self.state.monitor.monotonic(), connected)
 
-    def stop_serving(self, reason: str) -> None:
+    def stop_serving(self, problem: Problem) -> None:
         """Stop serving reads and proposals, and transfer leadership or else resign.
 
         Monitor: must not be held. Blocks for up to two election timeouts.
         """
-        self.state.stop_serving(reason)
+        self.state.stop_serving(problem)
         self.hand_over()
-        self.state.call_locked(lambda raft, now: raft.resign(now, reason))
+        self.state.call_locked(lambda raft, now: raft.resign(now, problem.text))
 
     def died(self, name: str, error: BaseException) -> None:
         """Record that a thread died with an exception, so the process must exit. Thread-safe."""

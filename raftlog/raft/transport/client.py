@@ -418,7 +418,7 @@ class NodeClient(Proposer):
             except (OSError, TransportError) as error:
                 if waits and may_be_restarting(error):
                     return False
-                # operations/status/diagnosis.py parses the end of this message, and adds the remedy for `raft status`.
+                # connection_failures.py reads the cause of this exception.
                 raise NodeUnavailable(f"the node at {self.target} cannot be reached: {error}") from error
             with self._lock:
                 if self._closed:

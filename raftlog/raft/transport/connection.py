@@ -8,9 +8,10 @@ import ssl
 from collections.abc import Callable
 from typing import TypeAlias, TypeVar
 
-from raftlog.exceptions.transport import FrameRefused, HandshakeRefused, TransportError
+from raftlog.exceptions.transport import FrameRefused, HandshakeRefused, TlsFailed, TransportError
 from raftlog.raft.server.lease_page import LeasePage
 from raftlog.raft.transport.client_process import open_own_threads
+from raftlog.raft.transport.close_codes import TIMEOUT
 from raftlog.raft.transport.framing import WebSocketClient
 from raftlog.raft.transport.handshake import ClientHandshake, RemoteHello
 from raftlog.raft.transport.message_socket import SEND_TIMEOUT, MessageSocket
@@ -55,11 +56,11 @@ class Connection(MessageSocket[T]):
             self._socket = self._connect(deadline)
             tls = None
             if self._target.scheme == "wss":
-                tls = TlsWire(self._client_tls(), self._target.host)
+                tls = self._begin_tls()
                 try:
                     tls.handshake(self._socket, deadline)
                 except TimeoutError as error:  # the kernel has accepted the connection, but the process is silent
-                    raise TransportError(timeout_message) from error
+                    raise HandshakeRefused(TIMEOUT, timeout_message) from error
             block_by_slices(self._socket)
             if self._target.scheme != "unix":
                 self._upgrade(tls, deadline, timeout_message)
@@ -71,6 +72,12 @@ class Connection(MessageSocket[T]):
                 self.close(error.code, str(error))
             self.release()
             raise
+
+    def _begin_tls(self) -> TlsWire:
+        try:
+            return TlsWire(self._client_tls(), self._target.host)
+        except OSError as error:  # an unreadable key must not look like a firewall's refusal, which has the same errno
+            raise TlsFailed(f"this host's TLS files are unusable: {error}. Run `manage.py raft check-host`") from error
 
     def _send_bytes(self, sock: socket.socket, data: bytes, flags: int) -> int:
         if not self._must_pass_threads or self._session is None:  # only an authenticated node gets the descriptor

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
 
-from raftlog.exceptions.transport import TransportError
+from raftlog.exceptions.transport import TlsFailed
 from raftlog.utils import clock
 
 RECEIVE_BYTES: Final = 64 * 1024
@@ -86,9 +86,7 @@ class TlsWire:
             sock.settimeout(_left(deadline))
             data = sock.recv(RECEIVE_BYTES)
             if not data:
-                raise TransportError(
-                    "the connection was closed during the TLS handshake. Check that the node serves wss://"
-                )
+                raise TlsFailed("the connection was closed during the TLS handshake. Check that the node serves wss://")
             self._incoming.write(data)
 
     def wrap(self, data: bytes) -> bytes:

@@ -19,6 +19,7 @@ from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
 from raftlog.raft.log import open_storage
+from raftlog.raft.server.problems import Problem
 
 MEMBERS = {name: f"ws://127.0.0.1:{1001 + number}" for number, name in enumerate("abc")}
 HEALTHY = {"healthy": True, "problems": []}
@@ -122,7 +123,7 @@ def test_a_compacted_log_needs_a_healthy_peer(settings, database, peers, monkeyp
     monkeypatch.setattr(module, "applied_index", lambda alias: 20)
     repair(settings, from_peers=True)
     database.touch()
-    peers[MEMBERS["b"]] = {"healthy": False, "problems": ["its database has diverged"]}
+    peers[MEMBERS["b"]] = {"healthy": False, "problems": [Problem("diverged", "its database has diverged")]}
     assert repair(settings, move_aside=None)["source"] == "a snapshot of c"
     peers[MEMBERS["c"]] = NodeUnavailable("it is down")
     database.touch()

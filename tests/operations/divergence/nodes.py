@@ -23,8 +23,8 @@ class Service:
         self.state = types.SimpleNamespace(raft=raft, stop_serving=self.stop_serving)
         self.not_serving = []
 
-    def stop_serving(self, reason):
-        self.not_serving.append(reason)
+    def stop_serving(self, problem):
+        self.not_serving.append(problem.text)
 
     def read_entry(self, index):
         return None

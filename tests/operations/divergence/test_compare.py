@@ -213,4 +213,4 @@ def test_a_single_voter_reports_a_table_changed_by_hand_and_continues(monkeypatc
     assert comparison._service.not_serving == []
     assert not comparison._watch.diverged
     assert (reported[0].tables, reported[0].cause) == (["shop_order"], "not by an entry")
-    assert "shop_order" in comparison.status()["problems"][0]
+    assert "shop_order" in comparison.status()["problems"][0].text

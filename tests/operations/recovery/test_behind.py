@@ -74,7 +74,7 @@ FIVE = THREE.with_server("d", Server("ws://d:1"), voter=True).with_server("e", S
         ({"later": [WRITE, NO_OP_PAYLOAD], "compacted_to": 3}, "it lacks 1 write that b has"),
         ({"cluster_id": "d" * 32}, "b now belongs to another cluster"),
         ({"cluster_id": ""}, "b, c may have acknowledged writes"),
-        ({"problems": ["repairing: does not vote"]}, "b, c may have acknowledged writes"),
+        ({"problems": [{"code": "repairing", "text": "does not vote"}]}, "b, c may have acknowledged writes"),
         ({"configuration_index": 3, "configuration": configuration_as_data(FIVE)}, "c, d, e may have acknowledged"),
         (None, "b, c may have acknowledged writes that it lacks; b does not answer"),
     ],

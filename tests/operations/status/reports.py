@@ -1,5 +1,7 @@
 """Builds the status of a node, and the report of its conditions."""
 
+import errno
+
 import msgspec
 
 from raftlog import conf
@@ -10,6 +12,7 @@ from raftlog.operations.status.status import collect
 ADDRESSES = {"a": "ws://h:1", "b": "ws://h:2", "c": "ws://h:3"}
 WAITING_NODE = {"NODE_ID": "d", "ADDRESS": "ws://h:4"}
 CONFIGURATION = {"voters": ["a", "b", "c"], "outgoing": [], "learners": [], "goal_voters": []}
+REFUSED = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
 
 
 def settings(**changes):
@@ -29,13 +32,13 @@ def status(node_id, **changes):
 
 
 def report_of(config, reaches=None, **answers):
-    """The report of a cluster whose nodes give these answers: a status, or the text of an error."""
+    """The report of a cluster whose nodes give these answers: a status, or why connecting to them fails."""
 
     def ask(address):
         places = {address: node_id for node_id, address in ADDRESSES.items()} | {None: config.node_id}
-        answer = answers.get(places.get(address), "[Errno 111] Connection refused")
-        if isinstance(answer, str):
-            raise NodeUnavailable(f"the node at {address} cannot be reached: {answer}")
+        answer = answers.get(places.get(address), REFUSED)
+        if isinstance(answer, Exception):
+            raise NodeUnavailable(f"the node at {address} cannot be reached: {answer}") from answer
         return msgspec.convert(answer, NodeStatus)
 
     return collect(config, ask, probe=reaches and (lambda nodes: reaches))

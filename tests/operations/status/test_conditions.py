@@ -1,8 +1,11 @@
 """Each condition of a node has a name, a text, and commands that fix it. With most of them the node is not up."""
 
+import errno
 import io
 import re
 import shlex
+import socket
+import ssl
 import threading
 from pathlib import Path
 
@@ -14,6 +17,7 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from raftlog import conf
+from raftlog.exceptions.transport import HandshakeRefused, TlsFailed, TransportError
 from raftlog.management.commands.raft import Command
 from raftlog.management.output import Output, render_condition
 from raftlog.management.raft.status import show
@@ -25,8 +29,11 @@ from raftlog.raft.consensus.configuration import Configuration, Server, encode_c
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.log import open_storage
 from raftlog.raft.log.data_directory import LastEnd, forget_last_end, write_last_end
+from raftlog.raft.server.problems import Problem, ProblemCode
+from raftlog.raft.transport import close_codes
+from raftlog.raft.transport.connection_failures import failure_of
 from raftlog.utils import clock
-from tests.operations.status.reports import ADDRESSES, CONFIGURATION, WAITING_NODE, report_of, settings, status
+from tests.operations.status.reports import ADDRESSES, CONFIGURATION, REFUSED, WAITING_NODE, report_of, settings, status
 
 
 def steps_of(condition):
@@ -35,72 +42,64 @@ def steps_of(condition):
 
 RUN = ["c$ run"]
 RESTART = [f"c$ {STOP}", "c$ run"]
-DIVERGED = "this node's database has diverged since entry 5: "
+DIVERGED = Problem("diverged", "this node's database has diverged since entry 5")
+NO_LEADER = Problem("no_leader", "no leader is known")
+REPLACED = FoundRestore("a", "old", "new").as_problem()
+HANGS = HandshakeRefused(close_codes.TIMEOUT, "no answer within the time limit")
+WRONG_SECRET = HandshakeRefused(close_codes.WRONG_SECRET, "wrong secret")
+TIMED_OUT = TimeoutError("timed out")
+# Words that once decided about the condition. Each problem and each error below has all of them, or none.
+TEXTS = ["", "no leader is known: the disk is full, timed out, no answer, certificate, kill -CONT 1 (close code 4401)"]
 
 
+def reporting(*codes, **fields):
+    return lambda text: {"problems": [Problem(code, text, fields) for code in codes]}
+
+
+@pytest.mark.parametrize("text", TEXTS, ids=["no text", "misleading text"])
 @pytest.mark.parametrize(
     ("answer", "name", "steps"),
     [
-        ("[Errno 111] Connection refused", "unreachable", RUN),
-        ("no answer within the time limit (close code 4408)", "hangs", RESTART),
-        ("timed out", "no_route", ["c$ status"]),
-        ("[Errno 113] No route to host", "no_route", ["c$ status"]),
-        ("[SSL: CERTIFICATE_VERIFY_FAILED] certificate has expired", "wrong_certificate", RESTART),
-        (
-            "wrong secret: none of the 1 keys offered is among SECRET_KEYS here (close code 4401)",
-            "wrong_secret",
-            RESTART,
-        ),
-        ("cluster is 'x', here it is 'y' (close code 4402)", "wrong_name", RESTART),
+        (lambda text: OSError(errno.ECONNREFUSED, text), "unreachable", RUN),
+        (TransportError, "unreachable", RUN),
+        (lambda text: HandshakeRefused(close_codes.TIMEOUT, text), "hangs", RESTART),
+        (TimeoutError, "no_route", ["c$ status"]),
+        (lambda text: OSError(errno.EHOSTUNREACH, text), "no_route", ["c$ status"]),
+        (lambda text: socket.gaierror(socket.EAI_NONAME, text), "no_route", ["c$ status"]),
+        (lambda text: ssl.SSLError(1, text), "wrong_certificate", RESTART),
+        (TlsFailed, "wrong_certificate", RESTART),
+        (lambda text: HandshakeRefused(close_codes.WRONG_SECRET, text), "wrong_secret", RESTART),
+        (lambda text: HandshakeRefused(close_codes.WRONG_CLUSTER, text), "wrong_name", RESTART),
         (status("a"), "wrong_node", RESTART),
         ({"cluster_id": "", "incarnation": "new"}, "emptied", ["b$ replace c ws://h:3"]),
         ({"cluster_id": "bad"}, "other_cluster", [f"c$ {STOP}", "c$ recover --rejoin", "c$ run", "b$ add c ws://h:3"]),
         (
-            {"problems": [str(FoundRestore("a", "old", "new"))]},
+            lambda text: {"problems": [replace(REPLACED, text=text)]},
             "cluster_replaced",
             [f"c$ {STOP}", "c$ recover --rejoin", "c$ run", "a$ add c ws://h:3"],
         ),
-        ({"problems": ["the disk is full: no room"]}, "disk_full", []),
-        ({"problems": ["the disk is not responding: a write has taken over 1 s"]}, "disk_stalled", []),
-        ({"problems": ["its log is damaged: x"]}, "log_damaged", [f"c$ {STOP}", "c$ repair --execute", "c$ run"]),
-        ({"problems": ["repairing: does not vote or count until …"]}, "repairing", []),
+        (reporting("disk_full"), "disk_full", []),
+        (reporting("database_full"), "database_full", []),
+        (reporting("disk_stalled"), "disk_stalled", []),
+        (reporting("log_damaged"), "log_damaged", [f"c$ {STOP}", "c$ repair --execute", "c$ run"]),
+        (reporting("repairing"), "repairing", []),
+        (reporting("diverged", "no_leader"), "diverged", [f"c$ {STOP}", "c$ repair --database", "c$ run"]),
+        (reporting("unknown_entry", "unknown_entry"), "unknown_entry", RESTART),
+        (reporting("write_lock_held", pid="12"), "write_lock_held", ["c$ kill -CONT 12"]),
+        (reporting("database_damaged"), "database_damaged", [f"c$ {STOP}", "c$ repair --database", "c$ run"]),
+        (reporting("apply_fails"), "apply_fails", []),
         (
-            {"problems": [f"{DIVERGED}it was modified outside the log", "no leader is known"]},
-            "diverged",
-            [f"c$ {STOP}", "c$ repair --database", "c$ run"],
-        ),
-        (
-            {
-                "problems": [
-                    text := "entry 7 is the command 'x' version 1, which this node does not know",
-                    f"apply: {text}",
-                ]
-            },
-            "unknown_entry",
-            RESTART,
-        ),
-        (
-            {"problems": ["apply: the write lock … process 12 for 9 s (it is stopped: kill -CONT 12 resumes it)"]},
-            "write_lock_held",
-            ["c$ kill -CONT 12"],
-        ),
-        (
-            {"problems": ["apply: entries 5-9: DatabaseError: database disk image is malformed"]},
-            "database_damaged",
-            [f"c$ {STOP}", "c$ repair --database", "c$ run"],
-        ),
-        ({"problems": ["apply: OperationalError: no such table"]}, "apply_fails", []),
-        (
-            {"problems": ["apply: entry 9, which is held"], "held_entry": HeldEntry(9, "entry 9 fails", "old")},
+            lambda text: reporting("apply_fails")(text) | {"held_entry": HeldEntry(9, text, "old")},
             "entry_held",
             [f"c$ {STOP}", "c$ restore --storage NAME --cluster-id old --to-index 8 --replace", "c$ run"],
         ),
-        ({"problems": ["no leader is known"]}, "cut_off", []),
-        ({"problems": ["something new"]}, "problem", []),
+        (reporting("no_leader"), "cut_off", []),
+        (reporting("of a later release"), "problem", []),
     ],
     ids=lambda value: value if isinstance(value, str) and value in CONDITIONS else "",
 )
-def test_a_node_with_this_condition_is_not_up(answer, name, steps):
+def test_a_node_with_this_condition_is_not_up_whatever_its_wording(answer, name, steps, text):
+    answer = answer(text) if callable(answer) else answer
     answer = status("c", **answer) if isinstance(answer, dict) and "node_id" not in answer else answer
     report = report_of(settings(), a=status("a"), b=status("b", role="leader"), c=answer)
     first = next(condition for condition in report.conditions if condition["name"] == name)
@@ -110,8 +109,12 @@ def test_a_node_with_this_condition_is_not_up(answer, name, steps):
     assert [row.up for row in report.members] == [True, True, False]
 
 
+def test_each_problem_has_a_condition():
+    assert set(ProblemCode) - set(CONDITIONS) == {ProblemCode.NO_LEADER}
+
+
 def test_the_exit_code_is_1_if_a_majority_writes_but_is_not_up():
-    diverged = {"problems": [f"{DIVERGED}something"]}
+    diverged = {"problems": [DIVERGED]}
     report = report_of(settings(), a=status("a", **diverged), b=status("b", role="leader"), c=status("c", **diverged))
     assert (report.exit_code, health(report)) == (
         1,
@@ -120,14 +123,17 @@ def test_the_exit_code_is_1_if_a_majority_writes_but_is_not_up():
 
 
 def test_a_diverged_database_is_reported_once_and_by_its_peers_only_while_its_node_is_silent():
-    peers = {"a": status("a", warnings=[f"c: {DIVERGED}something"]), "b": status("b", role="leader")}
-    report = report_of(settings(), **peers, c=status("c", problems=[f"{DIVERGED}something"]))
+    peers = {
+        "a": status("a", warnings=["on c, a row differs"], differing_peers={"c": "a row differs"}),
+        "b": status("b", role="leader"),
+    }
+    report = report_of(settings(), **peers, c=status("c", problems=[DIVERGED]))
     assert [(each["node_id"], each["name"]) for each in report.conditions] == [("c", "diverged")]
     assert "warning" in [each["name"] for each in report_of(settings(), **peers).conditions]
 
 
 def test_a_cluster_whose_databases_have_all_diverged_starts_over_with_one_of_them():
-    diverged = {"problems": [f"{DIVERGED}it was modified outside the log"], "warnings": ["c: diverged, too"]}
+    diverged = {"problems": [DIVERGED], "warnings": ["c: diverged, too"]}
     report = report_of(
         settings(), a=status("a", **diverged), b=status("b", role="leader", **diverged), c=status("c", **diverged)
     )
@@ -137,15 +143,14 @@ def test_a_cluster_whose_databases_have_all_diverged_starts_over_with_one_of_the
 
 
 def test_a_refused_host_without_a_leader_has_the_wrong_secret():
-    report = report_of(settings(NODE_ID="c"), a="wrong secret: … (close code 4401)", c=status("c", leader_id=""))
+    report = report_of(settings(NODE_ID="c"), a=WRONG_SECRET, c=status("c", leader_id=""))
     assert [each["node_id"] for each in report.conditions if each["name"] == "wrong_secret"] == ["c"]
 
 
 @pytest.mark.parametrize("here", ["b", "c"])
 def test_both_sides_name_the_host_with_the_wrong_secret(here):
-    refused = "wrong secret: … (close code 4401)"
     answers = {"c": status("c", leader_id="")} if here == "c" else {"b": status("b", role="leader"), "a": status("a")}
-    report = report_of(settings(NODE_ID=here), **(dict.fromkeys("abc", refused) | answers))
+    report = report_of(settings(NODE_ID=here), **(dict.fromkeys("abc", WRONG_SECRET) | answers))
     assert [each["node_id"] for each in report.conditions if each["name"] == "wrong_secret"] == ["c"]
     assert "no_majority" not in [each["name"] for each in report.conditions]  # nobody is gone
 
@@ -197,14 +202,14 @@ def test_a_member_that_runs_twice_is_shown_with_both_processes():
 
 
 def test_a_lost_majority_is_shown_with_the_commands_that_recover_the_cluster():
-    report = report_of(settings(), a=status("a", leader_id="", problems=["no leader is known"]))
+    report = report_of(settings(), a=status("a", leader_id="", problems=[NO_LEADER]))
     assert [each["name"] for each in report.conditions] == ["unreachable", "unreachable", "no_majority"]
     assert steps_of(report.conditions[-1]) == [f"a$ {STOP}", "a$ recover --execute", "a$ run"]
 
 
-@pytest.mark.parametrize("error", ["timed out", "[Errno 111] Connection refused"])
+@pytest.mark.parametrize("error", [TIMED_OUT, REFUSED])
 def test_a_node_that_another_host_reaches_is_partitioned_and_is_not_to_be_started(error):
-    reaches = {"a": {"b": "", "c": error}, "b": {"a": "", "c": ""}}
+    reaches = {"a": {"b": None, "c": failure_of(error)}, "b": {"a": None, "c": None}}
     report = report_of(settings(), reaches, a=status("a"), b=status("b", role="leader"), c=error)
     assert [(each["name"], each["node_id"], each["steps"]) for each in report.conditions] == [("partitioned", "c", [])]
     show(report, Output(text := io.StringIO()))
@@ -212,7 +217,7 @@ def test_a_node_that_another_host_reaches_is_partitioned_and_is_not_to_be_starte
 
 
 def test_a_partition_between_two_other_hosts_is_shown():
-    reaches = {"a": {"b": "", "c": ""}, "b": {"a": "", "c": ""}, "c": {"a": "", "b": "timed out"}}
+    reaches = {"a": {"b": None, "c": None}, "b": {"a": None, "c": None}, "c": {"a": None, "b": failure_of(TIMED_OUT)}}
     report = report_of(settings(), reaches, a=status("a", role="leader"), b=status("b"), c=status("c"))
     assert [(each["node_id"], each["text"]) for each in report.conditions] == [
         ("b", "is running, but cannot be reached from c (timed out)")
@@ -220,14 +225,13 @@ def test_a_partition_between_two_other_hosts_is_shown():
 
 
 def test_a_host_whose_certificate_all_refuse_blames_itself_and_offers_no_recovery():
-    refused = "[SSL: TLSV1_ALERT_UNKNOWN_CA] tlsv1 alert unknown ca"
+    refused = ssl.SSLError(1, "tlsv1 alert unknown ca")
     report = report_of(settings(), a=status("a", leader_id=""), b=refused, c=refused)
     assert [(each["name"], each["node_id"]) for each in report.conditions] == [("wrong_certificate", "a")]
 
 
 def test_no_recovery_is_offered_while_a_node_only_hangs():
-    hangs = "no answer within the time limit (close code 4408)"
-    report = report_of(settings(), a=status("a", leader_id=""), b=hangs)
+    report = report_of(settings(), a=status("a", leader_id=""), b=HANGS)
     assert [each["name"] for each in report.conditions] == ["hangs", "unreachable"]
     assert "no majority" in health(report)
 
@@ -355,7 +359,7 @@ def test_the_report_does_not_wait_for_a_question_that_hangs():
 
 
 def test_a_replaced_cluster_does_not_advise_emptying_the_restored_host():
-    old = {"problems": [str(FoundRestore("a", "old", "new"))], "current_term": 99}
+    old = {"problems": [REPLACED], "current_term": 99}
     report = report_of(settings(), a=status("a", cluster_id="new"), b=status("b", **old), c=status("c", **old))
     steps = [step for condition in report.conditions for step in steps_of(condition)]
     assert [step for step in steps if "--rejoin" in step] == ["b$ recover --rejoin", "c$ recover --rejoin"]

@@ -14,6 +14,7 @@ from raftlog.management.output import Output
 from raftlog.management.raft import status as module
 from raftlog.node.metrics import of_cluster
 from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.server.problems import Problem
 from tests.admin.conftest import with_admin  # noqa: F401
 
 ADDRESSES = {"a": "ws://127.0.0.1:1001", "b": "ws://127.0.0.1:1002", "c": "ws://127.0.0.1:1003"}
@@ -64,7 +65,7 @@ def test_the_report_names_the_leader_and_the_unreachable_member(config):
     rows = {row.node_id: row for row in report.members}
     assert rows["a"].behind == 3
     assert not rows["c"].reachable
-    assert "NodeUnavailable" in rows["c"].error
+    assert rows["c"].error.text == "connection refused"
 
 
 def test_the_report_names_the_newest_primary_even_without_a_leader(config):
@@ -160,7 +161,9 @@ FACTS = {
 
 
 def test_the_terminal_shows_the_same_facts_as_the_cluster_page(config):
-    behind = status_of("a", applied=7, commit_index=9, problems=["the disk is full: no room"], **FACTS)
+    behind = status_of(
+        "a", applied=7, commit_index=9, problems=[Problem("disk_full", "the disk is full: no room")], **FACTS
+    )
     holder = {"node": "c", "program": "manage.py migrate", "schema_lock": True, "seconds": 12.34}
     waiting = [{"node": "a", "program": "gunicorn", "schema_lock": False, "seconds": 2.0}]
     leader = status_of("b", role="leader", write_lock={"holder": holder, "waiting": waiting})

@@ -63,7 +63,7 @@ def cluster():
 
 
 def problems(cluster, node_id):
-    return " ".join(node_status(cluster.servers[node_id]).problems)
+    return " ".join(map(str, node_status(cluster.servers[node_id]).problems))
 
 
 def test_a_leader_whose_disk_is_full_hands_over_and_follows_once_there_is_room(cluster):

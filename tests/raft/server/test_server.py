@@ -13,6 +13,7 @@ from raftlog.raft.consensus.entries import CLIENT_KINDS
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.coordinator.messages import ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, UNKNOWN
+from raftlog.raft.server.problems import Problem
 from raftlog.utils import clock
 from tests.raft.log.memory import MemoryLog
 from tests.raft.server.cluster import ELECTION_TIMEOUT, ServerCluster
@@ -167,7 +168,7 @@ def test_proposals_are_applied_once_a_full_disk_has_room():
         answered = threading.Event()
         cluster.servers[leader].propose(cluster.payloads(), 30.0, lambda outcomes: answered.set())
         cluster.wait(lambda: cluster.servers[leader].state.disk_full, "the disk is noticed to be full")
-        assert any("disk is full" in problem for problem in node_status(cluster.servers[leader]).problems)
+        assert any(problem.code == "disk_full" for problem in node_status(cluster.servers[leader]).problems)
         for store in cluster.log_stores.values():
             store.full = False
         assert answered.wait(20)
@@ -217,7 +218,7 @@ def test_a_leader_whose_log_is_found_damaged_hands_over_and_continues():
         others = [node_id for node_id in cluster.ids if node_id != leader]
         cluster.leader(among=others)
         status = node_status(cluster.servers[leader])
-        assert any("offset 512" in problem and "raft repair" in problem for problem in status.problems)
+        assert any(each.code == "log_damaged" and "offset 512" in each.text for each in status.problems)
         assert {outcome.status for outcome in cluster.propose(leader, cluster.payloads(3))} == {APPLIED}
 
 
@@ -234,6 +235,7 @@ def test_a_single_server_whose_log_is_found_damaged_continues_leading():
 # A node whose database has diverged serves no reads, takes no proposals and does not lead
 
 REASON = "its database has diverged"
+DIVERGED = Problem("diverged", REASON)
 
 
 def test_a_leader_that_stops_serving_hands_leadership_over_and_refuses():
@@ -241,7 +243,7 @@ def test_a_leader_that_stops_serving_hands_leadership_over_and_refuses():
         leader = cluster.leader()
         server = cluster.servers[leader]
         cluster.propose(leader, cluster.payloads(3))
-        server.stop_serving(REASON)
+        server.stop_serving(DIVERGED)
         assert server.state.raft.role is not Role.LEADER
         assert cluster.read_index(leader, 10) == (0, REASON)
         [outcome] = cluster.propose(leader, cluster.payloads())
@@ -251,7 +253,7 @@ def test_a_leader_that_stops_serving_hands_leadership_over_and_refuses():
         for other in others:
             assert [outcome.status for outcome in cluster.propose(other, cluster.payloads())] == [APPLIED]
             assert cluster.read_index(other, 10)[0] > 0
-        assert node_status(server).problems == [REASON]
+        assert node_status(server).problems == [DIVERGED]
         # The diverged node still votes as a follower, so that one of the others may fail.
         one, other = others
         cluster.wait(
@@ -271,7 +273,7 @@ def test_a_follower_that_stops_serving_never_campaigns():
     with ServerCluster(3) as cluster:
         leader = cluster.leader()
         not_serving, other = cluster.followers()
-        cluster.servers[not_serving].stop_serving(REASON)
+        cluster.servers[not_serving].stop_serving(DIVERGED)
         cluster.network.crash(leader)
         cluster.wait(lambda: cluster.servers[other].state.raft.role is Role.LEADER, "the other one leads")
         assert cluster.servers[not_serving].state.raft.election_deadline == float("inf")
@@ -292,7 +294,7 @@ def test_waiting_callers_are_answered_when_a_node_stops_serving():
 
         node.propose(cluster.payloads(), 60, done)
         cluster.wait(lambda: len(node.state.proposals) == 1, "the proposal waits")
-        node.stop_serving(REASON)
+        node.stop_serving(DIVERGED)
         assert answered.wait(10)
         assert [outcome.status for outcome in outcomes] == [UNKNOWN]  # the entry may already be in the log
 

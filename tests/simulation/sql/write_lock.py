@@ -101,8 +101,8 @@ class Claim:
     def holder_pid(self) -> int:
         return 0
 
-    def waits_for(self) -> str:
-        return ""
+    def waits_for(self) -> None:
+        return None
 
     def close(self) -> None:
         self.release()

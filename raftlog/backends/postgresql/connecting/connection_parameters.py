@@ -19,7 +19,7 @@ import psycopg
 from django.db import connections
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from raftlog.conf import Problem, SettingsError, load_settings
+from raftlog.conf import SettingsError, SettingsProblem, load_settings
 
 NEEDS_DIRECT: Final = (
     "the connection to PostgreSQL goes through a pooler such as PgBouncer, but the node needs database sessions of "
@@ -53,7 +53,9 @@ def node_parameters() -> dict[str, Any]:
         return dict(conninfo_to_dict(load_settings().direct_connection))
     except psycopg.ProgrammingError:  # the error's message may contain the password
         message = "RAFTLOG['DIRECT_CONNECTION'] is not a libpq connection string."
-        raise SettingsError([Problem("E004", "DIRECT_CONNECTION", message, "Use the form 'port=5432'.")]) from None
+        raise SettingsError(
+            [SettingsProblem("E004", "DIRECT_CONNECTION", message, "Use the form 'port=5432'.")]
+        ) from None
 
 
 def direct_parameters() -> dict[str, Any]:

@@ -21,6 +21,7 @@ from typing import Final
 from raftlog.backends.sqlite3.locks.watchdog import watchdog
 from raftlog.client.waits import Wait, WaitEvent, owner
 from raftlog.raft.log.access import open_beside
+from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.pid_namespace import pid_namespace
@@ -163,25 +164,24 @@ class WriteLock:
         holder = rest.partition(b"\n")[0].decode(errors="replace")
         return f"{holder} holds this host's write lock"
 
-    def waits_for(self) -> str:
-        """Describe the process that has blocked this connection for a long time, or return "". Thread-safe."""
+    def waits_for(self) -> Problem | None:
+        """Describe the process that has blocked this connection for a long time, if any. Thread-safe."""
         since = self.waiting_since
         waited = clock.monotonic() - since
         if not since or waited < LONG_WAIT:
-            return ""
-        pid = self.holder_pid()
+            return None
+        pid, code = self.holder_pid(), ProblemCode.APPLY_FAILS
         advice = "if its transaction does not end, restart that process"
         if pid and self._read_number(_NUMBER_WIDTH) != pid_namespace():  # here, the PID would be another process's
             advice = f"{self._describe_holder()} from another container; {advice}"
         elif is_stopped(pid):
             advice = f"it is stopped: kill -CONT {pid} resumes it, kill -9 {pid} frees the write lock"
-        return (
-            f"the write lock of this host has been held by process {pid} for {waited:.0f} s, which blocks apply "
-            f"({advice})"
-        )
+            code = ProblemCode.WRITE_LOCK_HELD
+        text = f"the write lock of this host has been held by process {pid} for {waited:.0f} s, which blocks apply"
+        return Problem(code, f"{text} ({advice})", {"pid": str(pid)})
 
     def _log_long_wait(self) -> None:
-        if reason := self.waits_for():
+        if reason := str(self.waits_for() or ""):
             logger.error(
                 "%s", reason, extra=log_fields("apply_held_up", about=f"process {self.holder_pid()}", reason=reason)
             )

@@ -95,9 +95,11 @@ def test_a_pid_from_another_container_is_not_offered_for_kill(tmp_path, monkeypa
     monkeypatch.setattr(f"{WriteLock.__module__}.is_stopped", lambda pid: True)
     if not is_same_container:
         monkeypatch.setattr(f"{WriteLock.__module__}.pid_namespace", lambda: 1)
-    reason = lock.waits_for()
+    problem = lock.waits_for()
+    reason = problem.text
     lock.close()
     assert ("kill -9" in reason, "another container" in reason) == (is_same_container, not is_same_container)
+    assert problem.code == ("write_lock_held" if is_same_container else "apply_fails")
 
 
 WRITER = """
@@ -184,20 +186,20 @@ def test_a_holder_that_is_stopped_is_named(tmp_path, caplog, monkeypatch):
     os.kill(writer.process.pid, signal.SIGSTOP)
     apply = WriteLock(str(path), in_memory=False)
     apply.goes_first = True
-    assert apply.waits_for() == ""
+    assert apply.waits_for() is None
     thread = threading.Thread(target=apply.take, daemon=True)
     thread.start()
     try:
         wait_until(apply.waits_for)
-        assert f"process {writer.process.pid} for" in apply.waits_for()
-        assert f"it is stopped: kill -CONT {writer.process.pid}" in apply.waits_for()
+        assert f"process {writer.process.pid} for" in apply.waits_for().text
+        assert f"it is stopped: kill -CONT {writer.process.pid}" in apply.waits_for().text
         wait_until(lambda: f"process {writer.process.pid}" in caplog.text)
     finally:
         os.kill(writer.process.pid, signal.SIGCONT)
     writer.end()
     thread.join(30)
     assert apply.held
-    assert apply.waits_for() == ""
+    assert apply.waits_for() is None
     apply.close()
 
 
