@@ -32,6 +32,6 @@ class Cluster(AppliedIndex):
             ("change_members", "Can add, promote, demote, replace and remove members"),
             ("transfer_leadership", "Can transfer leadership"),
             ("view_log", "Can view log entries"),
-            ("read_arguments", "Can read the arguments and results of commands, and recorded responses"),
+            ("read_arguments", "Can read the arguments and results of commands"),
             ("run_digest", "Can compare the rows of all nodes"),
         )

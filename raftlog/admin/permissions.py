@@ -35,7 +35,7 @@ def visibility_for(request: HttpRequest) -> Visibility:
 
 def may_view(request: HttpRequest, model: type[Model]) -> bool:
     """Return whether the user has the model's view or change permission, and no ModelAdmin of the model objects."""
-    if model in (IdempotencyKey, ScheduledCall):  # their rows are recorded responses, arguments and results
+    if model in (IdempotencyKey, ScheduledCall):  # their rows are arguments and results
         return may(request, "read_arguments")
     owner: Any = model._meta.auto_created
     if owner:  # the table of a ManyToManyField

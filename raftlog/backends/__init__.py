@@ -11,4 +11,3 @@ ENGINES: Final = {
 }
 SERVICE_UNAVAILABLE: Final = "raftlog.middleware.ServiceUnavailableMiddleware"
 RETRY_CONFLICTS: Final = "raftlog.middleware.RetryConflictsMiddleware"
-IDEMPOTENCY: Final = "raftlog.middleware.IdempotencyMiddleware"

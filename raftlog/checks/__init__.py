@@ -22,10 +22,9 @@ from django.core.files.storage import FileSystemStorage
 from django.core.management import get_commands
 from django.db import connections, models, router
 from django.db.utils import load_backend
-from django.utils.module_loading import import_string
 
 from raftlog import conf, parts
-from raftlog.backends import ENGINES, IDEMPOTENCY, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
+from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.backends.base import ReplicatedWrapper
 from raftlog.backends.creation import is_test_database
 from raftlog.backends.sqlite3 import checks as sqlite_checks
@@ -330,31 +329,6 @@ def check_middleware(settings: Settings) -> Iterator[CheckMessage]:
     if RETRY_CONFLICTS in middleware[1:]:
         message = f"{RETRY_CONFLICTS} is not first in MIDDLEWARE, so the middleware before it is not retried."
         yield warning("W006", message, f"Put {RETRY_CONFLICTS!r} first in MIDDLEWARE.")
-
-
-@check()
-def check_idempotency(settings: Settings) -> Iterator[CheckMessage]:
-    """W022: IdempotencyMiddleware cannot commit a request's key together with its writes to another database."""
-    replicated = settings.database
-    others = [
-        f"DATABASES[{alias!r}]"
-        for alias, options in connections.settings.items()
-        if alias != replicated
-        and options["ENGINE"] != "django.db.backends.dummy"
-        and not is_second_alias(alias, replicated)
-    ]
-    if others and any(map(_is_idempotency_middleware, django_settings.MIDDLEWARE)):
-        message = f"IdempotencyMiddleware does not cover writes to {', '.join(others)}: a repeat may make them again."
-        hint = "Protect such writes with a unique constraint, and add 'raftlog.W022' to SILENCED_SYSTEM_CHECKS."
-        yield warning("W022", message, hint)
-
-
-def _is_idempotency_middleware(path: str) -> bool:
-    try:
-        middleware = import_string(path)
-    except ImportError:  # Django reports this when it loads the middleware
-        return False
-    return isinstance(middleware, type) and issubclass(middleware, import_string(IDEMPOTENCY))
 
 
 @check(multi_node=True)

@@ -175,7 +175,6 @@ def command(
     raises: Iterable[type[Exception]] = (),
     time_limit: float = DEFAULT_TIME_LIMIT,
     max_bytes: int | None = None,
-    auto_idempotency_key: bool = True,
 ) -> Callable[[Callable[P, R]], Command[P, R]]: ...
 
 
@@ -187,7 +186,6 @@ def command(
     raises: Iterable[type[Exception]] = (),
     time_limit: float = DEFAULT_TIME_LIMIT,
     max_bytes: int | None = None,
-    auto_idempotency_key: bool = True,
 ) -> Callable[[Callable[Concatenate[CommandContext, P], R]], ContextCommand[P, R]]: ...
 
 
@@ -205,8 +203,6 @@ def command(function: Function | None = None, /, **options: Any) -> Any:
             call runs, and on SQLite so do all writes.
         raises (Iterable[type[Exception]]): Exceptions that are expected outcomes. They reach the caller unwrapped.
         max_bytes (int | None): The size limit of the encoded arguments, instead of `RAFTLOG["MAX_COMMAND_BYTES"]`.
-        auto_idempotency_key (bool): Whether `IdempotencyMiddleware` derives a key for each proposal from the request's
-            key, so that a repeated request gets the recorded result. Pass False if a result is only valid briefly.
 
     Returns:
         (Command): The command, whose `propose()` has the parameters and return type of the function.

@@ -262,14 +262,6 @@ def _begin_outermost(request: IdempotentRequest) -> ExitStack:
             return _begin(request)
 
 
-def look_up(name: IdempotencyName, fingerprint: Any, alias: str) -> IdempotentRequest:
-    """Return what idempotent() would find, without a transaction. Raises IdempotencyKeyReused."""
-    request = IdempotentRequest(name, fingerprint, alias)
-    if request._find():
-        request._decode_result()
-    return request
-
-
 def position(alias: str) -> tuple[int, int]:
     """Return the applied index and log time that this transaction sees, or zeros if there is no log."""
     from raftlog.apply.metadata.tables import AppliedIndex, has_tables

@@ -19,7 +19,6 @@ from raftlog.client.read_rounds import current_rounds
 from raftlog.client.reads import refuse_inside_transaction, see
 from raftlog.client.rejections import REJECTED_EVERYWHERE, conflict, rejected_only_here
 from raftlog.commands.middleware.capturing import key_namespace
-from raftlog.commands.numbered_keys import current_keys
 from raftlog.commands.propose import value_of
 from raftlog.commands.registry import decode_result
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown, RaftlogError, SessionExpired
@@ -31,7 +30,7 @@ from raftlog.exceptions.database import (
     TransactionOutcomeUnknown,
 )
 from raftlog.raft.consensus.entries import proposal_key
-from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, Outcome
+from raftlog.raft.server.ports import NOT_PROPOSED, Outcome
 from raftlog.utils import clock, forks, staleness
 
 POLL_INTERVAL: Final = 0.05  # seconds between database queries
@@ -120,8 +119,6 @@ def _outcome(proposal_id: str) -> Any:
         if apply_result.kind is not ApplyStatus.APPLIED:
             raise _rejection(apply_result, proposal_id)
         return None
-    if found.status == APPLIED and (keys := current_keys()) is not None:
-        keys.note_success(proposal_id)
     return value_of(found)
 
 

@@ -7,8 +7,6 @@ hooks), or raises an error from raftlog.exceptions.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
@@ -27,7 +25,6 @@ from raftlog.commands.hooks import in_hook
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.middleware.capturing import Captured, capture
 from raftlog.commands.middleware.loading import has_project_middleware
-from raftlog.commands.numbered_keys import NumberedCall, current_keys
 from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, decode_result
 from raftlog.conf.aliases import non_atomic_decorator
 from raftlog.django_internals.threads import calling_event_loop
@@ -49,14 +46,15 @@ def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: st
     A retry with a `proposal_id` that cannot be proposed raises OutcomeUnknown again, never NotProposed.
     """
     captured = _check_and_capture(command)
-    with _proposing(command, arguments, captured, proposal_id, **options) as (entry, numbered):
+    entry = _entry(command, arguments, captured, **options)
+    with effects.proposing(), forks.using_node:
         with Wait(WaitEvent.COMMIT):
             outcome = entry.propose_again(proposal_id) if proposal_id else entry.propose()
         if _waits_for_hooks(outcome):
             ended, timeout = entry.watch_hooks(outcome)
             with _hooks_wait(command):
                 ended.wait(timeout)
-        return _deliver(outcome, numbered)
+        return value_of(outcome)
 
 
 async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal_id: str = "", **options: Any) -> Any:
@@ -65,14 +63,15 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
     if inline_proposer() is not None:
         return await sync_to_async(propose)(command, arguments, proposal_id, **options)
     captured = await _acheck_and_capture(command)
-    with _proposing(command, arguments, captured, proposal_id, **options) as (entry, numbered):
+    entry = _entry(command, arguments, captured, **options)
+    with effects.proposing(), forks.using_node:
         with Wait(WaitEvent.COMMIT):
             outcome = await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async())
         if _waits_for_hooks(outcome):
             ended, timeout = entry.watch_hooks(outcome)
             with _hooks_wait(command):
                 await ended.wait_async(timeout)
-        return _deliver(outcome, numbered)
+        return value_of(outcome)
 
 
 def _check_and_capture(command: CommandFunction) -> Captured:
@@ -111,30 +110,6 @@ def _is_loop_inside_sync_to_async() -> bool:
     return outer is not None and outer is not asyncio.get_running_loop() and outer.is_running()
 
 
-@contextmanager
-def _proposing(
-    command: CommandFunction,
-    arguments: dict[str, Any],
-    captured: Captured,
-    proposal_id: str,
-    timeout: float | None = None,
-    key: IdempotencyName | None = None,
-) -> Iterator[tuple[EntryProposal, NumberedCall | None]]:
-    """Wrap one attempt at a call. Yields its entry, and its place among the request's calls if it gets a key there."""
-    keys = current_keys() if key is None and command.auto_idempotency_key else None
-    attempt = keys.attempt(command.digest(arguments, captured.key_namespace), proposal_id) if keys else nullcontext()
-    with attempt as numbered:
-        entry = _entry(command, arguments, timeout, numbered.name if numbered else key, captured)
-        with effects.proposing(), forks.using_node:
-            yield entry, numbered
-
-
-def _deliver(outcome: Outcome, numbered: NumberedCall | None) -> Any:
-    if numbered is not None:
-        numbered.has_succeeded = outcome.status == APPLIED
-    return value_of(outcome)
-
-
 def _waits_for_hooks(outcome: Outcome) -> bool:
     """A hook does not wait, because a chain of hooks that propose would occupy a thread for each link."""
     return outcome.has_hooks and not in_hook.get()
@@ -150,9 +125,9 @@ def _hooks_wait(command: CommandFunction) -> Wait:
 def _entry(
     command: CommandFunction,
     given: dict[str, Any],
-    timeout: float | None,
-    key: IdempotencyName | None,
     captured: Captured,
+    timeout: float | None = None,
+    key: IdempotencyName | None = None,
 ) -> EntryProposal:
     """Validate and encode the call. If this raises, nothing was proposed."""
     _, default_timeout, max_bytes, *_ = limits()

@@ -41,7 +41,6 @@ class CommandFunction:
         raises: Iterable[type[Exception]] = (),
         time_limit: float = DEFAULT_TIME_LIMIT,
         max_bytes: int | None = None,
-        auto_idempotency_key: bool = True,
     ) -> None:
         if not isinstance(time_limit, int | float) or not 0 < time_limit <= MAX_TIME_LIMIT:
             raise TypeError(
@@ -53,8 +52,6 @@ class CommandFunction:
         self.time_limit = time_limit
         # The size limit of the encoded body, or None for RAFTLOG["MAX_COMMAND_BYTES"].
         self.max_bytes = max_bytes
-        # Whether IdempotencyMiddleware derives a key for the command from the request's key (see numbered_keys.py).
-        self.auto_idempotency_key = auto_idempotency_key
         self.arguments = Arguments(function, takes_context=takes_context)
         self.result_type = annotated_type(function, "the result", signature_of(function).return_annotation)
         self.raises = failures.declare(raises, f"@command {function.__module__}.{function.__qualname__}")
@@ -113,11 +110,6 @@ class CommandFunction:
                 "split it into smaller commands, or raise RAFTLOG['MAX_COMMAND_BYTES'] or @command(max_bytes=…)"
             )
         return body
-
-    def digest(self, arguments: dict[str, Any], namespace: str) -> bytes:
-        """Return a value that is the same for calls that may share an idempotency key. Raises InvalidArguments."""
-        checked = self.arguments.check(self.name, arguments)
-        return codec.digest((namespace, self.name, without_defaults(self.arguments.parameters, checked)))
 
     def encode_result(self, value: Any) -> bytes:
         """Encode what the function has returned, for decode_result(). Raises TypeError, or ValueError if too large."""

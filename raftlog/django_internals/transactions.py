@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -14,7 +14,6 @@ from raftlog.utils.upstream import require
 require(BaseDatabaseWrapper, "atomic_blocks", "run_on_commit", "needs_rollback", "closed_in_transaction")
 require(BaseDatabaseWrapper, "on_commit", "commit", "savepoint_commit")
 require(transaction.Atomic, "_from_testcase")
-require(transaction, "_non_atomic_requests")
 
 
 def open_blocks(connection: Any) -> list[transaction.Atomic]:
@@ -43,11 +42,6 @@ def count_commit_hooks(connection: Any) -> int:
 
 def discard_commit_hooks(connection: Any, start: int) -> None:
     del connection.run_on_commit[start:]
-
-
-def non_atomic_aliases(view: Callable[..., Any]) -> Collection[str]:
-    """Return the aliases for which the view is decorated with non_atomic_requests()."""
-    return getattr(view, "_non_atomic_requests", ())
 
 
 def needs_rollback(connection: Any) -> bool:

@@ -2,7 +2,6 @@
 
 from raftlog.middleware.actor import ActorMiddleware
 from raftlog.middleware.conflicts import RetryConflictsMiddleware
-from raftlog.middleware.idempotency import IdempotencyMiddleware
 from raftlog.middleware.unavailable import ServiceUnavailableMiddleware
 
-__all__ = ["ActorMiddleware", "IdempotencyMiddleware", "RetryConflictsMiddleware", "ServiceUnavailableMiddleware"]
+__all__ = ["ActorMiddleware", "RetryConflictsMiddleware", "ServiceUnavailableMiddleware"]

@@ -187,7 +187,7 @@ def unavailable(request: HttpRequest, error: BaseException, effects: Effects) ->
     if settings.DEBUG:
         detail = f"{detail} ({type(error).__name__}: {error})"
     if request.get_preferred_type(["application/problem+json", "application/json", "text/html"]) != "text/html":
-        response = problem(status, title, detail, retry=status == 503)
+        response = _problem(status, title, detail, retry=status == 503)
     else:
         response = page(status, title, detail)
     response.raftlog_reports_outage = True  # type: ignore[attr-defined]
@@ -216,7 +216,7 @@ def plain_page(title: str, detail: str) -> str:
     return format_html(PAGE, language=get_language() or settings.LANGUAGE_CODE, title=title, detail=detail)
 
 
-def problem(status: int, title: str, detail: str, *, retry: bool = False) -> HttpResponse:
+def _problem(status: int, title: str, detail: str, *, retry: bool) -> HttpResponse:
     """Return a JSON problem details response (RFC 9457)."""
     content = json.dumps({"status": status, "title": title, "detail": detail})
     response = HttpResponse(content, status=status, content_type="application/problem+json")

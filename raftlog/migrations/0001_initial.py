@@ -84,7 +84,7 @@ class Migration(migrations.Migration):
                     ("change_members", "Can add, promote, demote, replace and remove members"),
                     ("transfer_leadership", "Can transfer leadership"),
                     ("view_log", "Can view log entries"),
-                    ("read_arguments", "Can read the arguments and results of commands, and recorded responses"),
+                    ("read_arguments", "Can read the arguments and results of commands"),
                     ("run_digest", "Can compare the rows of all nodes"),
                 ),
                 "default_permissions": ("view",),

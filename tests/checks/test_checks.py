@@ -11,7 +11,6 @@ from django.test import override_settings
 from django.test.utils import isolate_apps
 
 from raftlog import checks
-from raftlog.middleware import IdempotencyMiddleware
 
 MEMBERS = {"a": "ws://127.0.0.1:8001", "b": "ws://127.0.0.1:8002"}
 TWO_NODES = {"NODE_ID": "a", "MEMBERS": MEMBERS}
@@ -82,22 +81,6 @@ def test_autocommit_off_and_atomic_requests_are_reported(options):
     options["AUTOCOMMIT"] = False
     options["ATOMIC_REQUESTS"] = True
     assert ids(checks.check_database(None)) == ["raftlog.E014", "raftlog.W003"]
-
-
-class OwnKeys(IdempotencyMiddleware):
-    header = "X-Request-Key"
-
-
-@pytest.mark.parametrize("path", ["raftlog.middleware.IdempotencyMiddleware", f"{__name__}.OwnKeys"])
-def test_idempotency_keys_beside_another_database_are_reported(monkeypatch, path):
-    monkeypatch.setattr(connections, "settings", {"default": connections.settings["default"]})
-    with override_settings(MIDDLEWARE=[path]):
-        assert checks.check_idempotency(None) == []
-        connections.settings["orders"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": "orders.sqlite3"}
-        [message] = checks.check_idempotency(None)
-    assert (message.id, "DATABASES['orders']" in message.msg) == ("raftlog.W022", True)
-    with override_settings(MIDDLEWARE=[]):
-        assert checks.check_idempotency(None) == []
 
 
 LOCAL = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}

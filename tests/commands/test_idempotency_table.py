@@ -17,7 +17,6 @@ from raftlog.client.session import ClientSession
 from raftlog.commands import codec, idempotency_table
 from raftlog.commands.decorator import Command
 from raftlog.commands.idempotency_key import IdempotencyName
-from raftlog.commands.numbered_keys import NumberedKeys
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, OutcomeUnknown
 from raftlog.exceptions.commands import NotMigrated
 from raftlog.models import IdempotencyKey
@@ -97,21 +96,6 @@ def test_a_key_that_cannot_be_one_is_refused_before_anything_is_proposed(nails, 
     with pytest.raises(InvalidArguments, match="1 to 200 printable characters"):
         take(key=key)
     assert len(nails.proposed) == proposed
-
-
-def test_commands_of_one_request_get_keys_in_their_order(nails, table):
-    def request():
-        with NumberedKeys("ann", "r").in_use():
-            return [
-                commands.take.propose(name="nail", quantity=1),
-                take(key="own", quantity=2),
-                commands.take.propose(name="nail", quantity=3),
-            ]
-
-    assert request() == request() == [99, 97, 94]
-    assert stock() == 94
-    assert set(IdempotencyKey.objects.values_list("scope", "key")) == {("ann", "r/1"), ("ann", "r/2"), ("", "own")}
-    assert commands.take.propose(name="nail", quantity=1) == 93
 
 
 def test_repeats_in_one_group_have_the_same_results(nails, table):

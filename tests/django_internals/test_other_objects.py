@@ -59,11 +59,10 @@ def test_a_receiver_counts_although_it_names_a_sender():
     assert signals.has_any_receiver(signal)
 
 
-def test_a_storage_shows_only_its_own_options(settings):
+def test_a_storage_shows_only_its_own_permissions(settings):
     settings.FILE_UPLOAD_PERMISSIONS = 0o644
-    plain, custom = FileSystemStorage(), FileSystemStorage(file_permissions_mode=0o640, allow_overwrite=True)
-    assert (storage.own_file_mode(plain), storage.allows_overwrite(plain)) == (0, False)
-    assert (storage.own_file_mode(custom), storage.allows_overwrite(custom)) == (0o640, True)
+    plain, custom = FileSystemStorage(), FileSystemStorage(file_permissions_mode=0o640)
+    assert (storage.own_file_mode(plain), storage.own_file_mode(custom)) == (0, 0o640)
 
 
 def test_a_plain_sqlite_connection_gets_djangos_functions():

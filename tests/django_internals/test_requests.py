@@ -13,7 +13,6 @@ from django.urls.resolvers import RoutePattern
 
 from raftlog.django_internals import http
 from raftlog.django_internals.auth import loaded_user
-from raftlog.django_internals.sessions import SessionState
 
 
 @pytest.mark.parametrize("factory", [RequestFactory, AsyncRequestFactory])
@@ -58,18 +57,3 @@ def test_a_request_shows_its_user_once_something_has_loaded_it(load):
     assert loaded_user(request) is None
     load(request)
     assert loaded_user(request).is_anonymous
-
-
-@pytest.mark.parametrize("is_loaded", [False, True])
-def test_a_restored_session_has_its_earlier_key_and_data(is_loaded):
-    stored = SessionStore()
-    stored["cart"] = ["nail"]
-    stored.save()
-    session = SessionStore(stored.session_key)
-    if is_loaded:
-        assert "cart" in session
-    state = SessionState(session)
-    session["cart"].append("screw")
-    session.create()
-    state.restore()
-    assert (session.session_key, session.modified, session["cart"]) == (stored.session_key, False, ["nail"])

@@ -57,8 +57,3 @@ def test_the_rollback_flag_is_preserved(db, connection):
     with internals.preserving_rollback_flag(connection):
         transaction.set_rollback(True)
     assert not transaction.get_rollback()
-
-
-def test_a_view_shows_the_aliases_of_non_atomic_requests():
-    assert not internals.non_atomic_aliases(lambda request: None)
-    assert internals.non_atomic_aliases(transaction.non_atomic_requests("other")(lambda request: None)) == {"other"}

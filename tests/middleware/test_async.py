@@ -17,12 +17,11 @@ from raftlog.client.node_log import use_log
 from raftlog.client.retry import _watch
 from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions.database import TransactionConflict
-from raftlog.models import IdempotencyKey
 from tests.apply.conftest import migrated_sqlite
 from tests.apply.warehouse.models import Item
 
 ALL = [f"raftlog.middleware.{name}" for name in raftlog.middleware.__all__]
-_, IDEMPOTENCY, RETRY, _ = ALL
+_, RETRY, _ = ALL
 WAIT = 60
 
 
@@ -38,13 +37,11 @@ def project(tmp_path, django_db_blocker):
     use_log("default", InlineLog())
     settings = override_settings(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"])
     with django_db_blocker.unblock(), migrated_sqlite(tmp_path), settings:
-        with connection.schema_editor() as editor:
-            editor.create_model(IdempotencyKey)
         yield
 
 
 async def post(middleware, view, events=None):
-    """Send a request with an idempotency key through Django's ASGI handler. Returns the response's status and body."""
+    """Send a request through Django's ASGI handler. Returns the response's status and body."""
     events, sent = events or asyncio.Queue(), []
     events.put_nowait({"type": "http.request", "body": b"the body"})
 
@@ -53,7 +50,7 @@ async def post(middleware, view, events=None):
 
     with override_settings(MIDDLEWARE=middleware):
         handler = ASGIHandler()
-    headers = [(b"host", b"shop"), (b"idempotency-key", b"k"), (b"authorization", b"ann")]
+    headers = [(b"host", b"shop")]
     await handler({"type": "http", "method": "POST", "path": "/", "headers": headers, "view": view}, events.get, send)
     return (sent[0]["status"], sent[1]["body"]) if sent else None
 
@@ -70,7 +67,7 @@ def test_django_adapts_no_middleware(caplog):
     assert "adapted" not in caplog.text
 
 
-@pytest.mark.parametrize("middleware", [[], *([name] for name in ALL), [RETRY, IDEMPOTENCY]], ids=str)
+@pytest.mark.parametrize("middleware", [[], *([name] for name in ALL)], ids=str)
 def test_a_task_that_a_view_has_started_can_write_after_the_response(middleware):
     async def main():
         has_responded, tasks = asyncio.Event(), []
@@ -117,17 +114,7 @@ def test_an_async_view_that_has_caught_a_conflict_writes_only_in_its_next_attemp
     assert Item.objects.count() == 1
 
 
-def test_an_async_view_runs_once_for_each_key_and_in_its_transaction():
-    async def fail(request):
-        await add_item()
-        return HttpResponse(status=503)
-
-    answers = [asyncio.run(post([RETRY, IDEMPOTENCY], each)) for each in (fail, add_item, add_item)]
-    assert answers == [(503, b""), (200, b"1"), (200, b"1")]
-    assert Item.objects.count() == 1
-
-
-def test_a_disconnect_cancels_the_view_and_rolls_its_transaction_back():
+def test_a_disconnect_cancels_the_view():
     async def main():
         events = asyncio.Queue()
 
@@ -136,7 +123,7 @@ def test_a_disconnect_cancels_the_view_and_rolls_its_transaction_back():
             events.put_nowait({"type": "http.disconnect"})
             await asyncio.Event().wait()
 
-        assert await asyncio.wait_for(post([RETRY, IDEMPOTENCY], lose_client, events), WAIT) is None
-        assert await post([RETRY, IDEMPOTENCY], add_item) == (200, b"1")
+        assert await asyncio.wait_for(post([RETRY], lose_client, events), WAIT) is None
+        assert await post([RETRY], add_item) == (200, b"2")
 
     asyncio.run(main())

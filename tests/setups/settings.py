@@ -26,7 +26,6 @@ MIDDLEWARE = [
     "django.contrib.auth.middleware.AuthenticationMiddleware",
     "django.contrib.messages.middleware.MessageMiddleware",
     "raftlog.middleware.ActorMiddleware",
-    "raftlog.middleware.IdempotencyMiddleware",
 ]
 TEMPLATES = [
     {

@@ -27,7 +27,7 @@ def tick(context: CommandContext) -> LockClock:
     return clock
 
 
-@command(takes_context=True, name="raftlog_locks.acquire", auto_idempotency_key=False)
+@command(takes_context=True, name="raftlog_locks.acquire")
 def acquire(
     context: CommandContext,
     *,
@@ -67,7 +67,7 @@ def acquire(
     return {"token": claim.token or 0, "elapsed": clock.elapsed, "ahead": 0 if claim.token else ahead}
 
 
-@command(takes_context=True, name="raftlog_locks.renew", auto_idempotency_key=False)
+@command(takes_context=True, name="raftlog_locks.renew")
 def renew(context: CommandContext, *, ttls: dict[str, int]) -> list[str]:
     """Extend each owner's lock to its ttl (in microseconds) from now. Return the owners that still hold theirs."""
     clock = tick(context)
@@ -79,7 +79,7 @@ def renew(context: CommandContext, *, ttls: dict[str, int]) -> list[str]:
     ]
 
 
-@command(takes_context=True, name="raftlog_locks.release", auto_idempotency_key=False)
+@command(takes_context=True, name="raftlog_locks.release")
 def release(context: CommandContext, *, owners: list[str]) -> int:
     """Delete claims and return how many. A released lock goes to its first waiter in the same call."""
     claims = Claim.objects.filter(owner__in=owners)
@@ -97,14 +97,14 @@ def release(context: CommandContext, *, owners: list[str]) -> int:
     return count
 
 
-@command(name="raftlog_locks.force_release", auto_idempotency_key=False)
+@command(name="raftlog_locks.force_release")
 def force_release(*, name: str, token: int = 0) -> int:
     """Revoke a lock from all its holders, or from the one with this token. Return how many lost the lock."""
     held = Claim.objects.filter(name=name, token__isnull=False)
     return (held.filter(token=token) if token else held).delete()[0]
 
 
-@command(takes_context=True, name="raftlog_locks.complete", raises=[LockLost], auto_idempotency_key=False)
+@command(takes_context=True, name="raftlog_locks.complete", raises=[LockLost])
 def complete(context: CommandContext, *, name: str, owner: str, key: str) -> None:
     """Record that the step `key` is done. Raises LockLost if `owner` no longer holds the lock."""
     clock = tick(context)

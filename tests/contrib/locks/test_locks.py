@@ -16,7 +16,6 @@ from django.db import connection, transaction
 
 import raftlog
 from raftlog.commands import propose as proposing
-from raftlog.commands.numbered_keys import NumberedKeys
 from raftlog.contrib import locks
 from raftlog.contrib.locks import acquire as attempt
 from raftlog.contrib.locks import api, lock, renew, requirements, semaphore, tables
@@ -27,7 +26,6 @@ from raftlog.contrib.locks.renew import Renewer
 from raftlog.exceptions import CommandTimedOut, InsideTransaction, NotProposed
 from raftlog.exceptions.commands import CommandCrashed, NotMigrated
 from raftlog.exceptions.proposals import NodeUnavailable
-from raftlog.models import IdempotencyKey
 from raftlog.utils import clock
 from raftlog.utils.staleness import local_reads
 from tests.waiting import wait_until
@@ -261,21 +259,6 @@ def test_a_lock_is_renewed_at_once_after_a_slow_answer():
     kept._wake = lambda: None
     kept.keep(lease)
     assert kept._due() == {"o": lease}
-
-
-def test_a_request_with_an_idempotency_key_may_take_locks(lock_node):
-    """The number of commands that a lock takes is random. So the request does not count them."""
-    with connection.schema_editor() as editor:
-        editor.create_model(IdempotencyKey)
-    try:
-        for _ in range(2):
-            keys = NumberedKeys("ann", "r")
-            with keys.in_use():
-                hold()
-                assert keys.next_name().key == "r/1"
-    finally:
-        with connection.schema_editor() as editor:
-            editor.delete_model(IdempotencyKey)
 
 
 def test_a_lock_without_a_node_fails_when_its_wait_is_over(lock_node):

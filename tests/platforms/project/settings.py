@@ -15,7 +15,6 @@ MIDDLEWARE = [
     "django.contrib.auth.middleware.AuthenticationMiddleware",
     "django.contrib.messages.middleware.MessageMiddleware",
     "raftlog.middleware.ActorMiddleware",
-    "raftlog.middleware.IdempotencyMiddleware",
 ]
 CONTEXT_PROCESSORS = [
     "django.template.context_processors.request",

@@ -50,24 +50,18 @@ def test_overlapping_transactions_get_the_first_result(account, key):
     assert balance(account) == 0
 
 
-@pytest.mark.parametrize("view", ["proposes", "writes"])
-def test_a_repeated_request_is_replayed(browser, account, key, view):
-    responses = [browser.post(f"/{view}/{account}", headers={"Idempotency-Key": key}) for _ in range(2)]
+@pytest.mark.parametrize("view", ["proposes-once", "writes-once"])
+def test_a_repeated_request_gets_the_first_result(browser, account, key, view):
+    responses = [browser.post(f"/{view}/{account}?cents=1000", headers={"Idempotency-Key": key}) for _ in range(2)]
     assert [response.content for response in responses] == [b"4000", b"4000"]
-    assert [response.get("Idempotency-Replayed") for response in responses] == [None, "true"]
-    assert browser.post(f"/{view}/{account}?other", headers={"Idempotency-Key": key}).status_code == 422
+    assert browser.post(f"/{view}/{account}?cents=1", headers={"Idempotency-Key": key}).status_code == 422
     assert balance(account) == 4000
 
 
-@pytest.mark.parametrize("view", ["proposes", "writes"])
+@pytest.mark.parametrize("view", ["proposes-once", "writes-once"])
 def test_a_request_that_is_retried_after_an_error_charges_once(browser, account, key, view):
     for status in (502, 200):
-        response = browser.post(f"/{view}/{account}", headers={"Idempotency-Key": key, "Status": str(status)})
+        headers = {"Idempotency-Key": key, "Status": str(status)}
+        response = browser.post(f"/{view}/{account}?cents=1000", headers=headers)
         assert response.status_code == status
     assert balance(account) == 4000
-
-
-def test_a_view_cannot_propose_inside_the_transaction_of_its_key(browser, account, key):
-    with pytest.raises(raftlog.exceptions.InsideTransaction):
-        browser.post(f"/proposes-without-mark/{account}", headers={"Idempotency-Key": key})
-    assert balance(account) == 5000

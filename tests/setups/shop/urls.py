@@ -7,8 +7,14 @@ from django.db import transaction
 from django.http import HttpResponse
 from django.urls import path
 
+import raftlog
+from tests.recipes import recipe
 from tests.setups.callers import IS_ASYNC, REPLICATED, propose, schedule
 from tests.setups.shop.commands import charge
+
+RECIPE = {}
+exec(recipe("docs/howto/exactly-once.md", "idempotency-key"), RECIPE)
+requires_idempotency_key = RECIPE["requires_idempotency_key"]
 
 
 def as_view(function):
@@ -22,17 +28,25 @@ def as_view(function):
 @transaction.non_atomic_requests(using=REPLICATED)
 @as_view
 def proposes(request, account):
-    return HttpResponse(propose(charge, account, 1000), status=int(request.headers.get("Status", 200)))
-
-
-@as_view
-def proposes_without_mark(request, account):
     return HttpResponse(propose(charge, account, 1000))
 
 
+@transaction.non_atomic_requests(using=REPLICATED)
 @as_view
-def writes(request, account):
-    return HttpResponse(charge(account, 1000), status=int(request.headers.get("Status", 200)))
+@requires_idempotency_key
+def proposes_once(request, key, scope, account):
+    left = propose(charge.using(idempotency_key=key, idempotency_scope=scope), account, int(request.GET["cents"]))
+    return HttpResponse(left, status=int(request.headers.get("Status", 200)))
+
+
+@as_view
+@requires_idempotency_key
+def writes_once(request, key, scope, account):
+    cents = int(request.GET["cents"])
+    with raftlog.idempotent(key, scope=scope, request_fingerprint=[request.path, cents]) as once:
+        if not once.is_repeat:
+            once.result = charge(account, cents)
+    return HttpResponse(once.result, status=int(request.headers.get("Status", 200)))
 
 
 @as_view
@@ -44,7 +58,7 @@ def schedules_and_fails(request, account):
 urlpatterns = [
     path("admin/", admin.site.urls),
     path("proposes/<int:account>", proposes),
-    path("proposes-without-mark/<int:account>", proposes_without_mark),
-    path("writes/<int:account>", writes),
+    path("proposes-once/<int:account>", proposes_once),
+    path("writes-once/<int:account>", writes_once),
     path("schedules-and-fails/<int:account>", schedules_and_fails),
 ]

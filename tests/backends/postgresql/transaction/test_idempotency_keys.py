@@ -2,14 +2,11 @@
 
 import pytest
 from django.db import connection, transaction
-from django.http import HttpResponse
-from django.test import RequestFactory
 from psycopg import IsolationLevel
 
 import raftlog
 from raftlog.commands import codec, idempotency_table
 from raftlog.commands.idempotency_key import IdempotencyName
-from raftlog.middleware import IdempotencyMiddleware
 from raftlog.utils import clock
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item
@@ -22,7 +19,6 @@ pytestmark = [
     pytest.mark.postgresql,
     pytest.mark.long("integration"),
 ]
-urlpatterns = []
 KEY = IdempotencyName("", "k")
 
 
@@ -77,17 +73,11 @@ def test_a_call_gets_the_result_of_a_former_workers_late_commit(level):
 
 @pytest.mark.parametrize("setting", ["lock_timeout", "statement_timeout"])
 def test_a_repeat_that_cannot_wait_is_told_to_retry(leader, setting):
-    def post():
-        request = RequestFactory().post("/", headers={"Idempotency-Key": "k"})
-        request.urlconf = __name__
-        return IdempotencyMiddleware(lambda request: HttpResponse())(request)
 
-    with uncommitted(lambda: (place(), post())):
+    with uncommitted(place):
         commands.run_sql(sql=f"SET {setting} = 500")
         with pytest.raises(raftlog.exceptions.RetryableError):
             place()
-        response = post()
-    assert (response.status_code, response["Retry-After"]) == (409, "1")
 
 
 def test_a_claimed_key_has_no_outcome_yet(leader):
