@@ -43,6 +43,7 @@ MIN_SECRET_BYTES = 16
 _GENERATE_SECRET = "python -c 'import secrets; print(secrets.token_urlsafe(40))'"
 # Seconds. This is longer than on SQLite, because a new leader also moves all transactions to its own server.
 POSTGRESQL_ELECTION_TIMEOUT = 1.5
+COMPACT_LOG_ENTRIES = 5_000_000  # the log is compacted when it has more
 _POSTGRESQL_ENGINES = ("raftlog.backends.postgresql", "raftlog.backends.postgis")
 # Backends that derive from whichever one a setting names. Their packages require their own ENGINE, so the ENGINE stays.
 ENGINE_BASE_SETTINGS = {
@@ -137,10 +138,6 @@ class Settings:
     max_site_body_bytes: int = _option(512 * MIB, MIB, 1 << 50, "bytes")
     # Size of a log file, preallocated.
     segment_bytes: int = _option(64 * MIB, 64 * KIB, 1024 * MIB, "bytes")
-    # How fast the scrubber verifies the data directory; 0 disables the scrubber.
-    scrub_bytes_per_second: int = _option(MIB // 2, 0, 10_000 * MIB, "bytes")
-    # Uncommitted bytes that a leader accepts before answering Overloaded.
-    max_uncommitted_bytes: int = _option(128 * MIB, MIB, 4096 * MIB, "bytes")
     # How long a read, a commit or a command waits for the node, a leader and the outcome.
     proposal_timeout: float = _option(10.0, 0.01, 86_400, "seconds")
     # How long a node that is asked to stop waits for the open requests, transactions and locks of its host.
@@ -163,13 +160,12 @@ class Settings:
     archive_interval: float = _option(0.0, 0, 86_400, "seconds")
     # Maximum rate at which this node fetches a snapshot from a peer.
     snapshot_bytes_per_second: int = _option(256 * MIB, 64 * KIB, 16_384 * MIB, "bytes")
-    # The log is compacted if its files, its entries or the age of its oldest entry exceed one of these.
+    # The log is compacted if its files or the age of its oldest entry exceed one of these.
     compact_log_bytes: int = _option(512 * MIB, 64 * KIB, 1 << 50, "bytes")
-    compact_log_entries: int = _option(5_000_000, 1, 1 << 50, "entries")
     compact_log_age: float = _option(7 * 86_400.0, 1, 100 * 366 * 86_400, "seconds")
     # Within the limits in bytes and age, compaction keeps this much for followers that were briefly offline.
     keep_log_bytes: int = _option(128 * MIB, 0, 1 << 50, "bytes")
-    keep_log_entries: int = _option(100_000, 0, 1 << 50, "entries")
+    keep_log_entries: int = _option(100_000, 0, COMPACT_LOG_ENTRIES - 1, "entries")
     # Approximate number of entries that the change feed retains; 0 disables it.
     change_feed_entries: int = _option(100_000, 0, 10_000_000, "entries")
     # PEM files for wss:// addresses. `tls_ca` verifies the peers' certificates (None: the system's roots). Without any
@@ -564,18 +560,9 @@ def _conflicts(settings: Settings) -> Iterator[tuple[str, str, str, str]]:
             f"ELECTION_TIMEOUT ({settings.election_timeout} s)."
         )
         yield "E009", "HEARTBEAT_INTERVAL", message, f"Set it to at most {limit:.4g}, or raise ELECTION_TIMEOUT."
-    if settings.max_uncommitted_bytes < settings.max_command_bytes:
-        message = (
-            f"RAFTLOG['MAX_UNCOMMITTED_BYTES'] is {settings.max_uncommitted_bytes}, less than MAX_COMMAND_BYTES "
-            f"({settings.max_command_bytes})."
-        )
-        hint = "Raise it, or lower MAX_COMMAND_BYTES."
-        yield "E004", "MAX_UNCOMMITTED_BYTES", message, hint
-    for unit in ("BYTES", "ENTRIES"):
-        kept, limit = (getattr(settings, f"{name}_log_{unit.lower()}") for name in ("keep", "compact"))
-        if kept >= limit:
-            message = f"RAFTLOG['KEEP_LOG_{unit}'] is {kept}, not below COMPACT_LOG_{unit} ({limit})."
-            yield "E004", f"KEEP_LOG_{unit}", message, f"Set it below {limit}, or raise COMPACT_LOG_{unit}."
+    if (kept := settings.keep_log_bytes) >= (limit := settings.compact_log_bytes):
+        message = f"RAFTLOG['KEEP_LOG_BYTES'] is {kept}, not below COMPACT_LOG_BYTES ({limit})."
+        yield "E004", "KEEP_LOG_BYTES", message, f"Set it below {limit}, or raise COMPACT_LOG_BYTES."
 
 
 def _unusable(settings: Settings) -> Iterator[tuple[str, str, str, str]]:

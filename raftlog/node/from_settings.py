@@ -20,7 +20,6 @@ def raft_settings(settings: Settings) -> RaftSettings:
         stabilization_period=STABILIZATION_PERIOD * settings.election_timeout,
         commit_delay=min(COMMIT_DELAY, settings.heartbeat_interval),
         batch_delay=min(COMMIT_DELAY, settings.heartbeat_interval),
-        max_uncommitted_bytes=settings.max_uncommitted_bytes,
         read_lease=settings.leases,
     )
 

@@ -74,7 +74,7 @@ from raftlog.raft.server.component import Component, Request, requests_of
 from raftlog.raft.server.entry_rules import DEFAULT_RULES, EntryRules
 from raftlog.raft.server.ports import ChannelFactory, Outcome, PeerChannel, StateMachine
 from raftlog.raft.server.primary_progress import PrimaryProgress
-from raftlog.raft.server.scrubber import Scrubber
+from raftlog.raft.server.scrubber import SCRUB_BYTES_PER_SECOND, Scrubber
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import STOP_TIMEOUT, NodeThread
 from raftlog.raft.transport.client_messages import MAX_WAITING_PROPOSALS
@@ -428,8 +428,7 @@ class Node:
         if settings.web_server:
             self.web_server = WebServerWatch(settings, self.activity.are_processes_waiting, service.died)
             yield self.web_server
-        if settings.scrub_bytes_per_second:
-            yield Scrubber(storage, node_id, settings.scrub_bytes_per_second, self._has_damage, service.died)
+        yield Scrubber(storage, node_id, SCRUB_BYTES_PER_SECOND, self._has_damage, service.died)
         has_database = isinstance(machine, DatabaseStateMachine)
         if isinstance(machine, DatabaseStateMachine):
             yield from self._database_components(service, storage, machine)

@@ -23,7 +23,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
-from raftlog.conf import Settings
+from raftlog.conf import COMPACT_LOG_ENTRIES, Settings
 from raftlog.exceptions.storage import LogCompacted, LogTruncated, SnapshotError
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.component import request
@@ -51,7 +51,7 @@ def why_compact(settings: Settings, files: list[LogFile], last_index: int) -> st
     entries = last_index - files[0].first_index + 1 if files else 0
     if size > settings.compact_log_bytes:
         return f"{size} bytes"
-    if entries > settings.compact_log_entries:
+    if entries > COMPACT_LOG_ENTRIES:
         return f"{entries} entries"
     return f"entries {age:.0f} s old" if age > settings.compact_log_age else ""
 

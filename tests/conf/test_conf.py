@@ -93,12 +93,7 @@ def test_bind_says_where_to_listen(bind, expected):
         ({"MEMBERS": {"node1": 5}}, "E003", "MEMBERS", ["5"]),
         ({"ELECTION_TIMEOUT": 0.001}, "E004", "ELECTION_TIMEOUT", ["0.001", "0.05", "seconds"]),
         ({"MAX_COMMAND_BYTES": 1}, "E004", "MAX_COMMAND_BYTES", ["1024", "bytes"]),
-        (
-            {"MAX_UNCOMMITTED_BYTES": 2 << 20, "MAX_COMMAND_BYTES": 3 << 20},
-            "E004",
-            "MAX_UNCOMMITTED_BYTES",
-            ["MAX_COMMAND_BYTES"],
-        ),
+        ({"KEEP_LOG_ENTRIES": 5_000_000}, "E004", "KEEP_LOG_ENTRIES", ["4999999", "entries"]),
         ({"CLUSTER": "my shop"}, "E004", "CLUSTER", ["'my shop'", "letters"]),
         ({"MEMBERS": MEMBERS}, "E005", "NODE_ID", ["'node1'", "a, b, c"]),
         ({"MEMBERS": MEMBERS, "ADDRESS": "ws://x"}, "E006", "ADDRESS", ["port is missing"]),

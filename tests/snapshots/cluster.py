@@ -20,9 +20,7 @@ from raftlog.snapshots.tally import Tally
 from tests.raft.server import cluster as server_cluster
 from tests.raft.server.cluster import RecordingMachine
 
-NOTHING_KEPT = SimpleNamespace(
-    compact_log_bytes=0, compact_log_entries=0, compact_log_age=1e12, keep_log_bytes=0, keep_log_entries=0
-)
+NOTHING_KEPT = SimpleNamespace(compact_log_bytes=0, compact_log_age=1e12, keep_log_bytes=0, keep_log_entries=0)
 
 
 def write_snapshot(path, payloads, base):

@@ -30,8 +30,9 @@ LAST_INDEX = 50
     ("max_bytes", "max_entries", "age", "reason"),
     [(400, 50, 60, ""), (399, 50, 60, "400 bytes"), (400, 49, 60, "50 entries"), (400, 50, 59, "entries 60 s old")],
 )
-def test_the_log_is_compacted_where_it_passes_one_of_three_limits(max_bytes, max_entries, age, reason):
-    settings = SimpleNamespace(compact_log_bytes=max_bytes, compact_log_entries=max_entries, compact_log_age=age)
+def test_the_log_is_compacted_where_it_passes_one_of_three_limits(max_bytes, max_entries, age, reason, monkeypatch):
+    monkeypatch.setattr("raftlog.snapshots.compact.COMPACT_LOG_ENTRIES", max_entries)
+    settings = SimpleNamespace(compact_log_bytes=max_bytes, compact_log_age=age)
     assert why_compact(settings, FILES, LAST_INDEX) == reason
 
 

@@ -12,4 +12,4 @@ INSTALLED_APPS = ["benchmarks.commands.shop"]
 DATABASES = {"default": {**_GIVEN["database"], "CONN_MAX_AGE": None}}
 if _GIVEN["raftlog"]:
     INSTALLED_APPS.append("raftlog")
-    RAFTLOG = _GIVEN["raftlog"] | {"SCRUB_BYTES_PER_SECOND": 0}  # the scrubber would add noise
+    RAFTLOG = _GIVEN["raftlog"]

@@ -3,7 +3,7 @@
 This changes nothing and takes no lock, so you can use the command on a running node or on a copy of the node's data
 directory. The command reads every record and footer of every segment, the term and vote, and the directory's identity.
 That is more than a node reads at startup, when it trusts the footers. A running node performs the same check in
-the background once an hour, at SCRUB_BYTES_PER_SECOND; `raft status --json` reports that check as "scrub". Use
+the background once an hour, at 512 KiB a second; `raft status --json` reports that check as "scrub". Use
 `raft repair` to fix any damage.
 
 examples:

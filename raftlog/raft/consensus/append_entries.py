@@ -68,7 +68,7 @@ def propose(state: ServerState, payloads: Sequence[bytes], log_time: int, now: f
     if leadership.uncommitted_bytes and leadership.uncommitted_bytes + size > limit:
         raise Overloaded(
             f"{leadership.uncommitted_bytes} bytes are waiting to be committed and {size} more were proposed; "
-            f"max_uncommitted_bytes is {limit}: try again later"
+            f"the limit is {limit}: try again later"
         )
     return EntryId(state.append_own(payloads, log_time), state.current_term)
 

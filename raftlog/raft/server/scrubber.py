@@ -15,6 +15,7 @@ from raftlog.raft.server.component import Component
 from raftlog.utils import clock
 from raftlog.utils.backoff import RateLimit
 
+SCRUB_BYTES_PER_SECOND: Final = 512 << 10
 FIRST_DELAY: Final = 60.0  # seconds before the first pass, because the disk is busy at startup
 PASS_INTERVAL: Final = 3600.0  # minimum seconds between the starts of two passes
 RECHECK_DELAYS: Final = (0.2, 1.0)  # seconds before rereading a small file that may have been read during a write

@@ -236,7 +236,7 @@ def test_uncommitted_bytes_are_limited():
     cluster = leading(settings=RaftSettings(max_uncommitted_bytes=100))
     cluster.partition(["a"], ["b", "c"])
     cluster.propose("a", "x" * 500)
-    with pytest.raises(Overloaded, match="max_uncommitted_bytes is 100") as caught:
+    with pytest.raises(Overloaded, match="the limit is 100") as caught:
         cluster.propose("a", "y")
     assert caught.value.retry_after > 0
     cluster.heal()
