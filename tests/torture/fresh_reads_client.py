@@ -45,6 +45,7 @@ BY_LEASE, FAILED = "of them answered by the lease alone", "reads that failed"
 FIGURES: Final = (*WAYS, BY_LEASE, FAILED)
 WRITE_PAUSE, READ_PAUSE = 0.1, 0.04  # seconds, at most
 READS_PER_PAUSE: Final = 10
+COMMAND_SHARE: Final = 0.7  # of the writes on PostgreSQL
 
 
 class Work(msgspec.Struct):
@@ -121,15 +122,20 @@ def succeeds(call: Callable[[], object]) -> bool:
 
 def write(work: Work, board: Board, stopping: Callable[[], bool]) -> None:
     """Write this host's rows, and record when each write was acknowledged."""
+    from django.db import connection
+
+    from tests.torture.torture_site.commands import raise_value
+
     rng = random.Random(f"{work.seed}/{work.name}")
     with Path(work.directory, f"{work.name}.writes").open("w", buffering=1) as moments:
         while not stopping():
             clock.sleep(rng.uniform(0, WRITE_PAUSE))
             (number,) = rng.choices(range(len(TABLES)), [table.writes for table in TABLES])
             table, value = TABLES[number], board.acknowledged[number][work.host] + 1
-            # An earlier write whose outcome is unknown may still be applied, and must not lower the value then.
-            row = model_of(table).objects.filter(pk=work.host + 1, **{f"{table.field}__lt": value})
-            if succeeds(partial(row.update, **{table.field: value})):
+            # On PostgreSQL, only a command can return before the primary's server shows its rows.
+            is_command = connection.vendor == "postgresql" and rng.random() < COMMAND_SHARE
+            function = raise_value.propose if is_command else raise_value.function
+            if succeeds(partial(function, model=table.model, field=table.field, pk=work.host + 1, value=value)):
                 board.acknowledged[number][work.host] = value
                 moments.write(f"{clock.monotonic()}\n")
 

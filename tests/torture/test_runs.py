@@ -154,7 +154,7 @@ PLANTED = {
     "no-barrier": ("reads", "cannot be placed any more"),
     "commit-passes-holders": ("fresh-reads --faults isolate,pause --reads 1000", "(?s)stale reads.*by its lease"),
     "later-statements-skip-wait": (
-        "fresh-reads --engine postgresql --faults transfer --minutes 0.4 --reads 1000",
+        "fresh-reads --engine postgresql --faults kill_leader,isolate_leader,pause_leader --minutes 0.6 --reads 1000",
         "(?s)stale reads.*in a long transaction",
     ),
     "learners-read-locally": ("learners --threads 1 --faults transfer", "(?s)stale reads.*on host [45]"),

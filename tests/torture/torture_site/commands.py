@@ -15,6 +15,7 @@ import uuid
 from collections.abc import Callable
 from typing import Any
 
+from django.apps import apps
 from django.db import transaction
 from django.db.models import F, Max
 from django.utils import timezone
@@ -40,6 +41,12 @@ def change(*, reference: str, action: str, key: str, argument: str = "null", pad
         Pair.objects.update_or_create(pk=key, defaults={"value": json.dumps(after)})
     Entry.objects.create(reference=reference)
     return answer
+
+
+@command
+def raise_value(*, model: str, field: str, pk: int, value: int) -> None:
+    """Set a field, unless it is higher already: an earlier call whose outcome is unknown may be applied late."""
+    apps.get_model("torture", model).objects.filter(pk=pk, **{f"{field}__lt": value}).update(**{field: value})
 
 
 @command
