@@ -9,10 +9,9 @@ from django.http import HttpRequest, HttpResponseBase
 from raftlog.admin.attention import link_for
 from raftlog.admin.diagram import picture
 from raftlog.admin.pages import render, report_of_cluster, rights_of
+from raftlog.operations.status.conditions import HAS_LEADER, JOB_FAILING
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.status import (
-    BACKUPS_MISSING,
-    HAS_LEADER,
     lease_sentence,
     primary_sentence,
     sentence,
@@ -42,5 +41,5 @@ def fragment_context(report: ClusterReport) -> dict[str, Any]:
 
 
 def colours(report: ClusterReport) -> dict[str, bool]:
-    can_write = report.exit_code in (HAS_LEADER, BACKUPS_MISSING)
+    can_write = report.exit_code in (HAS_LEADER, JOB_FAILING)
     return {"is_well": report.exit_code == HAS_LEADER and report.voters_up == report.voters, "can_write": can_write}

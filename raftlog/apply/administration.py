@@ -13,8 +13,10 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Any, ClassVar, Final
 
+from raftlog.parts import PARTS
+
 # Django's `vendor` -> the engine's package. They are imported on first use, because their drivers are optional.
-_PACKAGES: Final = {"sqlite": "raftlog.backends.sqlite3", "postgresql": "raftlog.backends.postgresql"}
+_PACKAGES: Final = {"sqlite": "raftlog.backends.sqlite3"} | {part.vendor: part.package for part in PARTS if part.vendor}
 
 Query = Callable[[str], list[Any]]  # runs SQL, and returns its rows
 

@@ -21,6 +21,7 @@ from prometheus_client.core import (
     StateSetMetricFamily,
 )
 
+from raftlog import parts
 from raftlog.node.activity import ActivityMonitor
 from raftlog.operations.status.report import ClusterReport, NodeStatus
 from raftlog.operations.status.status import count_temporary_learners
@@ -108,9 +109,8 @@ def _of_node(status: NodeStatus) -> Iterator[Metric]:
         text = "The highest feature version that this node supports."
         yield GaugeMetricFamily("raftlog_supported_feature_version", text, status.supported_feature_version)
     yield from _of_primary(status)
-    if backup := status.last_backup:
-        text = "Unix time of the newest backup in BACKUP_STORAGE, or 0 if none has been found."
-        yield GaugeMetricFamily("raftlog_last_backup_timestamp_seconds", text, backup["made_at"])
+    for module in parts.modules("metrics", reports=[status]):
+        yield from module.metrics(status)
     if expiry := status.certificate_expiry:
         text = "Unix time at which a certificate that this node has loaded expires."
         yield _gauges("raftlog_certificate_expiry_timestamp_seconds", text, ["certificate"], expiry)

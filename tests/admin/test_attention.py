@@ -10,7 +10,7 @@ from raftlog.admin.pages import LIVE_PERMISSIONS
 from raftlog.operations.status.conditions import CONDITIONS, describe_condition
 from raftlog.operations.status.report import ClusterReport
 from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
-from tests.operations.status.reports import report_of, settings, status
+from tests.operations.status.reports import ALL_CONDITIONS, report_of, settings, status
 
 pytestmark = pytest.mark.usefixtures("with_admin")
 
@@ -27,8 +27,10 @@ def links_in(markup):
 def test_every_condition_has_a_link_and_keeps_the_banner_from_being_green():
     assert "rl-well" in above_the_diagram()
     assert set(BY_CONDITION) <= set(CONDITIONS)
-    for name in CONDITIONS:
-        markup = above_the_diagram(describe_condition(name, "a", pid=1, index=9, restore_options=""))
+    for name in ALL_CONDITIONS:
+        markup = above_the_diagram(
+            describe_condition(name, "a", catalog=ALL_CONDITIONS, pid=1, index=9, restore_options="")
+        )
         assert "rl-warned" in markup, name
         assert len(links_in(markup)) == 1, name
 

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from raftlog import conf
 from raftlog.admin import cluster, elections, links, members
+from raftlog.conf import load_settings
 from raftlog.operations.status.report import MemberStatus, NodeStatus
 from raftlog.operations.status.status import StatusAnswer, summarize
 from raftlog.raft.server.component import requests_of
@@ -48,7 +49,10 @@ def opened(pages, key):
 def _report(monkeypatch):
     answer = StatusAnswer(None, failure_of(ConnectionRefusedError("Connection refused")))
     known = NodeStatus(members={name: MemberStatus(address=address, voter=True) for name, address in MEMBERS.items()})
-    report = replace(summarize({"a": answer, "b": answer}, "a", known, MEMBERS), health="No voter is up.")
+    report = replace(
+        summarize({"a": answer, "b": answer}, "a", known, load_settings({"NODE_ID": "a", "MEMBERS": MEMBERS})),
+        health="No voter is up.",
+    )
     for module in (links, cluster, members, elections):
         monkeypatch.setattr(module, "report_of_cluster", lambda settings=None: report)
 

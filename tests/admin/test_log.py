@@ -42,6 +42,7 @@ def bank(pages):
     return pages
 
 
+@pytest.mark.parts
 def test_each_command_and_transaction_has_a_sentence_with_its_actor_and_outcome(bank):
     rows = [row.removesuffix(" 2025-12-31 18:00:00 -0600") for row in bank.rows()]
     assert rows[0] == "9 scheduled bank.pay_in() ada Succeeded"
@@ -54,6 +55,7 @@ def test_each_command_and_transaction_has_a_sentence_with_its_actor_and_outcome(
     assert "<x>" not in bank.markup() + bank.markup("5/")
 
 
+@pytest.mark.parts
 def test_each_filter_selects_its_entries(bank):
     expected = {
         "kind=all": [9, 8, 7, 6, 5, 4, 3, 2, 1],

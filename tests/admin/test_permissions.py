@@ -149,6 +149,7 @@ def test_the_consistency_page_shows_a_row_only_to_those_who_may_view_it(as_staff
 
 
 @pytest.mark.django_db
+@pytest.mark.parts
 def test_the_tables_of_locks_are_shown_only_to_those_who_may_view_them(as_staff):
     from django.apps import apps
 

@@ -132,7 +132,7 @@ def refuse_second_cluster(settings: Settings, tables: list[tuple[str, str]]) -> 
     tables = [table for table in tables if table[1] not in DETERMINISTIC]
     rows = count_rows(settings.database, tables)
     if sum(count_missing(member, settings.database, tables).values()) < rows:
-        fields = {"address": settings.address, "member": member.node_id}
+        fields: dict[str, Any] = {"address": settings.address, "member": member.node_id}
         detail = f"{member.node_id} already has rows of this database"
         raise RecoveryError(
             in_plain_text(describe_condition("not_adopted_here", settings.node_id, **fields, detail=detail))

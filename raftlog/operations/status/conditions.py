@@ -1,13 +1,14 @@
-"""The catalog of everything that can be wrong with a node or the cluster, with the commands that fix each problem.
+"""The catalog of what can be wrong with a node or the cluster, with the commands that fix each problem.
 
 `raft status`, the admin's Cluster page, the metrics and docs/operations/troubleshooting.md all use these texts.
-diagnosis.py decides which conditions apply. The module has no mutable state.
+diagnosis.py decides which conditions apply, and the optional parts add their own (parts.py). The module has
+no mutable state.
 """
 
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 from django.conf import settings as django_settings
@@ -21,6 +22,9 @@ HOW_TO_ENCRYPT: Final = (
     "RAFTLOG['MEMBERS'] and restart the node."
 )
 HOW_TO_SILENCE: Final = f"If the network is already encrypted, for example by WireGuard, silence raftlog.{READABLE}."
+
+# The exit codes of `raft status`. With the last, the cluster works, but a background job such as a backup does not.
+HAS_LEADER, NO_LEADER, UNREACHABLE, JOB_FAILING = 0, 1, 2, 3
 
 # A step that is not a command: stop the `raft run` process with SIGTERM or, if that has no effect, SIGKILL.
 STOP: Final = "stop the node"
@@ -38,18 +42,19 @@ class Condition(NamedTuple):
     # Whether a voter with this condition still counts as up, meaning that the voter votes, stores the log and serves
     # its host.
     is_up: bool = False
+    exit_code: int = HAS_LEADER  # of `raft status`, if the cluster is otherwise healthy
 
 
 _ENDED: Final = "is not running: {detail}"
-_RAFT: Final = "python manage.py raft"
+RAFT: Final = "python manage.py raft"
 _STOP: Final = f"{{node}}$ {STOP}"
-_RUN: Final = f"{{node}}$ {_RAFT} run"
-_ADOPT: Final = f"{{node}}$ {_RAFT} init --adopt"
-_ADD: Final = f"{{member}}$ {_RAFT} add {{node}} {{address}}"
-_REPLACE: Final = f"{{member}}$ {_RAFT} replace {{node}} {{address}}"
-_REPAIR_LOG: Final = f"{{node}}$ {_RAFT} repair --execute"
-_REPAIR_DATABASE: Final = f"{{node}}$ {_RAFT} repair --database"
-_REJOIN: Final = f"{{node}}$ {_RAFT} recover --rejoin"
+_RUN: Final = f"{{node}}$ {RAFT} run"
+_ADOPT: Final = f"{{node}}$ {RAFT} init --adopt"
+_ADD: Final = f"{{member}}$ {RAFT} add {{node}} {{address}}"
+_REPLACE: Final = f"{{member}}$ {RAFT} replace {{node}} {{address}}"
+_REPAIR_LOG: Final = f"{{node}}$ {RAFT} repair --execute"
+_REPAIR_DATABASE: Final = f"{{node}}$ {RAFT} repair --database"
+_REJOIN: Final = f"{{node}}$ {RAFT} recover --rejoin"
 
 CONDITIONS: Final[dict[str, Condition]] = {
     # Nodes that do not respond
@@ -57,7 +62,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "no_route": Condition(
         "does not respond on the network ({detail}): its host is down, or cut off from this one",
         "Check that the host is up, and the network and firewalls on both sides. Then see what it reports itself:",
-        (f"{{node}}$ {_RAFT} status",),
+        (f"{{node}}$ {RAFT} status",),
     ),
     "partitioned": Condition(
         "is running, but cannot be reached from {detail}",
@@ -141,7 +146,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "runs_twice": Condition(
         "is running twice, as {detail}: its host or data directory was copied",
         "The other nodes reject the copy, but it must never run while the member is down, so move its data aside:",
-        (f"the copy of {{node}}$ {STOP}", f"the copy of {{node}}$ {_RAFT} recover --rejoin"),
+        (f"the copy of {{node}}$ {STOP}", f"the copy of {{node}}$ {RAFT} recover --rejoin"),
         is_up=True,
     ),
     "moved": Condition(
@@ -162,7 +167,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
         "applies nothing more, because {detail}",
         "It retries, in case you can fix the cause on its database server. To continue with this result, or without an "
         "entry that fails, run `manage.py raft repair --accept {index}`. Or restore to the entry before:",
-        (_STOP, f"{{node}}$ {_RAFT} restore {{restore_options}} --replace", _RUN),
+        (_STOP, f"{{node}}$ {RAFT} restore {{restore_options}} --replace", _RUN),
     ),
     # Problems that a node reports itself, by their ProblemCode. {detail} is the problem's text.
     "cluster_replaced": Condition(
@@ -195,24 +200,6 @@ CONDITIONS: Final[dict[str, Condition]] = {
     ),
     "apply_fails": Condition("{detail}", "It retries automatically."),
     "problem": Condition("{detail}"),
-    # PostgreSQL's primary
-    "primary_fails": Condition(
-        "is the primary, but {detail}",
-        "Fix its database server. Another host takes over by itself if a majority can commit on its server; "
-        "this shows why none can:",
-        (f"{{node}}$ {_RAFT} check-host",),
-        is_up=True,
-    ),
-    "cannot_commit": Condition(
-        "cannot commit on the primary, {detail}",
-        "Check the network between them, that server's pg_hba.conf, and this host's credentials:",
-        (f"{{node}}$ {_RAFT} check-host",),
-    ),
-    "cannot_be_primary": Condition(
-        "may not be the primary, because {detail}",
-        "It becomes eligible by itself once a majority can commit on its database server.",
-        is_up=True,
-    ),
     # Warnings about nodes that are up
     "warning": Condition("{detail}", is_up=True),
     "behind": Condition("is {detail} entries behind", "It catches up automatically while it runs.", is_up=True),
@@ -225,61 +212,24 @@ CONDITIONS: Final[dict[str, Condition]] = {
         "No majority: bring back {detail}.",
         'If hosts have new addresses, update RAFTLOG["MEMBERS"] on each host and restart the nodes. '
         "Only if {detail} will never come back, continue without them as a new cluster:",
-        (f"{{member}}$ {STOP}", f"{{member}}$ {_RAFT} recover --execute", f"{{member}}$ {_RAFT} run"),
+        (f"{{member}}$ {STOP}", f"{{member}}$ {RAFT} recover --execute", f"{{member}}$ {RAFT} run"),
     ),
     "all_diverged": Condition(
         "Every database has diverged from the log, because something other than raftlog has written to them.",
         "Stop every process that opens them with another ENGINE. Then create a new cluster from the host that was "
         "written to; the output says what to do on the others:",
-        (f"{{member}}$ {STOP}", f"{{member}}$ {_RAFT} init --adopt", f"{{member}}$ {_RAFT} run"),
+        (f"{{member}}$ {STOP}", f"{{member}}$ {RAFT} init --adopt", f"{{member}}$ {RAFT} run"),
     ),
     "time_ahead": Condition(
         "Log time is {detail} ahead of the members' clocks.",
         "It runs at half speed until it is correct. To set it back immediately:",
-        (f"{{member}}$ {_RAFT} time --set-back",),
+        (f"{{member}}$ {RAFT} time --set-back",),
         is_up=True,
     ),
     "mixed_releases": Condition(
         "The hosts have different database releases: {detail}.",
         "They may compute different values for generated columns and indexes. Install one release on all hosts, and "
         "then check with `manage.py raft check-replicas`.",
-        is_up=True,
-    ),
-    "backups_missing": Condition(
-        "The scheduled backups cannot be found: {detail}.",
-        "The site is not affected, but you may be unable to restore it. Test the storage:",
-        (f"{{member}}$ {_RAFT} check-host",),
-        is_up=True,
-    ),
-    "backups_stopped": Condition(
-        "Nothing is backed up or archived automatically: BACKUP_INTERVAL and ARCHIVE_INTERVAL need a node process.",
-        "Start the node, and keep it running:",
-        (f"{{member}}$ {_RAFT} run",),
-        is_up=True,
-    ),
-    "backup_keys_differ": Condition(
-        "The members have different keys for backups: {detail}.",
-        "Give every node all the keys in RAFTLOG['BACKUP_ENCRYPTION_KEYS'], and restart it. Until then, a node without "
-        "any key stores nothing.",
-        is_up=True,
-    ),
-    "archive_gap": Condition(
-        "The archive lacks some entries after the newest backup, so nothing later can be restored.",
-        "Make a new backup:",
-        (f"{{member}}$ {_RAFT} backup --storage {{detail}}",),
-        is_up=True,
-    ),
-    "several_histories": Condition(
-        "A copy of this cluster has written to the same backup storage, so a restore needs --history, and old backups "
-        "are no longer deleted.",
-        "Stop the copy, or give it a storage of its own. Then find its history, and remove that with --delete-history:",
-        (f"{{member}}$ {_RAFT} backup --storage {{detail}} --list",),
-        is_up=True,
-    ),
-    "founded_empty": Condition(
-        "This cluster was founded empty, beside the backups of another: {detail}.",
-        "If the site has lost its data, stop it and run `manage.py raft restore` with that --cluster-id. Otherwise, "
-        "move that cluster's directory out of the storage.",
         is_up=True,
     ),
     "frequent_elections": Condition(
@@ -298,22 +248,24 @@ CONDITIONS: Final[dict[str, Condition]] = {
 
 def raft_step(node_id: str, arguments: str) -> dict[str, str]:
     """Return a step in the format of describe_condition(), for use outside a condition."""
-    return {"on": node_id, "run": reword(f"{_RAFT} {arguments}")}
+    return {"on": node_id, "run": reword(f"{RAFT} {arguments}")}
 
 
 def steps_for_temporary_learner(steps: list[dict[str, str]]) -> list[dict[str, str]]:
     """Adapt the steps that fix a node to one that starts with --temporary, and that nobody adds or replaces."""
-    run, add, replace = (reword(f"{_RAFT} {subcommand}") for subcommand in ("run", "add", "replace"))
+    run, add, replace = (reword(f"{RAFT} {subcommand}") for subcommand in ("run", "add", "replace"))
     needed = [step for step in steps if not step["run"].startswith((add, replace))]
     return [step | {"run": f"{run} --temporary"} if step["run"] == run else step for step in needed]
 
 
-def describe_condition(name: str, node_id: str = "", *, topic: str = "", **fields: Any) -> dict[str, Any]:
+def describe_condition(
+    name: str, node_id: str = "", *, topic: str = "", catalog: Mapping[str, Condition] = CONDITIONS, **fields: Any
+) -> dict[str, Any]:
     """Describe a condition in the format of `raft status --json`. `node_id` is "" for cluster-wide conditions.
 
-    Only a node's warning has a `topic`, which is a WarningTopic.
+    Only a node's warning has a `topic`, which is a WarningTopic. An optional part passes its own `catalog`.
     """
-    condition = CONDITIONS[name]
+    condition = catalog[name]
     fields = {"node": node_id, "address": "", "member": node_id, "detail": ""} | fields
     steps = []
     for step in condition.steps:
@@ -327,6 +279,7 @@ def describe_condition(name: str, node_id: str = "", *, topic: str = "", **field
         "advice": reword(condition.advice.format_map(fields)),
         "steps": steps,
         "is_up": condition.is_up,
+        "exit_code": condition.exit_code,
     }
 
 

@@ -8,6 +8,8 @@ from typing import Any, Final
 from django.utils import translation
 from django.utils.timesince import timesince
 
+from raftlog.conf import load_settings
+from raftlog.operations.status.diagnosis import status_modules
 from raftlog.operations.status.report import ClusterReport, MemberReport
 
 NEVER: Final = datetime(9999, 1, 1, tzinfo=UTC).timestamp()  # RFC 5280 §4.1.2.5
@@ -28,29 +30,22 @@ def dates_of(rows: list[MemberReport]) -> dict[str, Any]:
 
 
 def date_sentences(report: ClusterReport, now: float) -> list[str]:
-    """Return a sentence for the backups and one for the certificates, if there are any. `now` is a Unix time."""
-    sentences = []
-    if backup := report.last_backup:
-        found = _when(backup["made_at"], now) if backup["made_at"] else "none found"
-        if backup["error"]:
-            sentences.append(f"Last backup: {found} ({backup['error']}).")
-        else:
-            advice = "" if backup["made_at"] else " Make one with `manage.py raft backup --storage NAME`."
-            sentences.append(f"Last backup: {found}.{advice}")
-        if others := backup["other_clusters"]:
-            sentences.append(
-                f"The storage also has the files of {', '.join(others)}, which are never deleted automatically. See "
-                f"`manage.py raft backup --storage {backup['storage']} --list`."
-            )
+    """Return the sentences of the optional parts, and one for any certificates. `now` is a Unix time."""
+    modules = status_modules(report, load_settings())
+    sentences = [each for module in modules if hasattr(module, "sentences") for each in module.sentences(report, now)]
     if first := report.first_expiry:
         at = first["expires_at"]
         which = f"the {first['certificate']} certificate of {first['node_id']}"
-        expiry = "none expires" if at >= NEVER else f"{which} {'expires' if at > now else 'expired'} {_when(at, now)}"
+        expiry = (
+            "none expires"
+            if at >= NEVER
+            else f"{which} {'expires' if at > now else 'expired'} {describe_moment(at, now)}"
+        )
         sentences.append(f"Certificates: {expiry}.")
     return sentences
 
 
-def _when(at: float, now: float) -> str:
+def describe_moment(at: float, now: float) -> str:
     earlier, later = (datetime.fromtimestamp(each, UTC) for each in sorted((at, now)))
     with translation.override(None):
         span = timesince(earlier, later).replace("\xa0", " ")

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from types import ModuleType
 from typing import Any, Final
 
-from raftlog.conf import load_settings
+from raftlog import parts
+from raftlog.conf import Settings, load_settings
 from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.operations.status.conditions import CONDITIONS, describe_condition, readable_on_the_wire
 from raftlog.operations.status.reach import Errors
@@ -38,7 +40,12 @@ Found = dict[str, Any]  # as describe_condition() returns it
 Cause = tuple[str, str]  # a key of CONDITIONS, and the {detail} for its texts
 
 
-def diagnose(report: ClusterReport, here: str) -> list[Found]:
+def status_modules(report: ClusterReport, settings: Settings) -> Iterator[ModuleType]:
+    """Return the module `status` of each optional part that this host uses, or on which a member reports."""
+    return parts.modules("status", settings, reports=[report, *report.members])
+
+
+def diagnose(report: ClusterReport, here: str, settings: Settings) -> list[Found]:
     """Return the conditions of each node, then the conditions of the cluster. `here` is the ID of this host's node."""
     rows = report.members
     found = [condition for row in rows for condition in _of_node(row, report, here)]
@@ -51,9 +58,8 @@ def diagnose(report: ClusterReport, here: str) -> list[Found]:
     is_any_alive = any(condition["name"] in alive for condition in found)
     # These nodes are running even though they do not respond, so recovering without them would split the cluster.
     found += [each for each in _of_cluster(report) if not (is_any_alive and each["name"] == "no_majority")]
-    found += _of_primary(report)
-    found += _of_backups(report)
-    found += _of_backup_keys(report)
+    for module in status_modules(report, settings):
+        found += module.conditions(report, settings)
     found += _of_elections(report)
     # Encryption matters only if there is no other trouble.
     if not found and (addresses := readable_on_the_wire(row.address for row in rows)):
@@ -65,7 +71,7 @@ def _of_node(row: MemberReport, report: ClusterReport, here: str) -> Iterator[Fo
     node_id, leader_id = row.node_id, report.leader_id
     able = [each.node_id for each in report.members if each.reachable and each.kind == "voter"]
     others = [each for each in able if each != node_id]
-    fields = {"address": row.address, "member": leader_id or next(iter(others), node_id)}
+    fields: dict[str, Any] = {"address": row.address, "member": leader_id or next(iter(others), node_id)}
     if row.held_entry:
         fields |= _ways_past(row.held_entry, row.cluster_id or "")
     for name, detail in _causes(row, report, fields["member"], here):
@@ -131,8 +137,6 @@ def _reported_by_itself(row: MemberReport, leader_id: str | None) -> Iterator[Ca
             names.add(name)
         elif leader_id not in (None, row.node_id) and not (row.silent or row.runs):  # else that is the reason
             yield "cut_off", ""
-    if row.server_failure:
-        yield "cannot_be_primary", row.server_failure
     for warning in row.warnings or []:
         yield "warning", warning
     if (row.behind or 0) > FAR_BEHIND:
@@ -216,22 +220,6 @@ def _repeats_divergence(condition: Found, diverged: set[str], report: ClusterRep
     return condition["name"] == "warning" and str(condition["text"]).endswith(about_them)
 
 
-def _of_primary(report: ClusterReport) -> Iterator[Found]:
-    """Blame PostgreSQL's primary if no majority can commit on its server, and otherwise the hosts that cannot."""
-    if report.primary is None or report.leader_id is None:
-        return
-    primary = report.primary["node_id"]
-    failures = {row.node_id: row.commit_failure for row in report.members}
-    errors = {node_id: failure.text for node_id, failure in failures.items() if failure and failure.server == primary}
-    voters = [row.node_id for row in report.members if row.reachable and row.kind in ("voter", "leaving")]
-    if errors and len(set(voters) - set(errors)) <= report.voters // 2:
-        detail = f"{' and '.join(errors)} cannot commit on its server: {next(iter(errors.values()))}"
-        yield describe_condition("primary_fails", primary, detail=detail)
-        return
-    for node_id, error in errors.items():
-        yield describe_condition("cannot_commit", node_id, detail=f"{primary}: {error}")
-
-
 def _of_elections(report: ClusterReport) -> Iterator[Found]:
     """Each node knows the elections since its start. Only the node that was slow knows why it was silent."""
     counts = [Counter(row.elections) for row in report.members if row.elections]
@@ -242,41 +230,6 @@ def _of_elections(report: ClusterReport) -> Iterator[Found]:
         cause = max(LIKELY_CAUSES, key=lambda each: causes[each])
         detail = f"{most} in the last hour, probably because {LIKELY_CAUSES[cause]}"
         yield describe_condition("frequent_elections", detail=detail)
-
-
-def _of_backups(report: ClusterReport) -> Iterator[Found]:
-    """The leader's view counts, because it makes the backups."""
-    leader = next((row for row in report.members if row.node_id == report.leader_id), None)
-    if leader is None or not (stored := leader.last_backup):
-        return
-    member, schedule = leader.node_id, leader.backup
-    if schedule and stored["cannot_list"]:
-        detail = f"{member} cannot list the storage ({stored['error'] or 'it does not answer'})"
-        yield describe_condition("backups_missing", member=member, detail=detail)
-    elif schedule and schedule["has_failed"]:
-        yield describe_condition(
-            "backups_missing", member=member, detail=f"{member} has not stored the one that is due"
-        )
-    elif schedule and schedule.get("cannot_archive"):
-        yield describe_condition("backups_missing", member=member, detail=f"{member} cannot update the archive")
-    if stored["has_gap"]:
-        yield describe_condition("archive_gap", member=member, detail=stored["storage"])
-    if stored["has_conflict"]:
-        yield describe_condition("several_histories", member=member, detail=stored["storage"])
-    if stored["unrestored_clusters"]:
-        yield describe_condition("founded_empty", detail=", ".join(stored["unrestored_clusters"]))
-
-
-def _of_backup_keys(report: ClusterReport) -> Iterator[Found]:
-    """Only the first key encrypts, so the lists may differ in other ways, as they do during a rotation."""
-    members = [row for row in report.members if row.logged_address and row.cluster_id == report.cluster_id]
-    keys = {row.node_id: row.backup_keys for row in members if row.backup_keys is not None}
-    details = []
-    for reader, known in keys.items():
-        if writers := [writer for writer, used in keys.items() if used and used[0] not in known]:
-            details.append(f"{reader} cannot decrypt the files of {' and '.join(writers)}")
-    if details:
-        yield describe_condition("backup_keys_differ", detail="; ".join(details))
 
 
 def _of_cluster(report: ClusterReport) -> Iterator[Found]:

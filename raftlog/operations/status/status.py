@@ -15,7 +15,12 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.operations.recovery.survivors import SurvivorError, read_directory
-from raftlog.operations.status.conditions import describe_condition, steps_for_temporary_learner
+from raftlog.operations.status.conditions import (
+    HAS_LEADER,
+    NO_LEADER,
+    UNREACHABLE,
+    steps_for_temporary_learner,
+)
 from raftlog.operations.status.dates import dates_of
 from raftlog.operations.status.diagnosis import FAR_BEHIND, SILENT, diagnose, merge_diverged, shows_process
 from raftlog.operations.status.reach import Errors, Probe
@@ -35,7 +40,6 @@ from raftlog.raft.transport.connection_failures import ConnectionFailure, Failur
 from raftlog.utils import clock
 from raftlog.utils.program import reword
 
-HAS_LEADER, NO_LEADER, UNREACHABLE, BACKUPS_MISSING = 0, 1, 2, 3
 WAITERS_SHOWN: Final = 5  # for the write lock; --json lists all
 LOCAL_TIMEOUT: Final = 0.5  # seconds to wait for the local node's member list before reading its data directory
 
@@ -107,10 +111,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     if probe is not None:
         found = probe({node_id: answer.address or None for node_id, answer in answers.items() if answer.status})
         answers = {node_id: answer._replace(reaches=found.get(node_id)) for node_id, answer in answers.items()}
-    report = summarize(answers, here, _newest(answers, known), settings.members)
-    has_schedule = (settings.backup_interval or settings.archive_interval) and not is_drill(known.cluster_id)
-    if report.runs_in_clients and has_schedule:
-        report.conditions.append(describe_condition("backups_stopped", member=here))
+    report = summarize(answers, here, _newest(answers, known), settings)
     for condition in report.conditions:
         if settings.is_temporary and condition["node_id"] == here:
             condition["steps"] = steps_for_temporary_learner(condition["steps"])
@@ -187,17 +188,15 @@ def _primary(statuses: Iterable[NodeStatus]) -> dict[str, Any] | None:
     return max(primaries, key=lambda primary: primary["epoch"], default=None)
 
 
-def summarize(
-    answers: dict[str, StatusAnswer], here: str, known: NodeStatus, first_members: Iterable[str]
-) -> ClusterReport:
+def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, settings: Settings) -> ClusterReport:
     """Build the report: the leader, the voters that are up, a row for each member, and the conditions that apply."""
     statuses = {node_id: answer.status for node_id, answer in answers.items() if answer.status is not None}
     leader = _leader(statuses.values())
     newest = leader or _newest(answers, known)
-    members = newest.members or known.members or dict.fromkeys(first_members, MemberStatus(voter=True))
+    members = newest.members or known.members or dict.fromkeys(settings.members, MemberStatus(voter=True))
     voters = [node_id for node_id, member in members.items() if member.voter]
     # Include non-members that do not respond, if they are this host or are listed in the settings.
-    named = first_members if statuses else ()
+    named = settings.members if statuses else {}
     others = [node_id for node_id, answer in answers.items() if answer.last_end or node_id in named]
     rows = [
         _row(node_id, answers.get(node_id, NOT_ASKED), members.get(node_id, MemberStatus()), newest, leader, statuses)
@@ -221,7 +220,7 @@ def summarize(
         feature_version=max(filter(None, (row.feature_version for row in rows)), default=None),
         **dates_of(rows),
     )
-    found = diagnose(report, here)
+    found = diagnose(report, here, settings)
     report.conditions = merge_diverged(found, report)
     not_up = {condition["node_id"] for condition in found if not condition["is_up"]}
     for row in rows:
@@ -232,15 +231,15 @@ def summarize(
     report.can_write = has_writer and report.voters_answering > len(voters) // 2
     is_healthy = has_writer and report.majority
     report.exit_code = UNREACHABLE if not statuses else HAS_LEADER if is_healthy else NO_LEADER
-    if is_healthy and any(condition["name"] == "backups_missing" for condition in found):
-        report.exit_code = BACKUPS_MISSING
+    if is_healthy:
+        report.exit_code = max((condition["exit_code"] for condition in found), default=HAS_LEADER)
     report.health = health(report)
     return report
 
 
 def _failing_primary(report: ClusterReport) -> str:
     """Return the primary if no majority can commit on its server, or else ""."""
-    return next((str(each["node_id"]) for each in report.conditions if each["name"] == "primary_fails"), "")
+    return next((str(each["node_id"]) for each in report.conditions if each["exit_code"] == NO_LEADER), "")
 
 
 def _row(
@@ -347,7 +346,7 @@ def health(report: ClusterReport) -> str:
 def sentence(report: ClusterReport) -> str:
     """One sentence that names the leader."""
     if report.runs_in_clients:
-        if any(condition["name"] == "backups_stopped" for condition in report.conditions):
+        if any(not condition["node_id"] for condition in report.conditions):  # something needs a node
             return "No node process runs, so each process that writes acts as the node."
         return "No node process runs, and none is needed: each process that writes acts as the node."
     if report.exit_code == UNREACHABLE:

@@ -1,4 +1,6 @@
-"""Keeps the followers' databases behind that of a leader that is PostgreSQL's primary (rule: primary first).
+"""The apply limit, which keeps the followers' databases behind the leader's (rule: primary first).
+
+An engine needs it if all transactions run on one member, the *primary*, as PostgreSQL's do.
 
 Transactions run on the primary's server, and must see whatever any host has seen. A leader that is the primary
 therefore sends an *apply limit* with its commit index: the last entry that its own database shows. Followers commit as

@@ -4,8 +4,9 @@ import errno
 
 import msgspec
 
-from raftlog import conf
+from raftlog import conf, parts
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.operations.status.conditions import CONDITIONS
 from raftlog.operations.status.report import NodeStatus
 from raftlog.operations.status.status import collect
 
@@ -13,6 +14,9 @@ ADDRESSES = {"a": "ws://h:1", "b": "ws://h:2", "c": "ws://h:3"}
 WAITING_NODE = {"NODE_ID": "d", "ADDRESS": "ws://h:4"}
 CONFIGURATION = {"voters": ["a", "b", "c"], "outgoing": [], "learners": [], "goal_voters": []}
 REFUSED = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
+ALL_CONDITIONS = dict(CONDITIONS)
+for module in parts.modules("status", reports=[NodeStatus(primary={"epoch": 1}, backup_keys=["key"])]):
+    ALL_CONDITIONS |= module.CONDITIONS
 
 
 def settings(**changes):

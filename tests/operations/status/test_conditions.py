@@ -33,7 +33,16 @@ from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.raft.transport import close_codes
 from raftlog.raft.transport.connection_failures import failure_of
 from raftlog.utils import clock
-from tests.operations.status.reports import ADDRESSES, CONFIGURATION, REFUSED, WAITING_NODE, report_of, settings, status
+from tests.operations.status.reports import (
+    ADDRESSES,
+    ALL_CONDITIONS,
+    CONFIGURATION,
+    REFUSED,
+    WAITING_NODE,
+    report_of,
+    settings,
+    status,
+)
 
 
 def steps_of(condition):
@@ -268,10 +277,10 @@ def test_a_member_that_only_the_leader_knows_is_asked():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", CONDITIONS)
+@pytest.mark.parametrize("name", ALL_CONDITIONS)
 def test_each_command_of_a_condition_exists_and_has_its_own_line(name):
     fields = {"pid": 12, "index": 9, "restore_options": "--storage backups"}
-    found = describe_condition(name, "c", address="ws://h:3", member="a", detail="x", **fields)
+    found = describe_condition(name, "c", address="ws://h:3", member="a", detail="x", catalog=ALL_CONDITIONS, **fields)
     text = io.StringIO()
     report = report_of(settings(), a=status("a"), b=status("b", role="leader"), c=status("c"))
     show(replace(report, conditions=[found]), Output(text))
@@ -308,14 +317,15 @@ def test_status_shows_each_database_release_and_warns_if_they_differ():
     assert "SQLite 3.40.1 on a, b\nSQLite 3.53.4 on c\n" in output.stream.getvalue()
 
 
+@pytest.mark.parts
 def test_the_reference_lists_the_conditions_with_which_a_voter_is_up():
     page = (Path(__file__).parents[3] / "docs/reference/management.md").read_text()
     section = page.partition("## What `raft status` says is wrong")[2].partition("\n## ")[0]
     not_up, _, rest = section.partition("A voter still counts as up")
     up, _, of_cluster = rest.partition("The conditions ")
-    names = [set(re.findall(r"`(\w+)`", part)) & set(CONDITIONS) for part in (not_up, up, of_cluster)]
-    assert set.union(*names) == set(CONDITIONS)
-    assert names[1] == {name for name, condition in CONDITIONS.items() if condition.is_up} - names[2]
+    names = [set(re.findall(r"`(\w+)`", part)) & set(ALL_CONDITIONS) for part in (not_up, up, of_cluster)]
+    assert set.union(*names) == set(ALL_CONDITIONS)
+    assert names[1] == {name for name, condition in ALL_CONDITIONS.items() if condition.is_up} - names[2]
 
 
 def test_unencrypted_traffic_is_reported_if_nothing_else_is_wrong():
@@ -335,6 +345,7 @@ def test_a_single_voter_without_a_node_process_has_no_condition():
     assert health(report) == "Nothing is replicated."
 
 
+@pytest.mark.parts
 @pytest.mark.parametrize("interval", ["BACKUP_INTERVAL", "ARCHIVE_INTERVAL"])
 def test_a_single_voter_needs_a_node_process_for_its_scheduled_backups(interval):
     report = report_of(conf.load_settings({"NODE_ID": "a", "BACKUP_STORAGE": "backups", interval: 60}))

@@ -1,0 +1,57 @@
+"""The conditions of `raft status` that concern the primary (rule: primary health; parts.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+from raftlog.conf import Settings
+from raftlog.operations.status.conditions import NO_LEADER, RAFT, Condition, describe_condition
+from raftlog.operations.status.diagnosis import Found
+from raftlog.operations.status.report import ClusterReport
+
+CONDITIONS: Final = {
+    "primary_fails": Condition(
+        "is the primary, but {detail}",
+        "Fix its database server. Another host takes over by itself if a majority can commit on its server; "
+        "this shows why none can:",
+        (f"{{node}}$ {RAFT} check-host",),
+        is_up=True,
+        exit_code=NO_LEADER,
+    ),
+    "cannot_commit": Condition(
+        "cannot commit on the primary, {detail}",
+        "Check the network between them, that server's pg_hba.conf, and this host's credentials:",
+        (f"{{node}}$ {RAFT} check-host",),
+    ),
+    "cannot_be_primary": Condition(
+        "may not be the primary, because {detail}",
+        "It becomes eligible by itself once a majority can commit on its database server.",
+        is_up=True,
+    ),
+}
+describe = partial(describe_condition, catalog=CONDITIONS)
+
+
+def conditions(report: ClusterReport, settings: Settings) -> Iterator[Found]:
+    for row in report.members:
+        if row.server_failure:
+            yield describe("cannot_be_primary", row.node_id, detail=row.server_failure)
+    yield from _of_primary(report)
+
+
+def _of_primary(report: ClusterReport) -> Iterator[Found]:
+    """Blame PostgreSQL's primary if no majority can commit on its server, and otherwise the hosts that cannot."""
+    if report.primary is None or report.leader_id is None:
+        return
+    primary = report.primary["node_id"]
+    failures = {row.node_id: row.commit_failure for row in report.members}
+    errors = {node_id: failure.text for node_id, failure in failures.items() if failure and failure.server == primary}
+    voters = [row.node_id for row in report.members if row.reachable and row.kind in ("voter", "leaving")]
+    if errors and len(set(voters) - set(errors)) <= report.voters // 2:
+        detail = f"{' and '.join(errors)} cannot commit on its server: {next(iter(errors.values()))}"
+        yield describe("primary_fails", primary, detail=detail)
+        return
+    for node_id, error in errors.items():
+        yield describe("cannot_commit", node_id, detail=f"{primary}: {error}")

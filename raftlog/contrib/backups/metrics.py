@@ -1,0 +1,15 @@
+"""The Prometheus metric of backups (parts.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from prometheus_client.core import GaugeMetricFamily, Metric
+
+from raftlog.operations.status.report import NodeStatus
+
+
+def metrics(status: NodeStatus) -> Iterator[Metric]:
+    if backup := status.last_backup:
+        text = "Unix time of the newest backup in BACKUP_STORAGE, or 0 if none has been found."
+        yield GaugeMetricFamily("raftlog_last_backup_timestamp_seconds", text, backup["made_at"])
