@@ -1,11 +1,13 @@
 """Settings of the test suite."""
 
+from raftlog.parts import available_apps
+
 SECRET_KEY = "a key for tests only"
 INSTALLED_APPS = [
     "django.contrib.contenttypes",
     "django.contrib.auth",
     "raftlog",
-    "raftlog.contrib.locks",
+    *available_apps(),
     "demo_site.bank",
     "tests.apply.warehouse",
 ]

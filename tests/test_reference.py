@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+import pytest
+
 from raftlog import conf
 
 ROOT = Path(__file__).parents[1]
@@ -15,6 +17,7 @@ def test_every_setting_is_documented():
     assert documented == set(conf.KNOWN_KEYS)
 
 
+@pytest.mark.parts
 def test_every_check_is_documented():
     source = "".join(path.read_text() for path in (ROOT / "raftlog").rglob("*.py"))
     used = set(re.findall(r'"([EW]0\d\d)"', source))

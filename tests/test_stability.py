@@ -4,8 +4,12 @@ import importlib
 import re
 from collections import defaultdict
 
+import pytest
+
 from tests import api_reference, api_snapshot
 from tests.api_reference import PAGES, ROOT
+
+pytestmark = pytest.mark.parts
 
 API_PAGE = ROOT / "docs/reference/api.md"
 IMPORT = re.compile(r"\bfrom (raftlog[\w.]*) import (\([^)]*\)|\w+(?: as \w+)?(?:, \w+(?: as \w+)?)*)")

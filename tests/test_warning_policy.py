@@ -60,6 +60,7 @@ def test_only_the_gate_fails_on_the_warnings_of_dependencies(tmp_path, ci, faili
     assert set(re.findall(r"^FAILED \S*::test_(\w+)", done.stdout, re.MULTILINE)) == failing, done.stdout
 
 
+@pytest.mark.parts
 def test_each_warning_of_the_package_has_its_category():
     sources = [path for path in PACKAGE.rglob("*.py") if "warn(" in path.read_text()]
     warnings = [call for path in sources for call in calls(path) if ast.unparse(call.func) in ("warn", "warnings.warn")]

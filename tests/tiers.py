@@ -19,6 +19,9 @@ SECOND_TIER = {"postgresql", "processes", "seeds", "slow", "system"}
 _MARKS_WHOLE_FILE = re.compile(
     rf"^pytestmark = (.*\n    )*.*pytest\.mark\.(long|{'|'.join(SECOND_TIER)})\b", re.MULTILINE
 )
+# Whether this tree has the optional parts. The stage core-only deletes them, with the tests that have the mark `parts`.
+HAS_PARTS = (Path(__file__).parents[1] / "raftlog/contrib/backups").is_dir()
+_FILE_NEEDS_PARTS = re.compile(r"^pytestmark = .*pytest\.mark\.parts\b", re.MULTILINE)
 STAGES = (
     "benchmarks",
     "browser",
@@ -65,7 +68,9 @@ def chosen_tiers(config):
 
 
 def is_left_out(path, config):
-    """Whether only the first tier runs, and the test module at `path` has no part in it. This saves its import."""
+    """Whether the test module at `path` needs missing parts, or has nothing for a run of only the first tier."""
+    if not HAS_PARTS and _FILE_NEEDS_PARTS.search(path.read_text()):
+        return True
     if chosen_tiers(config) != ["1"] or config.getoption("lf", False):
         return False
     return bool(_MARKS_WHOLE_FILE.search(path.read_text()))
@@ -82,7 +87,9 @@ def pytest_collection_modifyitems(config, items):
     failed = config.cache.get("cache/lastfailed", {}) if config.getoption("lf", False) else {}
     chosen, others = [], []
     for item in items:
-        (chosen if tier_of(item) in tiers or "all" in tiers or item.nodeid in failed else others).append(item)
+        is_wanted = tier_of(item) in tiers or "all" in tiers or item.nodeid in failed
+        can_run = HAS_PARTS or not item.get_closest_marker("parts")
+        (chosen if is_wanted and can_run else others).append(item)
     config.hook.pytest_deselected(items=others)
     items[:] = chosen
 

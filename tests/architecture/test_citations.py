@@ -61,6 +61,7 @@ def test_each_cited_file_exists():
     assert sorted(missing) == []
 
 
+@pytest.mark.parts
 def test_each_function_that_the_internals_cite_exists():
     """`Class.method()` requires a module that defines both."""
     modules = [name for name in source_files() if name.startswith("raftlog/") and name.endswith(".py")]

@@ -21,6 +21,7 @@ def test_each_error_is_in_the_reference():
 
 
 @pytest.mark.parametrize("page", api_reference.PAGES, ids=lambda page: page.name)
+@pytest.mark.parts
 def test_the_reference_shows_the_current_docstrings(page, caplog):
     assert page.read_text() == api_reference.render(page), "Run `python -m tests.api_reference`."
     assert caplog.messages == []  # griffe warns of a line that it cannot parse, and leaves that line out

@@ -23,6 +23,7 @@ def test_every_kind_of_entry_has_a_sample():
     assert not missing, f"add an entry of kind {missing} to payloads() in tests/formats/samples.py, then run `{RENEW}`"
 
 
+@pytest.mark.parts
 def test_every_type_has_a_fixture_that_is_what_this_code_writes():
     stored = stored_in(CURRENT)
     differing = [
@@ -38,6 +39,7 @@ def test_every_type_has_a_fixture_that_is_what_this_code_writes():
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+@pytest.mark.parts
 def test_stored_bytes_are_read_as_they_were_written(release):
     stored, types = stored_in(release), samples.types()
     found = {

@@ -81,6 +81,7 @@ CORE_SERVICES = {"conf", "conf.query_caches", "management", "management.supervis
         pytest.param(set(), id="entirely", marks=pytest.mark.xfail(strict=True, reason="locks catch internal classes")),
     ],
 )
+@pytest.mark.parts
 def test_locks_use_the_public_api_only(exempt):
     allowed = PUBLIC | set(raftlog.__all__) | {"utils"}  # the package itself, for `from raftlog.utils import clock`
     allowed |= exempt | LOCK_SCOPE | CORE_SERVICES

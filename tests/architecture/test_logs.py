@@ -31,6 +31,7 @@ def rows(section):
     return dict(re.findall(r"^\| `([\w.]+)` \| (.*) \|$", table.split("| --- |")[1], re.M))
 
 
+@pytest.mark.parts
 def test_each_logger_is_in_the_table_and_no_other():
     names = {
         node.args[0].value
@@ -46,6 +47,7 @@ def test_each_field_is_in_the_table_and_no_other():
     assert set(rows("Fields")) == FIELDS
 
 
+@pytest.mark.parts
 def test_each_event_is_in_the_table_and_no_other():
     used = {name_of(event) for event in Event.__subclasses__()}
     for path in SOURCES:

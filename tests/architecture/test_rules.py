@@ -43,11 +43,13 @@ def test_no_rule_is_stated_twice():
     assert [name for name, count in Counter(rules()).items() if count > 1] == []
 
 
+@pytest.mark.parts
 def test_each_rule_is_cited_where_it_is_kept():
     assert set(rules()) - set(cited()) == set()
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+@pytest.mark.parts
 def test_each_test_that_a_page_cites_exists(page):
     citations = CITED_TEST.findall(page.read_text())
     assert citations

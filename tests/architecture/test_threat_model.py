@@ -7,6 +7,8 @@ import pytest
 
 from tests.architecture.source import ROOT
 
+pytestmark = pytest.mark.parts
+
 SECTION = (ROOT / "SECURITY.md").read_text().split("\n## Threat model\n")[1].split("\n## ")[0]
 ROWS = [line.strip("| ").split(" | ") for line in SECTION.splitlines() if line.startswith("|")][2:]
 

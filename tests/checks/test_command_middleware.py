@@ -10,7 +10,6 @@ import raftlog
 from raftlog import conf
 from raftlog.checks import command_middleware
 from raftlog.commands.registry import Registry
-from raftlog.contrib.locks.commands import force_release
 from tests.apply.warehouse.commands import add_item
 
 
@@ -60,7 +59,10 @@ def test_the_setting_is_a_list_of_paths(value):
     assert [problem.code for problem in conf.find_problems({"COMMAND_MIDDLEWARE": value})] == ["E003"]
 
 
+@pytest.mark.parts
 def test_commands_and_a_tenant_package_need_a_middleware_for_tenants(messages, monkeypatch):
+    from raftlog.contrib.locks.commands import force_release
+
     monkeypatch.setitem(sys.modules, "django_multitenant", types.ModuleType("django_multitenant"))
     monkeypatch.setattr(command_middleware, "registry", commands := Registry())
     commands.add(force_release)

@@ -31,6 +31,7 @@ TABLE = {
         "WriteLockHeld",
         "CommandBlocked",
         "NodeUnavailable",
+        "OtherProcessIsNode",
         "NodeSilent",
         "NodeOffLimits",
         "ReadNotConfirmed",
@@ -138,8 +139,9 @@ def test_the_middleware_follows_the_table(in_views, middleware, monkeypatch):
     monkeypatch.setattr("raftlog.client.retry.pause", lambda attempt: None)
     with override_settings(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"], MIDDLEWARE=[f"raftlog.middleware.{middleware}"]):
         client = Client(raise_request_exception=False)
-        for name, (status, retry) in HANDLING.items():
-            kind, attempts = getattr(importlib.import_module(in_views[name]), name), []
+        for name, module in in_views.items():
+            status, retry = HANDLING[name]
+            kind, attempts = getattr(importlib.import_module(module), name), []
             assert issubclass(kind, RaftlogError)
             assert client.get("/", kind=kind, attempts=attempts).status_code == status, name
             is_retried = retry is Retry.AUTOMATIC and middleware == "RetryConflictsMiddleware"

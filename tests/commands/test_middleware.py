@@ -11,7 +11,6 @@ import raftlog
 from raftlog.commands import codec, schedule_table
 from raftlog.commands.context import EPOCH
 from raftlog.commands.idempotency_key import IdempotencyName
-from raftlog.contrib.locks.commands import force_release
 from raftlog.exceptions import CommandFailed, InvalidArguments, OutcomeUnknown
 from raftlog.models import ScheduledCall
 from tests.apply.warehouse.models import Item
@@ -171,7 +170,10 @@ def test_a_value_that_is_not_plain_is_refused_in_the_caller_without_being_quoted
     assert "sesame" not in str(raised.value)
 
 
+@pytest.mark.parts
 def test_the_commands_of_raftlog_carry_only_the_actor(use):
+    from raftlog.contrib.locks.commands import force_release
+
     use(Tenant)
     with active("north"), raftlog.actor(7):
         body = codec.decode_command(force_release.encode({"name": "report"}, 1000))

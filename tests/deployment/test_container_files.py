@@ -15,6 +15,8 @@ from raftlog.utils import program
 from tests.management.running import raft
 from tests.recipes import recipe
 
+pytestmark = pytest.mark.parts
+
 
 @pytest.fixture
 def environment(monkeypatch):

@@ -21,6 +21,8 @@ from tests import services
 from tests.architecture.source import ROOT
 from tests.deployment.hosts import PATH, write_nginx_main
 
+pytestmark = pytest.mark.parts
+
 MEMBERS = {"a": "ws://127.0.0.1:18001", "b": "ws://127.0.0.1:18002", "c": "ws://[::1]:18003"}
 urlpatterns = [path("private/<path:name>", lambda request, name: HttpResponse())]
 

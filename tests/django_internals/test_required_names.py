@@ -69,7 +69,7 @@ def is_required_in(path, name):
     return any(each.name == name and path == ROOT / f"{each.module.replace('.', '/')}.py" for each in REQUIRED)
 
 
-@pytest.mark.parametrize("engine", ["sqlite3", "postgresql"])
+@pytest.mark.parametrize("engine", ["sqlite3", pytest.param("postgresql", marks=pytest.mark.parts)])
 def test_each_private_method_of_django_that_a_backend_overrides_is_required(engine):
     wrapper = importlib.import_module(f"raftlog.backends.{engine}.base").DatabaseWrapper
     parts = [wrapper, wrapper.SchemaEditorClass, wrapper.creation_class, wrapper.introspection_class, wrapper.ops_class]

@@ -48,7 +48,10 @@ def test_raft_without_a_subcommand_lists_all_subcommands():
         assert [line.split(maxsplit=1)[1] for line in lines if line.startswith(f"{name} ")] == [help_of(subcommand)[0]]
 
 
-@pytest.mark.parametrize(("wanted", "found"), [("status", 1), ("singleton", 1), ("stat", None), ("-h", None)])
+@pytest.mark.parametrize(
+    ("wanted", "found"),
+    [("status", 1), pytest.param("singleton", 1, marks=pytest.mark.parts), ("stat", None), ("-h", None)],
+)
 def test_a_known_subcommand_is_loaded_without_the_others(wanted, found):
     assert len(find_subcommands(wanted)) == (found or len(find_subcommands()))
 

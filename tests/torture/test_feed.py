@@ -4,6 +4,8 @@ import pytest
 
 from tests.torture.feed import differences, judge, unexplained_resets
 
+pytestmark = pytest.mark.parts
+
 START = ("start", 0, "")
 
 

@@ -30,6 +30,8 @@ from tests.torture.records import Broken, Called, Ended, Recorder, Records
 from tests.torture.report import Report, Window, unavailability
 from tests.torture.schedule import BY_NAME, COMMON, KINDS, Schedule
 
+pytestmark = pytest.mark.parts
+
 # Schedule
 
 

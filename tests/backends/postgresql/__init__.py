@@ -1,4 +1,7 @@
-"""Replicated PostgreSQL databases for tests: made at their first use, emptied between tests, dropped at the end."""
+"""Replicated PostgreSQL databases for tests: made at their first use, emptied between tests, dropped at the end.
+
+The engine is imported only where it is used, because tests of both engines also run without it (tests/core_only.py).
+"""
 
 from __future__ import annotations
 
@@ -16,8 +19,6 @@ from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, ResultOnPrimary
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, FORMAT, Primary, WriteSet, encode_write_set
-from raftlog.backends.postgresql.apply.applier import TransactionApplier
-from raftlog.backends.postgresql.schema import roles
 from raftlog.client.node_log import use_log
 from raftlog.client.transaction_log import InlineLog
 from tests import services
@@ -115,6 +116,8 @@ class Replica:
     """A database that applies the entries of the log, as a node does that did not run the transactions."""
 
     def __init__(self, database: dict, *, makes_tables: bool = True) -> None:
+        from raftlog.backends.postgresql.apply.applier import TransactionApplier
+
         self.connection = connect(database)
         self.connection.execute("SET timezone = 'UTC'")
         self.applier = TransactionApplier(self.connection.cursor(), "public")
@@ -289,12 +292,14 @@ class PostgreSQLBackendCluster:
         self.hosts = [Host(self, number, tables, **options) for number in range(count)]
         self.epoch = 0
         self.primary_leads = True  # otherwise a transaction waits for the primary when it begins and commits
-        self._survey = patch.object(roles, "survey", lambda log: self.describe_roles())
+        self._survey = patch("raftlog.backends.postgresql.schema.roles.survey", lambda log: self.describe_roles())
         self._survey.start()
         self.elect(self.hosts[0])
 
-    def describe_roles(self) -> dict[str, roles.ServerRoles | None]:
+    def describe_roles(self) -> dict:
         """Stand in for the nodes' answers."""
+        from raftlog.backends.postgresql.schema import roles
+
         project_role = self.hosts[0].connection.settings_dict["USER"]
         with self.lock:
             return {host.node_id: roles.read_roles(host.replica.connection, project_role) for host in self.hosts}
