@@ -35,13 +35,12 @@ class RaftlogConfig(AppConfig):
         from raftlog.client import in_flight, propose
         from raftlog.commands import discovery
         from raftlog.django_internals.management import call_before_serving
-        from raftlog.utils import blocks, forks, loggers, program
+        from raftlog.utils import blocks, forks, loggers
 
         self.project_databases = dict(connections.settings)  # before a test replaces any
         loggers.keep_enabled()
         blocks.start_threads_outside_blocks()
         conf.hide_from_error_reports()
-        program.reword_exceptions_and_logs()
         propose.set_proposer_factory(_local_proposer, is_real=True)
         forks.pauses[forks.LOADING] = forks.Pause(_load_node, lambda: None)
         discovery.autodiscover()

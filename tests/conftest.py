@@ -50,7 +50,6 @@ LONGEST = (
 
 def pytest_configure(config):
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(STARTUP)]))
-    os.environ["RAFTLOG_PROGRAM"] = "manage.py"  # tests follow messages word for word, and run `python -m django`
     hypothesis.settings.register_profile("raftlog", derandomize=not FIRST_SEED, database=None, deadline=None)
     hypothesis.settings.load_profile("raftlog")
     # pytest finds raftlog's plugin only if this checkout is installed, with its present entry points.

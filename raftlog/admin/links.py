@@ -31,7 +31,6 @@ from raftlog.operations.status import probe_paths
 from raftlog.raft.server.component import request
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
-from raftlog.utils.program import reword
 
 logger = logging.getLogger("raftlog.live")
 
@@ -174,7 +173,7 @@ class LinkedPages:
 
 
 def refused() -> HttpResponse:
-    return HttpResponse(reword(gettext(REFUSED)), status=403, content_type="text/plain; charset=utf-8", headers=HEADERS)
+    return HttpResponse(gettext(REFUSED), status=403, content_type="text/plain; charset=utf-8", headers=HEADERS)
 
 
 @cache

@@ -38,7 +38,6 @@ from raftlog.operations.status.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE,
 from raftlog.raft.transport.certificates import HOW_TO_MAKE
 from raftlog.snapshots.published import why_path_is_published
 from raftlog.snapshots.unreplicated import refuse_unreplicated
-from raftlog.utils.program import reword
 from raftlog.utils.staleness import local_reads
 
 TAG: Final = "raftlog"
@@ -99,11 +98,11 @@ def shows_warnings(shown_by: str) -> bool:
 
 
 def error(code: str, message: str, hint: str) -> CheckMessage:
-    return checks.Error(reword(message), hint=reword(hint), id=f"raftlog.{code}")
+    return checks.Error(message, hint=hint, id=f"raftlog.{code}")
 
 
 def warning(code: str, message: str, hint: str) -> CheckMessage:
-    return checks.Warning(reword(message), hint=reword(hint), id=f"raftlog.{code}")
+    return checks.Warning(message, hint=hint, id=f"raftlog.{code}")
 
 
 def _has_raftlog_engine(alias: str) -> bool:

@@ -71,7 +71,7 @@ class CannotEncode(InvalidArguments):
         self.reason = reason
         super().__init__(path, reason)
 
-    def _message(self) -> str:
+    def __str__(self) -> str:
         return f"{self.path or 'the value'} {self.reason}"
 
 

@@ -26,7 +26,7 @@ from raftlog.conf import load_settings
 from raftlog.exceptions import CommandFailed, CommandNotSupported, CommandTimedOut, IdempotencyKeyReused
 from raftlog.exceptions.commands import CommandBlocked, CommandCrashed, NotMigrated
 from raftlog.utils.log_fields import log_fields
-from raftlog.utils.program import migrate_command, reword
+from raftlog.utils.program import migrate_command
 from raftlog.utils.reporting import report_exception
 
 logger = logging.getLogger("raftlog.commands")
@@ -176,5 +176,5 @@ def _exception_for(failure: Failure) -> Exception:
     if kind is None:
         return _STOPPED.get(failure.name, CommandFailed)(failure.name, failure.text, failure.traceback)
     if kind is NotMigrated:  # the advice depends on the caller's settings, and so is not part of the result
-        return NotMigrated(reword(f"{failure.text}; run `{migrate_command(load_settings().database)}`"))
+        return NotMigrated(f"{failure.text}; run `{migrate_command(load_settings().database)}`")
     return kind(failure.text)

@@ -22,7 +22,7 @@ class DatabaseNotAdopted(ApplyStopped):
         self.found = found
         super().__init__(found)
 
-    def _message(self) -> str:
+    def __str__(self) -> str:
         return f"{self.found}. To create a cluster from this data, run: manage.py raft init --adopt"
 
 
@@ -33,7 +33,7 @@ class NeedsSnapshot(ApplyStopped):
         self.index = index
         super().__init__(index, reason)
 
-    def _message(self) -> str:
+    def __str__(self) -> str:
         return str(self.args[1])
 
 

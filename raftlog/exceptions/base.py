@@ -1,26 +1,14 @@
 """The public exceptions that don't depend on Django, so that the Raft packages can raise them.
 
 pickle and Celery rebuild an exception as `type(error)(*error.args)`. So `args` must fit the constructor, and a class
-that composes its message from the arguments does that in `_message()`.
+that composes its message from the arguments does that in `__str__()`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import ClassVar
-
 
 class RaftlogError(Exception):
     """Base class of all raftlog exceptions."""
-
-    # Puts the real name of `manage.py` into the message. Set by program.py.
-    reword: ClassVar[Callable[[str], str]] = str
-
-    def __str__(self) -> str:
-        return RaftlogError.reword(self._message())
-
-    def _message(self) -> str:
-        return super().__str__()
 
 
 # Every exception that reaches an application has exactly one of these three base classes.
@@ -44,7 +32,7 @@ class OutcomeUnknown(RaftlogError):
         self.proposal_id = proposal_id
         super().__init__(message, proposal_id)
 
-    def _message(self) -> str:
+    def __str__(self) -> str:
         advice = f" (proposal {self.proposal_id}). Call raftlog.outcome() to find out whether it committed"
         return f"{self.args[0]}{advice if self.proposal_id else ''}"
 
@@ -89,7 +77,7 @@ class SessionExpired(OutcomeUnknown):
 
     Neither `raftlog.outcome()` nor a retry with the same ID can find out, so check your data."""
 
-    def _message(self) -> str:
+    def __str__(self) -> str:
         return str(self.args[0])
 
 
@@ -115,7 +103,6 @@ class CommandFailed(PermanentError):
         super().__init__(type_name, text)
 
     def __str__(self) -> str:
-        # Not reworded, because the text is stored with the command's result, and may quote the project's data.
         return f"{self.type_name}: {self.text}"
 
 

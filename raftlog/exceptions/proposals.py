@@ -16,7 +16,7 @@ class NotLeader(NotProposed):
         self.leader_id = leader_id
         super().__init__(leader_id)
 
-    def _message(self) -> str:
+    def __str__(self) -> str:
         return f"not the leader; it is {self.leader_id}" if self.leader_id else "not the leader, and none is known"
 
 

@@ -17,7 +17,7 @@ class HandshakeRefused(TransportError):
         self.reason = reason
         super().__init__(code, reason)
 
-    def _message(self) -> str:
+    def __str__(self) -> str:
         return f"{self.reason} (close code {self.code})"
 
 

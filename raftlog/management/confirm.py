@@ -9,7 +9,6 @@ from django.core.management.base import CommandError, CommandParser
 from raftlog.conf import Settings
 from raftlog.management.output import Output
 from raftlog.operations.ask import is_listening
-from raftlog.utils.program import reword
 
 if TYPE_CHECKING:
     from raftlog.operations.recovery.losses import Loss
@@ -86,6 +85,6 @@ def confirm_loss(output: Output, question: str, loss: Loss, options: dict[str, A
 
 def _answer(question: str, no_input_message: str) -> str:
     try:
-        return input(reword(question)).strip().lower()
+        return input(question).strip().lower()
     except EOFError:
         raise CommandError(no_input_message) from None

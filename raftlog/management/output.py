@@ -29,7 +29,6 @@ from rich.text import Text
 from raftlog.django_internals.management import raw_stream
 from raftlog.operations.status.conditions import STOP
 from raftlog.utils import clock
-from raftlog.utils.program import reword
 from raftlog.utils.times import format_log_time
 
 UNLIMITED_WIDTH: Final = 1_000  # columns; enough to measure any table at its natural width
@@ -51,7 +50,6 @@ class Output:
         self.stream = raw_stream(stream)
         self.errors = errors
         self.as_json = as_json
-        self.is_verbatim = False  # whether to leave `manage.py` as it is
         self.console = Console(file=self.stream, highlight=False)
 
     @property
@@ -61,7 +59,7 @@ class Output:
     def line(self, text: str = "", style: str | None = None) -> None:
         """Print a line without wrapping it, however narrow the terminal is."""
         if not self.as_json:
-            self.console.print(self._reworded(text), style=style, markup=False, soft_wrap=True)
+            self.console.print(text, style=style, markup=False, soft_wrap=True)
             self.stream.flush()
 
     def show(self, renderable: RenderableType) -> None:
@@ -76,7 +74,7 @@ class Output:
 
     def note(self, text: str) -> None:
         """Write to standard error, for subcommands that leave standard output to a child process."""
-        self.errors.write(self._reworded(text))
+        self.errors.write(text)
 
     @contextlib.contextmanager
     def progress(self, what: str, *, counts: Counts = BYTES) -> Iterator[Callable[..., None]]:
@@ -106,12 +104,8 @@ class Output:
     def result(self, value: Any) -> None:
         """Print the complete result as JSON."""
         if self.as_json:
-            text = self._reworded(json.dumps(value, default=str), lambda name: json.dumps(name)[1:-1])
-            self.stream.write(text + "\n")
+            self.stream.write(json.dumps(value, default=str) + "\n")
             self.stream.flush()
-
-    def _reworded(self, text: str, escape: Callable[[str], str] = str) -> str:
-        return text if self.is_verbatim else reword(text, escape)
 
 
 def table(columns: Sequence[str], rows: Sequence[Sequence[Any]], title: str = "") -> Table:

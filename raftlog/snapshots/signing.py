@@ -23,7 +23,7 @@ class WrongSignature(RaftlogError):
     def __init__(self, name: object) -> None:
         super().__init__(str(name))
 
-    def _message(self) -> str:
+    def __str__(self) -> str:
         (name,) = self.args
         return (
             f"{name} is not signed with a secret of this cluster. Either someone else created or modified it, or the "

@@ -13,10 +13,8 @@ from django.utils.safestring import SafeString
 from rich.filesize import decimal
 
 from raftlog.operations.status import status as view
-from raftlog.utils import program
 
 register = template.Library()
-register.simple_tag(program.name, name="program")
 register.filter(view.role_word)
 register.filter(view.snapshot_of)
 

@@ -1,18 +1,14 @@
 """The program that runs this project's management commands: `manage.py`, `django-admin`, `bugsink-manage` and so on.
 
-Messages are written with `manage.py`. reword() inserts the real name where text leaves raftlog: in the output and
-errors of subcommands, system checks, exceptions, log records and the admin.
+Messages always say `manage.py`. Only generated deployments need the real program.
 """
 
 from __future__ import annotations
 
 import functools
-import logging
 import os
-import re
 import shutil
 import sys
-from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -21,12 +17,7 @@ from django.conf import settings as django_settings
 from django.core.management import get_commands
 from django.db import DEFAULT_DB_ALIAS
 
-from raftlog.exceptions import RaftlogError
-from raftlog.utils import loggers
-
 DEFAULT: Final = "manage.py"
-# Not the end of a path, nor the label of a process such as "manage.py migrate (process 4711)".
-_MENTION: Final = re.compile(r"(?<![\w./-])(python )?manage\.py(?= \w++(?! \(process ))")
 
 
 def argv() -> list[str]:
@@ -39,37 +30,14 @@ def argv() -> list[str]:
 
 
 def name() -> str:
-    """Return the program's name for messages. The environment variable RAFTLOG_PROGRAM overrides it."""
-    return os.environ.get("RAFTLOG_PROGRAM") or _find()[0]
+    """Return the program's name without this machine's paths, such as "bugsink-manage" or "python -m pretalx"."""
+    return _find()[0]
 
 
 def migrate_command(alias: str, *arguments: str) -> str:
     """Return the command that migrates the database `alias`, for messages."""
     options = [] if alias == DEFAULT_DB_ALIAS else [f"--database={alias}"]
     return " ".join([DEFAULT, "migrate", *arguments, *options])
-
-
-def reword(text: str, escape: Callable[[str], str] = str) -> str:
-    """Replace `manage.py` in the commands that `text` mentions with the program's name, passed through `escape`."""
-    if DEFAULT not in text or (real := name()) == DEFAULT:
-        return text
-    needs_python = real.endswith(".py") and " " not in real
-    return _MENTION.sub(lambda found: escape(f"{found[1] or ''}{real}" if needs_python else real), text)
-
-
-def reword_exceptions_and_logs() -> None:
-    """Apply reword() to raftlog's exceptions and log records, which come from layers that cannot import this module."""
-    if name() == DEFAULT or RaftlogError.reword is reword:
-        return
-    RaftlogError.reword = reword
-    for logger in loggers.children():  # a logger's filter does not see the records of its children
-        logger.addFilter(_reword_record)
-
-
-def _reword_record(record: logging.LogRecord) -> bool:
-    if DEFAULT in (text := record.getMessage()):
-        record.msg, record.args = reword(text), ()
-    return True
 
 
 def _find() -> tuple[str, tuple[str, ...]]:

@@ -120,7 +120,6 @@ def test_a_database_that_each_host_would_have_for_itself_needs_an_option(deploy,
 
 
 def test_the_image_runs_this_program_without_this_machines_paths(monkeypatch, tmp_path):
-    monkeypatch.delenv("RAFTLOG_PROGRAM", raising=False)
     monkeypatch.chdir(tmp_path)
     expected = {
         ("manage.py", ("/venv/bin/python", f"{tmp_path}/src/manage.py")): ["python", "src/manage.py"],

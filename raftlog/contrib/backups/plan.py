@@ -34,7 +34,7 @@ class UnreachableGoal(BackupError):
         self.cluster_id = cluster_id
         self.index = index
 
-    def _message(self) -> str:
+    def __str__(self) -> str:
         return str(self.args[0])
 
 

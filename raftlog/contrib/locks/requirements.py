@@ -12,7 +12,7 @@ from django.db import connections, router
 
 import raftlog
 from raftlog.exceptions.commands import NotMigrated
-from raftlog.utils.program import migrate_command, reword
+from raftlog.utils.program import migrate_command
 
 APP: Final = "raftlog.contrib.locks"
 
@@ -44,7 +44,7 @@ def _find_tables(label: str, alias: str, database: str) -> None:
             return
     if missing := _missing(alias, wanted):
         advice = f"run `{migrate_command(alias, label)}`"
-        raise NotMigrated(reword(f"this host's database has no table {missing[0]}: {advice}"))
+        raise NotMigrated(f"this host's database has no table {missing[0]}: {advice}")
 
 
 def _missing(alias: str, tables: set[str]) -> list[str]:

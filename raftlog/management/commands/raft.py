@@ -5,8 +5,7 @@ the subcommand's options. `run(options, output)` does the work on the main threa
 0. The optional parts add their own subcommands (parts.py).
 
 Subcommands read this host's database as it is, because they must work during an outage. One that runs the project's
-code sets FRESH_READS. One that prints the project's data sets PRINTS_DATA, so that `manage.py` in that data is not
-reworded.
+code sets FRESH_READS.
 """
 
 from __future__ import annotations
@@ -28,7 +27,6 @@ from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import DirectoryInUse
 from raftlog.management import raft
 from raftlog.management.output import Output, table
-from raftlog.utils.program import reword
 from raftlog.utils.staleness import local_reads
 
 # Appended to the help of subcommands that do not document their own exit codes.
@@ -81,17 +79,13 @@ class Command(BaseCommand):
             output.line("\nUse `manage.py raft SUBCOMMAND --help` for details. Start with `manage.py raft check-host`.")
             return
         subcommand = self.subcommands[options["subcommand"]]
-        output.is_verbatim = getattr(subcommand, "PRINTS_DATA", False)
         try:
             with nullcontext() if getattr(subcommand, "FRESH_READS", False) else local_reads():
                 code = subcommand.run(options, output)
         except DirectoryInUse as error:
             raise CommandError(f"{error}. Stop it first. No two nodes can share a DATA_DIR") from error
-        except CommandError as error:
-            error.args = (reword(str(error)),)
-            raise
         except (RaftlogError, ImproperlyConfigured, DatabaseError, OSError) as error:
-            raise CommandError(reword(str(error)) or type(error).__name__) from error
+            raise CommandError(str(error) or type(error).__name__) from error
         if code:
             sys.exit(code)
 
@@ -106,5 +100,5 @@ def find_subcommands(wanted: str = "") -> dict[str, Any]:
 
 def help_of(subcommand: Any) -> tuple[str, str]:
     """Split the subcommand's docstring into summary and details. There are no docstrings under `python -OO`."""
-    summary, _, details = reword(subcommand.__doc__ or "").partition("\n\n")
+    summary, _, details = (subcommand.__doc__ or "").partition("\n\n")
     return " ".join(summary.split()), details if "exit codes:" in details else details + EXIT_CODES

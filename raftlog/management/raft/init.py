@@ -56,7 +56,7 @@ from raftlog.operations.recovery.local_state import find_local_state
 from raftlog.operations.recovery.losses import Loss, entries_not_applied
 from raftlog.operations.status.conditions import STOP, describe_condition, raft_step
 from raftlog.snapshots.unreplicated import count_rows, describe_rows, inspect_database
-from raftlog.utils.program import migrate_command, reword
+from raftlog.utils.program import migrate_command
 
 # Tables that `migrate` populates in any database.
 DETERMINISTIC: Final = ("django_migrations", "django_content_type", "auth_permission", "django_site")
@@ -146,7 +146,7 @@ def next_steps(settings: Settings) -> list[dict[str, str]]:
     steps = []
     if apps.is_installed("django.contrib.staticfiles") and django_settings.STATIC_ROOT:
         # This host lacks raftlog's static files, and the others lack all.
-        steps += [{"on": each, "run": reword("python manage.py collectstatic --noinput")} for each in (here, *others)]
+        steps += [{"on": each, "run": "python manage.py collectstatic --noinput"} for each in (here, *others)]
     steps.append(raft_step(here, "run"))
     for node_id, address in others.items():
         try:

@@ -47,8 +47,6 @@ from raftlog.utils import clock
 FOLLOW_INTERVAL: Final = 0.3  # seconds between polls for new entries
 JSON_HELP = "print each entry as a JSON object on its own line"
 
-PRINTS_DATA = True
-
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--from", type=int, dest="first", metavar="INDEX", help="start at this index")

@@ -32,7 +32,6 @@ from raftlog.management.output import Output, table, utc
 from raftlog.operations.inspection.entries import plain
 from raftlog.utils import clock
 
-PRINTS_DATA = True
 MAX_LIMIT = 10_000  # each ID is a parameter of the statement that runs or cancels the calls
 
 

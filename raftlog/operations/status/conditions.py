@@ -14,7 +14,6 @@ from typing import Any, Final, NamedTuple
 from django.conf import settings as django_settings
 
 from raftlog.conf import parse_address
-from raftlog.utils.program import reword
 
 READABLE: Final = "W012"  # the system check for unencrypted traffic
 HOW_TO_ENCRYPT: Final = (
@@ -248,12 +247,12 @@ CONDITIONS: Final[dict[str, Condition]] = {
 
 def raft_step(node_id: str, arguments: str) -> dict[str, str]:
     """Return a step in the format of describe_condition(), for use outside a condition."""
-    return {"on": node_id, "run": reword(f"{RAFT} {arguments}")}
+    return {"on": node_id, "run": f"{RAFT} {arguments}"}
 
 
 def steps_for_temporary_learner(steps: list[dict[str, str]]) -> list[dict[str, str]]:
     """Adapt the steps that fix a node to one that starts with --temporary, and that nobody adds or replaces."""
-    run, add, replace = (reword(f"{RAFT} {subcommand}") for subcommand in ("run", "add", "replace"))
+    run, add, replace = (f"{RAFT} {subcommand}" for subcommand in ("run", "add", "replace"))
     needed = [step for step in steps if not step["run"].startswith((add, replace))]
     return [step | {"run": f"{run} --temporary"} if step["run"] == run else step for step in needed]
 
@@ -270,13 +269,13 @@ def describe_condition(
     steps = []
     for step in condition.steps:
         on, _, run = step.format_map(fields).partition("$ ")
-        steps.append({"on": on, "run": reword(run)})
+        steps.append({"on": on, "run": run})
     return {
         "name": name,
         "node_id": node_id,
         "topic": topic,
-        "text": reword(condition.text.format_map(fields)),
-        "advice": reword(condition.advice.format_map(fields)),
+        "text": condition.text.format_map(fields),
+        "advice": condition.advice.format_map(fields),
         "steps": steps,
         "is_up": condition.is_up,
         "exit_code": condition.exit_code,

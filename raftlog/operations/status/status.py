@@ -38,7 +38,6 @@ from raftlog.raft.log.data_directory import read_last_end
 from raftlog.raft.server.threads import in_background
 from raftlog.raft.transport.connection_failures import ConnectionFailure, FailureCause, failure_of
 from raftlog.utils import clock
-from raftlog.utils.program import reword
 
 WAITERS_SHOWN: Final = 5  # for the write lock; --json lists all
 LOCAL_TIMEOUT: Final = 0.5  # seconds to wait for the local node's member list before reading its data directory
@@ -350,7 +349,7 @@ def sentence(report: ClusterReport) -> str:
             return "No node process runs, so each process that writes acts as the node."
         return "No node process runs, and none is needed: each process that writes acts as the node."
     if report.exit_code == UNREACHABLE:
-        return reword("No member answers: is `manage.py raft run` running anywhere?")
+        return "No member answers: is `manage.py raft run` running anywhere?"
     if report.leader_id is None:
         return "No leader."
     return f"{report.leader_id} leads in term {report.term}."

@@ -69,7 +69,7 @@ class RequestFailed(RaftlogError):
         self.error, self.text = error, text
         super().__init__(name, error, text)
 
-    def _message(self) -> str:
+    def __str__(self) -> str:
         return f"the node could not answer {self.args[0]!r}: {self.error}: {self.text}"
 
 
