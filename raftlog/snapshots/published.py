@@ -102,7 +102,7 @@ def _remote_root(storage: Any) -> PurePosixPath | None:
     if hasattr(storage, "host") and hasattr(storage, "root_path"):  # SFTP
         account = getattr(storage, "params", {})
         return PurePosixPath(f"{account.get('username')}@{storage.host}:{account.get('port', 22)}/{storage.root_path}")
-    return PurePosixPath(location) if "://" in location else None  # FTP
+    return PurePosixPath(location) if "://" in location else None
 
 
 def _published_directories() -> Iterator[tuple[str, Any]]:

@@ -1,6 +1,6 @@
 """Describes a storage's exception without the storage's credentials (rule: secrets).
 
-A backend may quote a password in any form; FTPStorage prints a dictionary. The values themselves are therefore removed.
+A backend may quote a password in any form, such as in a dictionary. The values themselves are therefore removed.
 They are collected from the settings, the environment and the storage's attributes, because a backend may use any of
 these.
 """
@@ -75,7 +75,7 @@ def _embedded_secrets(text: str) -> Iterator[str]:
     user_info = text.partition("://")[2].rpartition("@")[0]
     if password := user_info.partition(":")[2]:
         yield password
-        yield from password.rsplit(":", 1)  # FTPStorage takes everything up to the last colon as the user
+        yield from password.rsplit(":", 1)  # a backend may take everything up to the last colon as the user
     for parameter in re.split(r"[;&?\s]", text):
         name, _, value = parameter.partition("=")
         if _is_secret(name):

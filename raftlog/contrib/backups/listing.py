@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import posixpath
-from pathlib import PurePosixPath
 
 from django.core.files.storage import Storage
 
@@ -27,13 +26,3 @@ def children(storage: Storage, directory: str) -> tuple[list[str], list[str]]:
         else:
             files.add(name)
     return sorted(directories - {"", ".", ".."}), sorted(files - directories - {""})
-
-
-def is_absent(storage: Storage, path: str, ancestor: str) -> bool:
-    """Return whether the listings from the directory `ancestor` downwards prove that `path` does not exist."""
-    for name in PurePosixPath(path).relative_to(ancestor).parts:
-        directories, files = children(storage, ancestor)
-        if name not in directories and name not in files:
-            return True
-        ancestor = posixpath.join(ancestor, name)
-    return False

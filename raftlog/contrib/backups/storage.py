@@ -8,7 +8,6 @@ decrypts, and distinguishes a damaged file from a storage that is down.
 from __future__ import annotations
 
 import contextlib
-import ftplib
 import io
 import os
 import posixpath
@@ -51,9 +50,8 @@ class BackupStorage:
     def close(self) -> None:
         storage, self._storage = self._storage, None
         self._is_known_private = False
-        for method in ("close", "disconnect"):  # SFTP and FTP; Django's API has neither
-            with contextlib.suppress(Exception):
-                getattr(storage, method)()
+        with contextlib.suppress(Exception):
+            storage.close()  # type: ignore[union-attr]  # as SFTPStorage has; it is not in Django's API
 
     def listdir(self, directory: str) -> tuple[list[str], list[str]]:
         """Return the directories and the files directly in `directory`, sorted. A missing directory is empty."""
@@ -130,30 +128,31 @@ class BackupStorage:
         storage = self._connected()
         try:
             return listing.children(storage, directory)
-        except Exception as error:
+        except FileNotFoundError as error:
             # An object store has no directories that could be missing.
-            if bucket_of(storage) is None and self._is_missing(directory, error, below=""):
+            if bucket_of(storage) is None and self._is_missing(directory, error):
                 return [], []
             raise
 
-    def _is_missing(self, path: str, error: Exception, *, below: str) -> bool:
-        """Return whether `error` was raised because `path` does not exist in the directory `below`."""
+    def _is_missing(self, path: str, error: Exception) -> bool:
+        """Return whether `error` was raised because `path` does not exist."""
         if isinstance(error, FileNotFoundError):
             # The missing file could also be a local one, such as an SSH key.
             return error.filename is None or Path(error.filename).name in path.split("/")
         if isinstance(error, OSError | BackupError):
             return False
-        # FTPStorage raises the same exception for an outage, so only a successful listing can tell.
+        # AzureStorage raises its library's exceptions, so only a successful listing can rule out an outage.
         self.close()
         with contextlib.suppress(Exception):
-            return listing.is_absent(self._connected(), path, below)
+            directory, name = posixpath.split(path)
+            return name not in listing.children(self._connected(), directory)[1]
         return False
 
     def _delete(self, path: str) -> None:
         try:
             self._connected().delete(path)
         except Exception as error:
-            if not self._is_missing(path, error, below=posixpath.dirname(path)):
+            if not self._is_missing(path, error):
                 raise
 
     # Saving
@@ -192,7 +191,7 @@ class BackupStorage:
     def _upload(self, path: str, content: BinaryIO) -> str:
         """Return the name under which the storage has saved the file.
 
-        SFTPStorage and FTPStorage fail if another connection creates a directory just after they have found it missing.
+        SFTPStorage fails if another connection creates a directory just after it has found that missing.
         That can happen once for each level of the path.
         """
         flusher = Flusher(partial(self._flush_if_local, path))
@@ -248,7 +247,7 @@ class BackupStorage:
                     raise
                 self._refuse_interrupted(path, download)
         except Exception as error:
-            if self._is_missing(path, error, below=posixpath.dirname(path)):
+            if self._is_missing(path, error):
                 raise DamagedFile(f"{path} is missing from storage {self.alias!r}. Use another backup") from None
             raise
 
@@ -259,7 +258,7 @@ class BackupStorage:
 
 
 class _Upload(File):  # type: ignore[type-arg]  # generic only in the stubs
-    """The whole of a file, which stays open even if the storage closes it, as FTPStorage does."""
+    """The whole of a file, which stays open even if the storage closes it."""
 
     def __init__(self, content: BinaryIO, name: str, flusher: Flusher) -> None:
         super().__init__(content, name)
@@ -311,15 +310,11 @@ def _create_storage(alias: str) -> Storage:
         return storages[alias]
     if getattr(storage, "max_memory_size", None) == 0:  # in django-storages, 0 keeps a whole download in memory
         storage.max_memory_size = COPY_BYTES
-    if getattr(storage, "allow_overwrite", False):  # with this option, FTPStorage deletes nothing
-        storage.allow_overwrite = False
     return cast(Storage, storage)
 
 
 def _may_be_existing_directory(error: Exception) -> bool:
-    """Neither protocol has a code for that. SFTP reports a general failure, and FTP an unavailable file."""
-    if isinstance(error.__context__, ftplib.error_perm):
-        return str(error.__context__).startswith("550")
+    """SFTP has no code for that, and reports a general failure."""
     return isinstance(error, FileExistsError) or (type(error) is OSError and error.errno is None)
 
 

@@ -34,12 +34,11 @@ class WithoutSize(Remote):
         raise NotImplementedError
 
 
-class LikeFTP(Remote):
-    def listdir(self, path):
-        directories, files = super().listdir(path)
-        if path and not files:
-            raise RuntimeError("Error getting listing")
-        return directories, files
+class LikeAzure(Remote):
+    def size(self, name):
+        if name not in self.files:
+            raise RuntimeError("The specified blob does not exist")
+        return super().size(name)
 
 
 def raising(error):
@@ -49,7 +48,7 @@ def raising(error):
     return fail
 
 
-@pytest.fixture(params=[FileSystemStorage, InMemoryStorage, Remote, Compressing, WithoutSize, LikeFTP])
+@pytest.fixture(params=[FileSystemStorage, InMemoryStorage, Remote, Compressing, WithoutSize, LikeAzure])
 def storage(request, settings, tmp_path):
     options = {"files": {}} if issubclass(request.param, Remote) else {"location": tmp_path}
     return backup_storage(settings, request.param, **options)
