@@ -190,10 +190,11 @@ class Kubernetes(Site):
         self.follow("prepare")
         self.restore()
 
-    def restore(self, source: str = "file") -> None:
+    def restore(self, source: str = "file", cluster_id: str = "") -> None:
+        choice = f" --cluster-id {cluster_id}" if cluster_id else ""
         for step in ("sleep", f"from-{source}", "wake"):
             assert step == "sleep" or self.get("pods -l serves-site")["items"] == []
-            self.follow(step)
+            print(self.run(self.commands_of(step).replace("--storage backups", f"--storage backups{choice}")))
         self.add_voters()
         assert len(self.get("controllerrevisions")["items"]) == 1  # `kubectl rollout undo` finds no sleeping pods
 

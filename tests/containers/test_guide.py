@@ -215,8 +215,9 @@ class TestKubernetes(OnEachPlatform):
         with site.under_load():  # only the archive gets these orders
             pass
         site.wait_until_archived()
+        cluster_id = json.loads(site.manage("shop-0", "raft", "status", "--json"))["cluster_id"]
         site.lose_all_volumes()
-        site.restore("storage")
+        site.restore("storage", cluster_id)  # the storage also has the clusters from before the earlier restores
         with site.under_load():
             assert site.voters() == VOTERS
 

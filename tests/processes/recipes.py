@@ -37,10 +37,13 @@ def steps(name: str, page: Path = OPERATIONS) -> list[tuple[str, list[str]]]:
     return [(match[1], shlex.split(match[2] or match[3])) for match in matches]
 
 
-def follow(name: str, cluster: HostCluster, instead: Mapping[str, str] = {}, on: str = "") -> list[str]:
+def follow(
+    name: str, cluster: HostCluster, instead: Mapping[str, str] = {}, on: str = "", cluster_id: str = ""
+) -> list[str]:
     """Carry it out, each line on its node; returns what each printed.
 
-    `instead` has what stands for words of the page. `on` replaces the node of each line.
+    `instead` has what stands for words of the page. `on` replaces the node of each line. `cluster_id` is the one
+    to restore, if the storage has several.
     """
     printed = []
     has_just_started = False
@@ -57,7 +60,8 @@ def follow(name: str, cluster: HostCluster, instead: Mapping[str, str] = {}, on:
         else:
             if arguments == ["raft", "status"] and has_just_started:  # it exits with 1 during the first election
                 cluster.wait_for(partial(_knows_leader, node), TIMEOUT, f"{node.node_id} knows a leader")
-            printed.append(_run(node, [instead.get(word, word) for word in arguments]))
+            choice = ["--cluster-id", cluster_id] if cluster_id and arguments[:2] == ["raft", "restore"] else []
+            printed.append(_run(node, [instead.get(word, word) for word in arguments] + choice))
         has_just_started = arguments == ["raft", "run"]
     return printed
 

@@ -131,7 +131,7 @@ def restored_to_the_second_before_a_delete(cluster, a, c):
     cluster.wait_for(is_archived, TIMEOUT, "all is archived")
     former = status(a)["cluster_id"]
     cluster.kill("abc")
-    told, *_ = follow("restore", cluster, {"2026-03-01 14:59:59": f"{before:%Y-%m-%dT%H:%M:%S.%fZ}"})
+    told, *_ = follow("restore", cluster, {"2026-03-01 14:59:59": f"{before:%Y-%m-%dT%H:%M:%S.%fZ}"}, cluster_id=former)
     assert "entries after it, up to entry" in told
     assert status(a)["cluster_id"] != former
     wait_until(lambda: rows(a) == ["five", "four", "one", "six", "three", "two"], "a has what was there before")

@@ -1,9 +1,8 @@
-"""A restore follows the ancestry of the clusters in a storage, and otherwise requires a choice."""
+"""With several clusters in a storage, a restore requires a choice."""
 
 import pytest
 
 from raftlog.apply.metadata.former_clusters import Origin
-from raftlog.contrib.backups import choose_store
 from raftlog.contrib.backups.choose_store import cluster_to_restore
 from raftlog.contrib.backups.errors import BackupError
 from raftlog.contrib.backups.plan import Goal, plan_restore
@@ -35,49 +34,37 @@ def restored(store):
     return new
 
 
-def test_unrelated_clusters_require_a_choice(shop, store, chosen):
+def test_several_clusters_require_a_choice(shop, store, chosen):
     open_storage(shop.data_dir, node_id="a", cluster_id="empty", new_incarnation="1" * 32).close()
     assert chosen() == CLUSTER_ID
     empty = BackupStore(store.storage, "shop", "empty")
     empty.record_origin(Origin.empty("empty"))
     backup = store_backup(empty, 2, delay=100 * SECOND)
-    for goal in ({}, {"time": 8 * SECOND}, {"index": 8}):
-        with pytest.raises(BackupError, match=r"unrelated .* --cluster-id") as raised:
+    for goal in ({}, {"time": 8 * SECOND}, {"index": 8}, {"backup": backup.name}):
+        with pytest.raises(BackupError, match=r"several clusters .* --cluster-id") as raised:
             chosen(**goal)
     assert str(raised.value).splitlines()[1] == (
         f"  {CLUSTER_ID}: founded empty; backups since 1970-01-01T00:00:05+00:00, the newest of 4 bytes; up to entry "
         "20 at 1970-01-01T00:00:20.000000+00:00"
     )
-    assert (chosen(CLUSTER_ID), chosen(backup=backup.name)) == (CLUSTER_ID, "empty")
+    assert (chosen(CLUSTER_ID), chosen("empty")) == (CLUSTER_ID, "empty")
 
 
-def test_a_time_belongs_to_the_cluster_that_was_running_then(chosen, restored):
-    assert chosen() == chosen(time=112 * SECOND) == "restored"
-    assert chosen(time=8 * SECOND) == chosen(time=18 * SECOND) == chosen("restored", time=18 * SECOND) == CLUSTER_ID
-
-
-def test_an_index_that_a_restore_has_undone_requires_a_choice(chosen, restored):
-    assert chosen(index=10) == CLUSTER_ID
-    for index in (12, 18):
-        with pytest.raises(BackupError, match="--cluster-id"):
-            chosen(index=index)
-
-
-def test_clusters_that_ran_at_the_same_time_require_a_choice(store, chosen, restored):
-    store_piece(store, 21, 112)
-    assert chosen(time=50 * SECOND) == CLUSTER_ID
-    with pytest.raises(BackupError, match="ran at the same time"):
+def test_related_clusters_require_a_choice_too(chosen, restored):
+    with pytest.raises(BackupError, match=f"(?s)--cluster-id.*{CLUSTER_ID}: founded empty.*restored: descends"):
         chosen()
+    with pytest.raises(BackupError, match="no backup of cluster other"):
+        chosen("other")
 
 
-def test_a_host_of_an_older_cluster_requires_a_choice(shop, chosen, restored):
-    open_storage(shop.data_dir, node_id="a", cluster_id=CLUSTER_ID, new_incarnation="1" * 32).close()
-    with pytest.raises(BackupError, match="newer cluster than this host's"):
-        chosen()
+def test_a_time_before_the_named_cluster_was_founded_is_refused(chosen, restored):
+    assert (chosen("restored", time=112 * SECOND), chosen(CLUSTER_ID, time=18 * SECOND)) == ("restored", CLUSTER_ID)
+    with pytest.raises(BackupError, match=f"(?s)founded after the requested time.*{CLUSTER_ID}"):
+        chosen("restored", time=18 * SECOND)
 
 
 def test_a_cluster_without_a_backup_is_restored_from_that_of_its_ancestor(shop, store, chosen, restored):
-    cluster, earlier = cluster_to_restore(shop, store.storage, "", Goal())
+    cluster, earlier = cluster_to_restore(shop, store.storage, "restored", Goal())
     plan = plan_restore(history_of(cluster.store), Goal(), None, earlier)
     assert plan.store.cluster_id == CLUSTER_ID
     times = [run.log_time // SECOND for batch in plan.entries(None) for run in batch.runs]
@@ -95,11 +82,3 @@ def test_a_recovered_cluster_continues_a_backup_from_the_middle_of_its_archive(s
     store_piece(restored, 1, 5)
     plan = plan_restore(history_of(restored), Goal(), None, [store])
     assert (plan.snapshot.last.index, sum(map(len, plan.entries(None)))) == (5, 10)
-
-
-def test_a_host_whose_cluster_has_stored_nothing_requires_a_choice(chosen, monkeypatch):
-    monkeypatch.setattr(choose_store, "database_cluster_id", lambda settings: "restored")
-    monkeypatch.setattr(choose_store, "database_origin", lambda *arguments: Origin(11, 111 * SECOND, CLUSTER_ID))
-    assert chosen(time=8 * SECOND) == CLUSTER_ID
-    with pytest.raises(BackupError, match="no files of this host's cluster"):
-        chosen()

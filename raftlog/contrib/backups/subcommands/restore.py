@@ -12,8 +12,8 @@ restore. An entry's time is the log time that its leader assigned. A time withou
 Only a later entry in the storage proves that a time was reached. If there is none, the command changes nothing, and
 prints the last time that can be restored and how to restore it.
 
-After earlier restores, the command takes the cluster that was running at that time. If the storage has unrelated
-clusters, or two histories of one, it lists them, and you choose with --cluster-id or --history.
+If the storage has several clusters, as after an earlier restore, or two histories of one, the command lists them, and
+you choose with --cluster-id or --history.
 
 
 The backup and the archive must be signed with one of this cluster's SECRET_KEYS, so that nobody else can add rows.
@@ -149,8 +149,6 @@ def source(
         storage = stack.enter_context(contextlib.closing(BackupStorage(settings, options["storage"])))
         cluster, earlier = cluster_to_restore(settings, storage, options["cluster_id"], goal)
         history = history_to_restore(cluster.store, cluster.listing, options["history"])
-        if options["cluster_id"] not in ("", cluster.store.cluster_id):
-            output.line(f"Cluster {options['cluster_id']} did not exist yet at that time.", style="yellow")
         output.line(f"Restoring cluster {describe_cluster(cluster.as_data())}")
         try:
             plan = plan_restore(history, goal, keys, earlier)

@@ -21,6 +21,14 @@ class NeedlessRefusal(AssertionError):
     """A time cannot be restored, although the oracle covers it or a refusal has offered it."""
 
 
+def _cluster_at(time: int, refusal: str) -> str:
+    """Read from a refusal's list which cluster was the last to be founded before `time`."""
+    first, *_ = re.findall(r"^  (\S+): ", refusal, re.MULTILINE)
+    later = re.findall(r"^  (\S+): descends from \S+ since (\S+);", refusal, re.MULTILINE)
+    founded = [name for name, since in later if datetime.fromisoformat(since) <= EPOCH + time * MICROSECOND]
+    return [first, *founded][-1]
+
+
 class RestoreChecker:
     def __init__(self, oracle: Oracle, host: Host) -> None:
         self._oracle = oracle
@@ -33,6 +41,9 @@ class RestoreChecker:
         timelines = self._oracle.timelines_at(time)
         expected = [timeline.last_at(time).rows for timeline in timelines]
         outcomes = [self._restore(arguments)]
+        if "has several clusters" in str(outcomes[0]):
+            arguments += ["--cluster-id", _cluster_at(time, outcomes[0])]
+            outcomes = [self._restore(arguments)]
         if len(timelines) > 1 and "has several histories" in str(outcomes[0]):
             histories = re.findall(r"^  (\w+): up to entry", outcomes[0], re.MULTILINE)
             outcomes = [self._restore([*arguments, "--history", history]) for history in histories]
