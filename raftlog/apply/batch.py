@@ -19,10 +19,10 @@ from raftlog.apply.transactions.fingerprint import Unhashed
 from raftlog.apply.transactions.write_set import CallRecord
 from raftlog.exceptions.apply import ApplyStopped
 from raftlog.raft.consensus.entries import (
+    CHECKSUM,
     FRAGMENT,
     NO_OP,
     OPEN_SESSION,
-    RESERVE,
     TRANSACTION,
     ClientHeader,
     EntryBatch,
@@ -30,7 +30,7 @@ from raftlog.raft.consensus.entries import (
 from raftlog.raft.server.ports import APPLIED, Outcome
 
 # Entry kinds that change neither the schema nor the cluster.
-SHORT: Final = frozenset({TRANSACTION, RESERVE, FRAGMENT, NO_OP, OPEN_SESSION})
+SHORT: Final = frozenset({TRANSACTION, CHECKSUM, FRAGMENT, NO_OP, OPEN_SESSION})
 
 
 class Entry(msgspec.Struct, frozen=True):

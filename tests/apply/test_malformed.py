@@ -17,12 +17,12 @@ from raftlog.exceptions.apply import UnknownEntry
 from raftlog.exceptions.consensus import InvalidEntry, MalformedEntry
 from raftlog.node.validation import check_entry
 from raftlog.raft.consensus.entries import (
+    CHECKSUM,
     CLIENT_KINDS,
     COMMAND,
     FRAGMENT,
     HEADER_BYTES,
     OPEN_SESSION,
-    RESERVE,
     SCHEMA,
     TRANSACTION,
     client_payload,
@@ -78,7 +78,7 @@ def valid_bodies(vendor):
     yield TRANSACTION, write_set(proved_by_keys, flags=steps.HAS_REPLAYS, **fields)
     altered = [steps.Altered(TABLE, bytes(16), [(2, row[2])], [2], [[row[0], row[2]]])]
     yield SCHEMA, write_set(steps.Statement("SELECT 1", []), flags=steps.HAS_STATEMENTS, altered=altered, **fields)
-    yield RESERVE, write_set(steps.Checksum(TABLE, 1, bytes(16)))
+    yield CHECKSUM, write_set(steps.Checksum(TABLE, 1, bytes(16)))
     yield FRAGMENT, write_set(steps.Fragment(b"stream", 0, 0, b"data"))
     yield TRANSACTION, write_set(fragments=steps.Fragments(b"stream", 0, 4))
     header, body = client_payload(COMMAND, SESSION, 2**62, 0, b""), commands.add_item.encode({"name": "nail"}, 1000)
@@ -160,7 +160,7 @@ def test_a_mutated_entry_gets_a_result_or_is_left_to_a_newer_release(database, a
     assert stops == {}
 
 
-@pytest.mark.parametrize("kind", [TRANSACTION, SCHEMA, RESERVE, FRAGMENT])
+@pytest.mark.parametrize("kind", [TRANSACTION, SCHEMA, CHECKSUM, FRAGMENT])
 def test_an_entry_that_no_release_decodes_fails_without_asking_the_other_hosts(applied, kind):
     applied.machine.watch.is_compared = True  # nothing would end the wait for them
     valid = TRANSACTION, encode(write_set())

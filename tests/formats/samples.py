@@ -205,7 +205,7 @@ def payloads():
         writes(kinds.TRANSACTION, *rows, write_set.Deletes(0, [[3, b"old"]])),
         writes(kinds.TRANSACTION, write_set.Addition("shop_item", '"id" = ?', [2], 1, {"stock": -1}, {"name": "nut"})),
         writes(kinds.SCHEMA, write_set.Statement("DROP TABLE shop_tag", []), flags=write_set.HAS_STATEMENTS),
-        writes(kinds.RESERVE, sample(inspect.type_info(write_set.Checksum), "", {})),
+        writes(kinds.CHECKSUM, sample(inspect.type_info(write_set.Checksum), "", {})),
         kinds.TIME_SET_BACK_PAYLOAD,
         writes(kinds.FRAGMENT, write_set.Fragment(b"stream", 1, 2, b"data")),
         features.encode(2),

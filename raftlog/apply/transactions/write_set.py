@@ -594,8 +594,8 @@ def _first_number(encoded: Any) -> int:
         return -1
 
 
-def reservation(step: Checksum) -> bytes:
-    """Return the body of a RESERVE entry. The entry has no base, so it never conflicts."""
+def checksum_body(step: Checksum) -> bytes:
+    """Return the body of a CHECKSUM entry. The entry has no base, so it never conflicts."""
     return encode_write_set(WriteSet.of_steps([step]))
 
 

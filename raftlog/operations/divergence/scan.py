@@ -19,14 +19,14 @@ from typing import Any, Final
 from raftlog.apply.failures import SESSION_EXPIRED, is_damage, is_invalid_text, refusal_of
 from raftlog.apply.held import Watch
 from raftlog.apply.transactions.fingerprint import Remainder
-from raftlog.apply.transactions.write_set import Checksum, reservation
+from raftlog.apply.transactions.write_set import Checksum, checksum_body
 from raftlog.client.session import ClientSession
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.divergence.compare import REPAIR_ADVICE, AskPeer, Comparison
 from raftlog.operations.divergence.diagnosis import BY_HAND, LIKELY_CAUSE
 from raftlog.operations.divergence.table_sums import ScanEnded, pausing, remainders
-from raftlog.raft.consensus.entries import RESERVE
+from raftlog.raft.consensus.entries import CHECKSUM
 from raftlog.raft.server.component import Component, request
 from raftlog.raft.server.ports import APPLIED, REFUSED
 from raftlog.raft.server.server import RaftServer
@@ -221,7 +221,7 @@ class Scanner(Component):
         session = self._session
         with suppress(RaftlogError):
             session.open(PROPOSAL_TIMEOUT)
-            pending = session.submit(reservation(Checksum(table, *found)), PROPOSAL_TIMEOUT, RESERVE)
+            pending = session.submit(checksum_body(Checksum(table, *found)), PROPOSAL_TIMEOUT, CHECKSUM)
             outcome = pending.wait(PROPOSAL_TIMEOUT) or session.give_up(pending)
             if outcome.status == APPLIED:
                 self._proposed[table] = found

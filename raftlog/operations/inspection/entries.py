@@ -60,7 +60,7 @@ KIND_NAMES: Final = {
     kinds.COMMAND: "command",
     kinds.TRANSACTION: "transaction",
     kinds.SCHEMA: "schema",
-    kinds.RESERVE: "reserve",
+    kinds.CHECKSUM: "checksum",
     kinds.FRAGMENT: "fragment",
     kinds.TIME_SET_BACK: "time set back",
     kinds.FEATURE_VERSION: "feature version",

@@ -35,7 +35,7 @@ COMMAND: Final = 3
 TRANSACTION: Final = 4
 SCHEMA: Final = 5
 # A table's checksum. The entry changes no rows.
-RESERVE: Final = 6
+CHECKSUM: Final = 6
 # The only kind of entry whose log time may be earlier than its predecessor's (log_time.py).
 TIME_SET_BACK: Final = 7
 # Some bytes of a large transaction, which a later entry commits. A fragment changes no rows.
@@ -47,7 +47,7 @@ FEATURE_VERSION: Final = 9
 PLAIN: Final = 10
 
 # Kinds that go to a database as a write set.
-WRITE_SET_KINDS: Final = frozenset({TRANSACTION, SCHEMA, RESERVE, FRAGMENT})
+WRITE_SET_KINDS: Final = frozenset({TRANSACTION, SCHEMA, CHECKSUM, FRAGMENT})
 CLIENT_KINDS: Final = WRITE_SET_KINDS | {OPEN_SESSION, COMMAND, PLAIN}
 KINDS: Final = CLIENT_KINDS | {NO_OP, CONFIGURATION, TIME_SET_BACK, FEATURE_VERSION}
 

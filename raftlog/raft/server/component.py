@@ -14,7 +14,7 @@ STEP_TIMEOUT: Final = 3600.0  # seconds; building an index or a snapshot of a la
 
 # A handler that clients and peers call by name. Its arguments and result are plain data.
 Request = Callable[[dict[str, Any]], Any]
-# Sends a request to a peer, like cluster.ask.Connections.ask(): (peer, name, arguments, timeout) -> response.
+# Sends a request to a peer, like Connections.ask() in operations/ask.py: (peer, name, arguments, timeout) -> response.
 AskPeer = Callable[[str, str, dict[str, Any], float], Any]
 Method = TypeVar("Method", bound=Callable[..., Any])
 

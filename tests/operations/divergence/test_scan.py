@@ -11,7 +11,7 @@ import pytest
 from raftlog.apply.held import Watch
 from raftlog.apply.metadata.running_hash import History
 from raftlog.apply.transactions.fingerprint import EMPTY
-from raftlog.apply.transactions.write_set import Checksum, reservation
+from raftlog.apply.transactions.write_set import Checksum, checksum_body
 from raftlog.backends.sqlite3.inspection.table_reader import TableReader
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.divergence import scan
@@ -49,7 +49,7 @@ class Host(Database):
 
     def apply_checksum(self, step):
         self.index += 1
-        self.applier.apply_and_commit(self.index, reservation(step))
+        self.applier.apply_and_commit(self.index, checksum_body(step))
 
     def run_round(self):
         """One round of the scan thread."""

@@ -23,18 +23,18 @@ from raftlog.apply.transactions.write_set import (
     Statement,
     Updates,
     WriteSet,
+    checksum_body,
     encode_write_set,
-    reservation,
 )
 from raftlog.commands import codec
 from raftlog.commands.failures import encode_failure
 from raftlog.operations.inspection.entries import ALL_VALUES, NO_VALUES, Columns, describe, line_of, plain
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import (
+    CHECKSUM,
     COMMAND,
     NO_OP_PAYLOAD,
     OPEN_SESSION,
-    RESERVE,
     SCHEMA,
     TRANSACTION,
     EntryBatch,
@@ -170,7 +170,7 @@ def test_other_kinds_of_entries_are_described_in_one_line():
         read_rows=[],
     )
     assert line_of(entry_of(client(SCHEMA, encode_write_set(schema)))) == "CREATE TABLE x (a)"
-    assert line_of(entry_of(client(RESERVE, reservation(Checksum("shop_item", 1, b""))))) == "checksum shop_item"
+    assert line_of(entry_of(client(CHECKSUM, checksum_body(Checksum("shop_item", 1, b""))))) == "checksum shop_item"
     schema.steps = [Primary("b", "host=b", 3), Abort("raftlog-7-f"), SequencePositions([("item_id_seq", 9, True)])]
     line = line_of(entry_of(client(SCHEMA, encode_write_set(schema))))
     assert line == "primary b; abort raftlog-7-f; counter of item_id_seq = 9"

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, RESERVE, SCHEMA, TRANSACTION
+from raftlog.raft.consensus.entries import CHECKSUM, COMMAND, OPEN_SESSION, SCHEMA, TRANSACTION
 from raftlog.raft.coordinator.lock_table import HOLD_LIMIT, LEASE, RECONNECT_WITHIN, LockTable
 from tests.raft.coordinator.claims import MINE, OTHERS, claim, payload, report
 
@@ -40,7 +40,7 @@ def test_the_lock_is_granted_in_the_order_of_the_first_reports():
     ],
 )
 def test_what_a_lock_holds_back(kind, of_others, of_its_process):
-    table, kinds = held(**kind), (TRANSACTION, SCHEMA, COMMAND, RESERVE, OPEN_SESSION)
+    table, kinds = held(**kind), (TRANSACTION, SCHEMA, COMMAND, CHECKSUM, OPEN_SESSION)
     assert {each for each in kinds if table.holds_back(payload(OTHERS, 1, each))} == of_others
     assert {each for each in kinds if table.holds_back(payload(MINE, 2, each))} == of_its_process
     assert not table.holds_back(payload(MINE))
