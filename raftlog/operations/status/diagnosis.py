@@ -75,7 +75,7 @@ def _of_node(row: MemberReport, report: ClusterReport, here: str) -> Iterator[Fo
     if row.held_entry:
         fields |= _ways_past(row.held_entry, row.cluster_id or "")
     for name, detail in _causes(row, report, fields["member"], here):
-        reported = next((each.fields for each in row.problems or [] if each.code == name), {})
+        reported: dict[str, Any] = next((each.fields for each in row.problems or [] if each.code == name), {})
         topic = (row.warning_topics or {}).get(detail, "")
         yield describe_condition(name, node_id, topic=topic, detail=detail, **(fields | reported))
 
