@@ -14,6 +14,7 @@ from raftlog.operations.ask import ask, fetch_status
 from raftlog.operations.status.catching_up import CatchingUp, OnProgress
 from raftlog.operations.status.report import MemberStatus, NodeStatus
 from raftlog.operations.status.status import in_directory
+from raftlog.operations.status.without_node import runs_without_node, status_without_node
 from raftlog.raft.consensus.configuration import Configuration, configuration_as_data, configuration_from_data
 from raftlog.raft.consensus.membership import ConcurrentChange
 from raftlog.raft.transport.client_messages import RequestFailed
@@ -47,7 +48,9 @@ class Cluster:
 
     def refresh(self) -> None:
         """Fetch the current leader's status."""
-        if reason := poll(self._ask_leader, self._leader_timeout):
+        if runs_without_node(self.settings):
+            self.status = status_without_node(self.settings)
+        elif reason := poll(self._ask_leader, self._leader_timeout):
             raise NodeUnavailable(f"{reason}. `manage.py raft status` shows which nodes are reachable.")
 
     def _ask_leader(self) -> str:
@@ -116,8 +119,14 @@ class Cluster:
         while nodes.behind(self.status.configuration_index) and set(addresses) <= set(self.members):
             self._poll(nodes, addresses, timeout)
 
+    def require_node(self) -> None:
+        """Raise if the only member has no node process, without which nothing can be changed."""
+        if runs_without_node(self.settings):
+            raise ConfigurationChangeRefused("This change needs a node process. Start `manage.py raft run` first.")
+
     def request(self, name: str, arguments: Mapping[str, Any]) -> Any:
         """Send a request to the leader."""
+        self.require_node()
         try:
             return ask(self.settings, name, dict(arguments), target=self._address, timeout=self._leader_timeout)
         except NodeUnavailable as error:

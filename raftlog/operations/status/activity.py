@@ -11,6 +11,7 @@ from raftlog.client.waits import Activity
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import ask, in_parallel
+from raftlog.operations.status.without_node import runs_without_node
 
 REQUEST: Final = "activity"
 SLOWEST_SHOWN: Final = 20
@@ -49,6 +50,8 @@ def ask_members(members: Iterable[str], request: Callable[[str], Any]) -> dict[s
 
 def collect_activity(settings: Settings, timeout: float) -> ClusterActivity:
     """Query all members. `timeout` is the seconds to wait for each connection and each response."""
+    if runs_without_node(settings):  # only a node collects the waits of processes
+        return ClusterActivity({}, [], [], [], [])
     here, addresses = settings.node_id, dict(settings.members)
 
     def request(node_id: str) -> Any:

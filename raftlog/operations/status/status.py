@@ -32,6 +32,7 @@ from raftlog.operations.status.report import (
     NodeStatus,
     SelfReported,
 )
+from raftlog.operations.status.without_node import NO_NODE_NEEDED
 from raftlog.raft.consensus.configuration import configuration_as_data
 from raftlog.raft.consensus.read_leases import LeaseState
 from raftlog.raft.log.data_directory import read_last_end
@@ -347,7 +348,7 @@ def sentence(report: ClusterReport) -> str:
     if report.runs_in_clients:
         if any(not condition["node_id"] for condition in report.conditions):  # something needs a node
             return "No node process runs, so each process that writes acts as the node."
-        return "No node process runs, and none is needed: each process that writes acts as the node."
+        return NO_NODE_NEEDED
     if report.exit_code == UNREACHABLE:
         return "No member answers: is `manage.py raft run` running anywhere?"
     if report.leader_id is None:
