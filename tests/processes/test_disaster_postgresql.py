@@ -54,8 +54,9 @@ def test_a_lost_majority_and_a_mistaken_delete(tmp_path, monkeypatch):
         assert groups(a, "Group.objects.all().delete()") == ""
         written = cluster.wait_all_applied(TIMEOUT)
         cluster.wait_for(lambda found: found["a"]["backup"]["archived_index"] >= written, TIMEOUT, "all is archived")
+        recovered = a.status()["cluster_id"]
         a.kill()
-        follow("restore", cluster, {"2026-03-01 14:59:59": before.isoformat()})
+        follow("restore", cluster, {"2026-03-01 14:59:59": before.isoformat()}, cluster_id=recovered)
         a.manage("raft", "transfer", "c")
         assert add(b, "four") == "one two three four"
         cluster.wait_all_applied(TIMEOUT)
