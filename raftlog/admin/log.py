@@ -8,15 +8,27 @@ from typing import Any, Final
 from django.apps import apps
 from django.core.exceptions import ValidationError
 from django.db import router
+from django.db.models import Model
 from django.http import HttpRequest, HttpResponseBase
 from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 
+from raftlog import parts
 from raftlog.admin.log_changelist import LogChangeList, SidebarFilter
-from raftlog.admin.log_filter import FILTERED_OUTCOMES, KINDS, FilterForm, LogFilter
-from raftlog.admin.log_reader import open_reader
-from raftlog.admin.log_sentences import OUTCOMES, user_names, users_of, viewable_user_model, worded
-from raftlog.admin.pages import node_not_responding, render
+from raftlog.admin.log_filter import ALL, FILTERED_OUTCOMES, KINDS, FilterForm, LogFilter
+from raftlog.admin.log_reader import log_unreadable, open_reader
+from raftlog.admin.log_sentences import (
+    OUTCOMES,
+    is_own_model,
+    listed_values,
+    user_names,
+    users_of,
+    viewable_user_model,
+    without_bookkeeping,
+    worded,
+)
+from raftlog.admin.log_values import FieldDisplay
+from raftlog.admin.pages import render
 from raftlog.admin.permissions import visibility_for
 from raftlog.commands.registry import registry
 from raftlog.conf import Settings, load_settings
@@ -39,10 +51,13 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
             items, bounds = search(settings, wanted, form.cleaned_data["before"], visible)
             context |= bounds
         except (RaftlogError, OSError) as error:
-            context["problem"] = node_not_responding(error)
+            context["problem"] = log_unreadable(error)
+        if not wanted.shows_bookkeeping:
+            items = [without_bookkeeping(item) for item in items]
+    display = FieldDisplay(request)
     names = user_names(request, [user, *users_of(items)])
     context |= {
-        "entries": [worded(item, names) for item in items],
+        "entries": [worded(item, names) | {"rows": listed_values(item, display)} for item in items],
         "sees_actors": visible.arguments,
     }
     context |= LogChangeList(request, filters(request, settings, visible, names, user)).context()
@@ -90,7 +105,9 @@ def filters(
     yield SidebarFilter(request, "kind", _("kind"), KINDS.items())
     outcomes = [(name, OUTCOMES[name]) for name in FILTERED_OUTCOMES]
     yield SidebarFilter(request, "outcome", _("outcome"), [*everything, *outcomes])
-    commands = sorted({*registry.known(), request.GET.get("command", "")} - {""})
+    with_own = request.GET.get("kind") == ALL
+    known = [name for name in registry.known() if with_own or not parts.is_system_command(name)]
+    commands = sorted({*known, request.GET.get("command", "")} - {""})
     yield SidebarFilter(request, "command", _("command"), [*everything, *zip(commands, commands, strict=True)])
     if visible.arguments:  # a site has too many users to list, so these are the ones on this page
         users = sorted(names.items(), key=lambda pair: pair[1].lower())
@@ -100,15 +117,24 @@ def filters(
     if request.GET.get("model"):
         chosen = [(key, key)] if (key := request.GET.get("object")) else []
         yield SidebarFilter(request, "object", _("object"), [*everything, *chosen], input_label=_("Primary key"))
-    yield SidebarFilter(request, "model", _("model"), [*everything, *replicated_models(settings)])
-
-
-def replicated_models(settings: Settings) -> list[tuple[str, str]]:
-    """Return the label and the name of each model that can appear in the log."""
     models = [
-        model._meta
+        model
+        for model in replicated_models(settings)
+        if with_own or not is_own_model(model) or model._meta.label_lower == request.GET.get("model")
+    ]
+    yield SidebarFilter(request, "model", _("model"), [*everything, *model_choices(models)])
+
+
+def replicated_models(settings: Settings) -> list[type[Model]]:
+    """Return the models that can appear in the log."""
+    return [
+        model
         for model in apps.get_models()
         if not model._meta.proxy and model._meta.managed and router.allow_migrate_model(settings.database, model)
     ]
-    names = {meta.label_lower: f"{capfirst(meta.verbose_name_plural)} ({meta.app_label})" for meta in models}
+
+
+def model_choices(models: list[type[Model]]) -> list[tuple[str, str]]:
+    metas = [model._meta for model in models]
+    names = {meta.label_lower: f"{capfirst(meta.verbose_name_plural)} ({meta.app_label})" for meta in metas}
     return sorted(names.items(), key=lambda pair: pair[1])

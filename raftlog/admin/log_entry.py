@@ -13,9 +13,19 @@ from django.http import Http404, HttpRequest, HttpResponseBase
 from django.utils.text import Truncator, capfirst
 from django.utils.translation import gettext as _
 
-from raftlog.admin.log_reader import open_reader
-from raftlog.admin.log_sentences import VERBS, admin_url, key_of, user_names, users_of, viewable_user_model, worded
-from raftlog.admin.pages import TIMEOUT, node_not_responding, render
+from raftlog.admin.log_reader import log_unreadable, open_reader
+from raftlog.admin.log_sentences import (
+    VERBS,
+    admin_url,
+    key_of,
+    user_names,
+    users_of,
+    viewable_user_model,
+    without_bookkeeping,
+    worded,
+)
+from raftlog.admin.log_values import FieldDisplay, as_cell
+from raftlog.admin.pages import TIMEOUT, render
 from raftlog.admin.permissions import visibility_for
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, decode_apply_result
@@ -28,7 +38,6 @@ from raftlog.raft.server.ports import APPLIED, FAILED
 
 MAX_CHANGES: Final = 200  # that the page lists
 MAX_VALUE: Final = 2_000  # characters of an argument or a result
-MAX_CELL: Final = 200  # characters of a column's value
 
 
 def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpResponseBase:
@@ -39,15 +48,16 @@ def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpRespo
             is_in_log = reader.source.first_index <= index <= reader.source.last_index
             items = [item for item in reader.entries(index, index) if item["index"] == index] if is_in_log else []
         item = chosen_item(items, index, request.GET.get("call"))
-        applied_at, result = application_of(settings, item)
     except (RaftlogError, OSError) as error:
-        return render(request, "log_entry", context | {"problem": node_not_responding(error)})
+        return render(request, "log_entry", context | {"problem": log_unreadable(error)})
 
+    applied_at, result = application_of(settings, item)
     changes = [change for change in item.get("changes", ()) if change["operation"] != "counter"]
     if result is not None and result.first_key:
         add_assigned_keys(changes, result.first_key)
-    entry = worded(item, user_names(request, users_of([item])))
-    user_model = viewable_user_model(request)
+    entry = worded(without_bookkeeping(item), user_names(request, users_of([item])))
+    user_model, display = viewable_user_model(request), FieldDisplay(request)
+    rows = [changed_row(request, item, each, display) for each in changes[:MAX_CHANGES] if each["operation"] in VERBS]
     context |= {
         "item": item,
         "entry": entry,
@@ -57,7 +67,7 @@ def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpRespo
         "sees_arguments": visible.arguments,
         "arguments": [(name, as_text(value)) for name, value in (item.get("arguments") or {}).items()],
         "result": as_text(item["result"]) if "result" in item and visible.arguments else "",
-        "rows": [changed_row(request, item, each) for each in changes[:MAX_CHANGES] if each["operation"] in VERBS],
+        "rows": rows,
         "other_changes": [
             Truncator(change_line(each)).chars(MAX_VALUE)
             for each in changes[:MAX_CHANGES]
@@ -81,7 +91,10 @@ def chosen_item(items: list[dict[str, Any]], index: int, call: str | None) -> di
 def application_of(settings: Settings, item: dict[str, Any]) -> tuple[datetime.datetime | None, ApplyResult | None]:
     """Return when this node applied an entry, and its apply result, as far as the node remembers them."""
     index = item["index"]
-    answer = ask(settings, "applied", {"first": index, "last": index}, timeout=TIMEOUT)
+    try:
+        answer = ask(settings, "applied", {"first": index, "last": index}, timeout=TIMEOUT)
+    except (RaftlogError, OSError):  # the entry was read without a node
+        return None, None
     ends = [last for last, _time in answer["moments"]]
     position = bisect.bisect_left(ends, index)
     applied_at = None
@@ -117,18 +130,18 @@ def add_assigned_keys(changes: list[dict[str, Any]], first_key: int) -> None:
             values[model._meta.pk.column] = key
 
 
-def changed_row(request: HttpRequest, item: dict[str, Any], change: dict[str, Any]) -> dict[str, Any]:
+def changed_row(
+    request: HttpRequest, item: dict[str, Any], change: dict[str, Any], display: FieldDisplay
+) -> dict[str, Any]:
     model, key, operation = models_by_table().get(change["table"]), key_of(change), change["operation"]
     row: dict[str, Any] = {
         "action": capfirst(VERBS[operation]),
         "model": capfirst(model._meta.verbose_name) if model else change["table"],
         "key": key or ", ".join(f"{name} {as_cell(value)}" for name, value in (change.get("key") or {}).items()),
-        "columns": [(name, as_cell(value)) for name, value in (change.get("values") or {}).items()],
+        "columns": display.new_values(change),
         "is_hidden": change.get("key") is None and change.get("values") is None,
     }
     if model is not None and key is not None:
-        if operation == "insert":
-            row["columns"] = [(name, text) for name, text in row["columns"] if name != model._meta.pk.column]
         row["history_query"] = urlencode({"model": model._meta.label_lower, "object": key})
         # The key of a row that was never added may belong to another row by now.
         if operation != "delete" and (operation != "insert" or item["outcome"] == SUCCEEDED):
@@ -138,8 +151,3 @@ def changed_row(request: HttpRequest, item: dict[str, Any], change: dict[str, An
 
 def as_text(value: Any) -> str:
     return Truncator(pprint.pformat(value, width=100, sort_dicts=False)).chars(MAX_VALUE)
-
-
-def as_cell(value: Any) -> str:
-    text = "NULL" if value is None else value[:MAX_CELL].hex() if isinstance(value, bytes) else str(value)
-    return text if len(text) <= MAX_CELL else f"{text[: MAX_CELL - 1]}…"

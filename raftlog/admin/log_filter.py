@@ -21,7 +21,8 @@ from django.db.models import Model
 from django.utils.translation import gettext_lazy as _
 
 from raftlog import parts
-from raftlog.admin.log_sentences import key_as_text, key_of
+from raftlog.admin.log_reader import EXPECTED
+from raftlog.admin.log_sentences import is_bookkeeping_table, key_as_text, key_of
 from raftlog.apply.metadata.rejections import DUPLICATE
 from raftlog.apply.metadata.table_names import names_in_feed
 from raftlog.apply.transactions.write_set import Addition, Outline, actor_of, decode_outline, decode_write_set
@@ -45,11 +46,7 @@ _ENTRY_KINDS: Final = {
     "transaction": {TRANSACTION},
     "schema": {SCHEMA},
 }
-FILTERED_OUTCOMES: Final = (SUCCEEDED, FAILED, ROLLED_BACK, REJECTED)
-# A transaction that changes only these tables is bookkeeping.
-BOOKKEEPING_TABLES: Final = frozenset(
-    {"django_migrations", "django_content_type", "auth_permission", "django_session", "raftlog_idempotencykey"}
-)
+FILTERED_OUTCOMES: Final = (SUCCEEDED, EXPECTED, FAILED, ROLLED_BACK, REJECTED)
 
 
 class FilterForm(forms.Form):
@@ -94,6 +91,10 @@ class LogFilter:
         # How far a search gets in its time would tell others whether a hidden value contains a word.
         self._needles = [_needles(word) for word in self._words] if visible.statements else []
 
+    @property
+    def shows_bookkeeping(self) -> bool:
+        return self._kind == ALL or any(map(is_bookkeeping_table, self._tables))
+
     # Described entries
 
     def matches(self, item: dict[str, Any]) -> bool:
@@ -135,7 +136,7 @@ class LogFilter:
         calls = outline.group.calls if outline.group is not None else []
         if (self._outcome == REJECTED and not is_rejected) or self._kind == ("transaction" if calls else "command"):
             return False
-        if self._outcome == FAILED and not any(call.status == ports.FAILED for call in calls):
+        if self._outcome in (EXPECTED, FAILED) and not any(call.status == ports.FAILED for call in calls):
             return False
         if self._command and not any(call.name == self._command for call in calls):
             return False
@@ -175,7 +176,7 @@ def is_bookkeeping(item: dict[str, Any]) -> bool:
     if "undecodable" in item:
         return False
     changes = [change for change in item["changes"] if change["operation"] != "counter"]
-    return BOOKKEEPING_TABLES.issuperset(change["table"] for change in changes if "table" in change)
+    return all(is_bookkeeping_table(change["table"]) for change in changes if "table" in change)
 
 
 def _stored_forms(model: type[Model], key: str) -> list[Any]:

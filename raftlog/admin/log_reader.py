@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
+
+from django.utils.translation import gettext as _
 
 from raftlog.apply.batch import Entry
 from raftlog.apply.metadata.rejections import Rejections
 from raftlog.conf import Settings
 from raftlog.operations.divergence.secrets import without_secret_literals, without_secrets
-from raftlog.operations.inspection.entries import Visibility
-from raftlog.operations.inspection.read_log import NodeSource, Reader, columns_of, rejections_of
+from raftlog.operations.inspection.entries import FAILED, Visibility
+from raftlog.operations.inspection.read_log import Reader, columns_of, open_source, rejections_of
+
+EXPECTED: Final = "expected"  # the admin's outcome of a call that has raised an exception listed in `raises=`
 
 
 class PublicReader(Reader):
@@ -20,6 +24,8 @@ class PublicReader(Reader):
     def describe(self, entry: Entry, known: Rejections | None) -> list[dict[str, Any]]:
         items = super().describe(entry, known)
         for item in items:
+            if item.get("outcome") == FAILED and item["expected"]:
+                item["outcome"] = EXPECTED
             if item.get("arguments"):
                 item["arguments"] = without_secrets(item["command"], item["arguments"])
             if item.get("result") is not None:
@@ -35,6 +41,12 @@ class PublicReader(Reader):
 
 @contextlib.contextmanager
 def open_reader(settings: Settings, visible: Visibility) -> Iterator[Reader]:
-    """Raises RaftlogError, OSError."""
-    with contextlib.closing(NodeSource(settings)) as source, columns_of(settings.database) as columns:
+    """Read through this host's node, or from its directory if no node runs. Raises RaftlogError, OSError."""
+    with contextlib.closing(open_source(settings, None, None)) as source, columns_of(settings.database) as columns:
         yield PublicReader(source, columns, visible, rejections_of(settings, source))
+
+
+def log_unreadable(error: Exception) -> str:
+    if isinstance(error, FileNotFoundError):
+        return _("This host has no log yet. The first write to the replicated database creates it.")
+    return _("This host's log cannot be read (%(error)s).") % {"error": error}

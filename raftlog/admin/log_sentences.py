@@ -16,6 +16,9 @@ from django.utils.text import capfirst, get_text_list
 from django.utils.translation import gettext as _
 from django.utils.translation import gettext_lazy
 
+from raftlog import parts
+from raftlog.admin.log_reader import EXPECTED
+from raftlog.admin.log_values import FieldDisplay
 from raftlog.admin.permissions import may_view
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.operations.divergence.secrets import is_hidden
@@ -24,6 +27,7 @@ from raftlog.operations.inspection.entries import shorten, summary_of, time_of
 
 OUTCOMES: Final = {
     entries.SUCCEEDED: gettext_lazy("Succeeded"),
+    EXPECTED: gettext_lazy("Expected exception"),
     entries.FAILED: gettext_lazy("Failed"),
     entries.ROLLED_BACK: gettext_lazy("Rolled back"),
     entries.REJECTED: gettext_lazy("Rejected"),
@@ -38,6 +42,27 @@ VERBS: Final = {
     "delete": gettext_lazy("deleted"),
 }
 MAX_LISTED_KEYS: Final = 3
+MAX_LISTED_FIELDS: Final = 5  # of each row, in the list
+MAX_LISTED_VALUE: Final = 60  # characters
+DJANGO_BOOKKEEPING_TABLES: Final = frozenset(
+    {"django_migrations", "django_content_type", "auth_permission", "django_session"}
+)
+
+
+def is_own_model(model: type[Model]) -> bool:
+    """Whether a model belongs to raftlog or to one of its optional parts."""
+    return model._meta.app_label in ("raftlog", *(app.label for app in parts.installed_apps()))
+
+
+def is_bookkeeping_table(table: str) -> bool:
+    model = models_by_table().get(table)
+    return table in DJANGO_BOOKKEEPING_TABLES or (model is not None and is_own_model(model))
+
+
+def without_bookkeeping(item: dict[str, Any]) -> dict[str, Any]:
+    """Return the item without its changes to bookkeeping tables, unless these are all that there is to tell."""
+    changes = [each for each in item.get("changes", ()) if not is_bookkeeping_table(each.get("table", ""))]
+    return item | {"changes": changes} if "command" in item or changes_sentence(changes) else item
 
 
 def key_of(change: dict[str, Any]) -> str | None:
@@ -85,8 +110,8 @@ def changes_sentence(changes: Iterable[dict[str, Any]]) -> str:
         if "table" in change and change["operation"] in (*VERBS, "statement", "commit"):
             verb = VERBS.get(change["operation"], VERBS["update"])
             grouped.setdefault((str(verb), change["table"]), []).append(change)
-    parts: list[Any] = [f"{verb} {_objects(table, group)}" for (verb, table), group in grouped.items()]
-    return f"{capfirst(str(get_text_list(parts, _('and'))))}." if parts else ""
+    phrases: list[Any] = [f"{verb} {_objects(table, group)}" for (verb, table), group in grouped.items()]
+    return f"{capfirst(str(get_text_list(phrases, _('and'))))}." if phrases else ""
 
 
 def _objects(table: str, changes: list[dict[str, Any]]) -> str:
@@ -101,6 +126,17 @@ def _objects(table: str, changes: list[dict[str, Any]]) -> str:
     if None in keys:
         return f"{count:,} {one if count == 1 else many}"
     return f"{one if len(keys) == 1 else many} {get_text_list(keys, _('and'))}"
+
+
+def listed_values(item: dict[str, Any], display: FieldDisplay) -> list[dict[str, Any]]:
+    """Return the new values of the first rows. Each row has its object's name, unless it is the only one."""
+    changes = [each for each in item.get("changes", ()) if each["operation"] in VERBS]
+    rows = []
+    for change in changes[:MAX_LISTED_KEYS]:
+        if values := display.new_values(change, MAX_LISTED_VALUE):
+            name = capfirst(_objects(change["table"], [change])) if len(changes) > 1 else ""
+            rows.append({"name": name, "values": values[:MAX_LISTED_FIELDS], "more": len(values[MAX_LISTED_FIELDS:])})
+    return rows
 
 
 def call_text(call: dict[str, Any]) -> str:

@@ -137,7 +137,7 @@ def pages(with_admin, db, settings, rf, monkeypatch):
 
     made = LogPages(rf)
     monkeypatch.setattr("raftlog.client.reads.catch_up_if_possible", lambda: None)
-    monkeypatch.setattr(log_reader, "NodeSource", lambda settings: made)
+    monkeypatch.setattr(log_reader, "open_source", lambda settings, node_id, directory: made)
     monkeypatch.setattr(log_reader, "columns_of", lambda database: contextlib.nullcontext(made.columns))
     monkeypatch.setattr(log_reader, "rejections_of", lambda settings, source: made.rejections)
     monkeypatch.setattr(log_entry, "ask", lambda *_, timeout: {"moments": [], "outcomes": made.remembered})

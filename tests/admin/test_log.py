@@ -1,21 +1,25 @@
 """The page "Log" words each command and transaction and filters them, and an entry has a page of its own."""
 
+import datetime
 import uuid
 
 import django
 import pytest
 from django.contrib.auth.models import User
+from django.db import models
 from django.http import Http404
 from msgspec.structs import replace
 
+from demo_site.bank.models import Account
 from raftlog import Actor
+from raftlog.admin import log_values
 from raftlog.apply.failures import Failure
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_apply_result
 from raftlog.apply.transactions.write_set import Addition, Deletes, EndOfCall, Inserts, Statement, Updates
 from raftlog.operations.inspection.entries import Columns
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, SCHEMA, proposal_key
 from raftlog.raft.server.ports import APPLIED
-from tests.admin.log_pages import ACCOUNT, DJANGO_SESSION, NOTE, URL, USER, call, entry, record, text_of
+from tests.admin.log_pages import ACCOUNT, DJANGO_SESSION, KEY, NOTE, URL, USER, call, entry, record, text_of
 from tests.management.raft.log_output import SESSION
 
 ADA, BOB = Actor("7", "request-1"), Actor("8", "request-2")
@@ -46,11 +50,11 @@ def bank(pages):
 def test_each_command_and_transaction_has_a_sentence_with_its_actor_and_outcome(bank):
     rows = [row.removesuffix(" 2025-12-31 18:00:00 -0600") for row in bank.rows()]
     assert rows[0] == "9 scheduled bank.pay_in() ada Succeeded"
-    assert rows[1] == "6 Changed account 2. – Rejected (conflict)"
+    assert rows[1] == "6 Changed account 2. Balance: +5 – Rejected (conflict)"
     assert rows[2].endswith("raised KeyError: '<x>' User 8 Failed")
     assert rows[3:] == [
-        "4 Changed accounts 300 and 2 and deleted note 300. User 8 Succeeded",
-        "3 bank.open_account(name='Émile') returned 300 Added account 300. ada Succeeded",
+        "4 Changed accounts 300 and 2 and deleted note 300. Account 300 Name: Zoe Account 2 Name: Max User 8 Succeeded",
+        "3 bank.open_account(name='Émile') returned 300 Added account 300. Name: Émile ada Succeeded",
     ]
     assert "<x>" not in bank.markup() + bank.markup("5/")
 
@@ -135,7 +139,7 @@ def test_the_page_of_a_call_has_its_arguments_result_and_rows(bank):
     breadcrumbs = "Log Entry 3" if django.VERSION >= (6, 1) else "Log › Entry 3"  # 6.1 adds the separator with CSS
     for text in ("Actor ada", "Request ID request-1", "Arguments name 'Émile'", "Result 300", breadcrumbs):
         assert text in text_of(markup)
-    assert bank.rows("3/") == ["Added Account 300 name Émile All changes"]
+    assert bank.rows("3/") == ["Added Account 300 Name Émile All changes"]
     for url in (
         "/admin/bank/account/300/change/",
         "/admin/auth/user/7/change/",
@@ -161,8 +165,8 @@ def test_each_call_of_a_group_has_its_own_row_and_page(pages):
     pages.payloads.append(entry(*steps, calls=calls))
     assert f'href="{URL}1/?call=1"' in pages.markup()
     assert "Not run again" in pages.rows()[0]
-    assert pages.rows("1/") == ["Added Note 1 text first All changes"]
-    assert pages.rows("1/?call=1") == ["Added Note 2 text second All changes"]
+    assert pages.rows("1/") == ["Added Note 1 Text first All changes"]
+    assert pages.rows("1/?call=1") == ["Added Note 2 Text second All changes"]
 
 
 def test_a_row_of_the_insert_fast_path_has_its_key_while_the_node_remembers_it(pages):
@@ -181,6 +185,70 @@ def test_a_large_entry_is_cut_and_names_the_command_that_shows_all(pages):
     assert "50 more changes are not listed" in markup
     assert "manage.py raft log --from 1 --limit 1 --json" in markup
     assert "Added 250 notes." in pages.rows()[0]
+
+
+def test_switching_a_flag_off_and_on_gives_different_rows(pages):
+    pages.columns = lambda table, digest: Columns(["id", "is_staff"], [0])
+    pages.payloads += [entry(Updates(USER, [1], [[7, HASH, value]])) for value in (0, 1)]
+    markup = pages.markup()
+    assert "Changed user 7. Staff status:" in pages.rows()[0]
+    assert markup.index('alt="True"') < markup.index('alt="False"')
+    assert "Staff status" not in pages.markup("", ["bank.view_account"])
+
+
+class EncryptedField(models.TextField):
+    def to_python(self, value):
+        return "decrypted"
+
+
+@pytest.mark.parametrize(
+    ("field", "stored", "shown"),
+    [
+        (models.IntegerField(choices=[(1, "Gold")]), 1, "Gold"),
+        (models.DateTimeField(), "2026-03-01 18:00:00", "March 1, 2026, noon"),
+        (models.DateTimeField(), "2026-03-01 19:00:00+01", "March 1, 2026, noon"),
+        (models.DecimalField(max_digits=5, decimal_places=2), 1.5, "1.50"),
+        (models.DurationField(), 90_000_000, str(datetime.timedelta(seconds=90))),
+        (models.JSONField(), '{"a": "\\u00e9"}', '{"a": "é"}'),
+        (models.FileField(), "a/b.txt", "a/b.txt"),
+        (models.URLField(), "javascript:x", "javascript:x"),
+        (models.TextField(null=True), None, "-"),
+        (models.DateField(), "was text once", "was text once"),
+        (EncryptedField(), "ciphertext", "ciphertext"),
+    ],
+)
+def test_a_value_is_shown_as_the_admin_shows_its_field(pages, monkeypatch, field, stored, shown):
+    field.set_attributes_from_name("the_value")
+    monkeypatch.setattr(Account._meta, "local_concrete_fields", [Account._meta.pk, field])
+    change = {"operation": "update", "table": "bank_account", "values": {"the_value": stored}}
+    assert log_values.FieldDisplay(None).new_values(change) == [("The value", shown)]
+
+
+def test_a_related_object_is_named_only_to_those_who_may_view_it(pages):
+    Account.objects.create(pk=3, name="<Ada>", balance=0, paid_in=0)
+    pages.columns = lambda table, digest: Columns(["id", "account_id"], [0])
+    pages.payloads += [entry(Updates(NOTE, [1], [[1, HASH, key]])) for key in (4, 3)]
+    assert ["Account: <Ada>" in pages.rows()[0], "Account: 4" in pages.rows()[1]] == [True, True]
+    assert "Account: 3" in pages.rows("", ["bank.view_note"])[0]
+
+
+def test_an_expected_exception_is_not_a_failure(pages):
+    pages.payloads += [call("shop.buy", {}, result=each) for each in (replace(TRACEBACK, state=b"state"), TRACEBACK)]
+    assert (pages.indices("outcome=expected"), pages.indices("outcome=failed")) == ([1], [2])
+    assert "Expected exception" in pages.rows()[1]
+    assert "rl-outcome-failed" not in pages.markup("1/")
+
+
+def test_raftlogs_own_tables_appear_only_with_the_bookkeeping(pages):
+    pages.columns = lambda table, digest: Columns(["id", "text"], [0])
+    key, note = Inserts(KEY, [[1, "x"]]), Inserts(NOTE, [[1, "x"]])
+    pages.payloads += [entry(key), entry(key, note), call("shop.buy", {}, key)]
+    assert pages.indices() == [3, 2]
+    assert "idempotency key" not in text_of(pages.markup()).lower()
+    assert "(raftlog" not in pages.markup()
+    assert "Idempotency keys (raftlog)" in pages.markup("?kind=all")
+    for query in ("?kind=all", "?model=raftlog.idempotencykey"):
+        assert ["idempotency key" in row for row in pages.rows(query)] == [True] * 3
 
 
 def test_the_first_entry_has_no_date(pages):

@@ -13,9 +13,9 @@ Times are in UTC, with an offset, so you can pass one to --since, --until or `ra
 then includes that entry. A time without an offset is interpreted in TIME_ZONE.
 
 With --json, each call and transaction has an "actor" and an "outcome": succeeded, failed (the command raised an
-exception), rolled_back (it returned after set_rollback()), rejected (the entry took no effect), pending (not applied on
-this host yet) or unknown. Only this host's database knows which entries were rejected, so
-the outcomes in a copied directory are unknown unless a call failed.
+exception; "expected" says whether raises= lists it), rolled_back (it returned after set_rollback()), rejected (the
+entry took no effect), pending (not applied on this host yet) or unknown. Only this host's database knows which entries
+were rejected, so the outcomes in a copied directory are unknown unless a call failed.
 
 examples:
   manage.py raft log                                     the last 50 entries

@@ -222,7 +222,9 @@ def _outcome(call: CallRecord, visible: Visibility) -> dict[str, Any]:
     if call.status != APPLIED:
         failure = read_failure(call.result)
         message, traceback = (failure.text, failure.traceback) if visible.arguments else (None, None)
-        return {"outcome": FAILED, "exception": failure.name, "message": message, "traceback": traceback}
+        exception = {"exception": failure.name, "message": message, "traceback": traceback}
+        # Only an exception that a caller gets because of `raises=` is stored with its state.
+        return {"outcome": FAILED, "expected": bool(failure.state)} | exception
     value = codec.decode(call.result) if visible.arguments else None
     outcome = ROLLED_BACK if call.is_rolled_back else SUCCEEDED
     return {"outcome": outcome, "result": named.plain(value.value if isinstance(value, codec.TypedResult) else value)}

@@ -1,0 +1,102 @@
+"""Shows the columns of a changed row as the admin shows fields. Secrets are hidden before this (log_reader.py)."""
+
+from __future__ import annotations
+
+import datetime
+import json
+from typing import Any, Final
+
+from django.conf import settings as django_settings
+from django.contrib.admin.utils import display_for_field
+from django.core.exceptions import ObjectDoesNotExist, ValidationError
+from django.db import DatabaseError, connections, models
+from django.http import HttpRequest
+from django.utils import timezone
+from django.utils.safestring import SafeString
+from django.utils.text import capfirst
+
+from raftlog.admin.permissions import may_view
+from raftlog.apply.metadata.table_names import models_by_table
+from raftlog.conf import load_settings
+from raftlog.operations.divergence.secrets import SECRET, is_hidden
+
+MAX_CELL: Final = 200  # characters of a column's value
+EMPTY: Final = "-"  # the admin's default for `empty_value_display`
+
+
+class FieldDisplay:
+    """For one request, because it remembers the names of related objects."""
+
+    def __init__(self, request: HttpRequest) -> None:
+        self._request = request
+        self._related_names: dict[tuple[Any, Any], str] = {}
+
+    def new_values(self, change: dict[str, Any], limit: int = MAX_CELL) -> list[tuple[str, str]]:
+        """Return the name and the new value of each visible field, in at most `limit` characters each."""
+        model = models_by_table().get(change["table"])
+        fields = {field.column: field for field in model._meta.local_concrete_fields} if model else {}
+        for column in change.get("former_columns", ()):  # the name may belong to another field by now
+            fields.pop(column, None)
+        shown = []
+        for column, value in (change.get("values") or {}).items():
+            is_amount = change["operation"] == "add" and column.endswith("+")
+            field = fields.get(column.removesuffix("+") if is_amount else column)
+            if field is None:
+                shown.append((column, as_cell(value, limit)))
+            elif is_amount:
+                amount = as_cell(value, limit)
+                shown.append((capfirst(field.verbose_name), amount if amount.startswith("-") else f"+{amount}"))
+            elif not (field.primary_key and change["operation"] == "insert" and _is_automatic(field)):
+                text = self._display(field, value)
+                shown.append((capfirst(field.verbose_name), text if _is_icon(text) else as_cell(text, limit)))
+        return shown
+
+    def _display(self, field: Any, stored: Any) -> Any:
+        if is_hidden(stored) or isinstance(stored, bytes):
+            return stored
+        try:
+            if field.is_relation and stored is not None:
+                return self._related_name(field, stored)
+            return display_for_field(_python_value(field, stored), field, EMPTY, avoid_link=True)
+        except (ValidationError, ValueError, TypeError, LookupError, ArithmeticError):  # the field had another type
+            return stored
+
+    def _related_name(self, field: Any, key: Any) -> str:
+        """Return the object's present name, or its key if it is gone or the viewer may not see it."""
+        if (field, key) not in self._related_names:
+            model, name = field.related_model, str(key)
+            if may_view(self._request, model) and not SECRET.search(model._meta.db_table):
+                try:
+                    name = str(model._base_manager.get(**{field.target_field.name: key}))
+                except (ObjectDoesNotExist, DatabaseError):
+                    name = str(key)
+            self._related_names[field, key] = name
+        return self._related_names[field, key]
+
+
+def _is_automatic(field: Any) -> bool:
+    return isinstance(field, models.AutoField)
+
+
+def _is_icon(text: Any) -> bool:
+    return isinstance(text, SafeString) and text.startswith("<img ")
+
+
+def _python_value(field: Any, stored: Any) -> Any:
+    """Convert a value from the form in which either database has stored it."""
+    # A custom conversion might decrypt the value.
+    if stored is None or not type(field).to_python.__module__.startswith("django.db."):
+        return stored
+    if isinstance(field, models.JSONField):
+        return json.loads(stored) if isinstance(stored, str) else stored
+    if isinstance(field, models.DurationField) and isinstance(stored, int):
+        return datetime.timedelta(microseconds=stored)
+    value = field.to_python(stored)
+    if isinstance(value, datetime.datetime) and django_settings.USE_TZ and timezone.is_naive(value):
+        return timezone.make_aware(value, connections[load_settings().database].timezone)
+    return value
+
+
+def as_cell(value: Any, limit: int = MAX_CELL) -> str:
+    text = "NULL" if value is None else value[:limit].hex() if isinstance(value, bytes) else str(value)
+    return text if len(text) <= limit else f"{text[: limit - 1]}…"
