@@ -22,6 +22,7 @@ PAGES: Final = [
     Page("members", _("Members"), live=True),
     Page("activity", _("Activity"), permission="view_log"),
     Page("log", _("Log"), permission="view_log"),
+    Page("commands", _("Commands"), permission="view_log"),
     Page("elections", _("Elections"), live=True),
     Page("sessions", _("Sessions and locks")),
     Page("consistency", _("Consistency")),

@@ -32,7 +32,7 @@ from raftlog.node.readiness import HOST_CONDITION, NotReadyReason
 from raftlog.node.shared_trouble import HostCondition
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.inspection.committed_log import CONTAINS_ENTRY, DESCRIBE_ENTRY, CommittedLog, LogPosition
-from raftlog.operations.status import reach
+from raftlog.operations.status import call_durations, reach
 from raftlog.operations.status.report import ClusterReport, NodeStatus
 from raftlog.operations.status.status import collect
 from raftlog.raft.consensus.configuration import configuration_from_data
@@ -85,6 +85,11 @@ class NodeRequests:
         return exposition(
             self.status(), self.report(), stages, calls, node.counts(), node.refusals.as_data(), node.activity
         )
+
+    @request(call_durations.REQUEST)
+    def _call_durations(self, arguments: dict[str, Any]) -> Any:
+        with self._state.monitor:
+            return self._state.proposals.calls.measures.as_data()["durations"]
 
     def report(self) -> ClusterReport:
         """Report on all members. Takes up to twice PEER_TIMEOUT if one does not respond."""

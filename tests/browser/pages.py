@@ -74,7 +74,7 @@ class Tab:
             self.page.screenshot(path=str(IMAGES / f"{name}.png"), full_page=full_page)
 
 
-PAGES = ["cluster", "members", "activity", "log", "elections", "sessions", "consistency"]
+PAGES = ["cluster", "members", "activity", "log", "commands", "elections", "sessions", "consistency"]
 TOO_WIDE = "[...document.querySelectorAll('html, .rl-scroll')].filter((e) => e.scrollWidth > e.clientWidth).length"
 
 

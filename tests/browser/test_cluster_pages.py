@@ -345,7 +345,7 @@ def test_the_log_is_worded_and_filtered_and_leads_to_the_changed_object(browser,
     all_up.wait_all_applied()
     tab = open_tab(browser, all_up.followers[0])
     tab.open("log")
-    assert "raised NotEnoughMoney: Ada has 450, less than 900 viewer Failed" in tab.text(".rl-log")
+    assert "raised NotEnoughMoney: Ada has 450, less than 900 viewer Expected exception" in tab.text(".rl-log")
     tab.page.set_viewport_size({"width": 1400, "height": 800})
     tab.shoot(tmp_path, "log", full_page=False)
     with tab.page.expect_navigation():  # until the new page has loaded
@@ -360,6 +360,10 @@ def test_the_log_is_worded_and_filtered_and_leads_to_the_changed_object(browser,
     assert tab.page.input_value("#id_name") == "Ada"
     tab.page.goto(f"{tab.address}/admin/raftlog/cluster/log/?q=(A|a)da")
     assert "Nothing matches" in tab.text("#content")  # the search is for text: as a pattern it would find Ada
+    tab.open("commands")  # on a follower, so the durations are the leader's
+    assert re.search(r"raises NotEnoughMoney 1 1 0 [\d.]+–[\d.]+ m?s", tab.text("tr:has-text('bank.transfer')"))
+    tab.page.click("a.rl-count-expected")
+    tab.wait_for_text(".rl-log", "raised NotEnoughMoney")
     tab.page.context.close()
 
 
@@ -373,7 +377,7 @@ def test_a_search_that_has_run_out_of_time_continues_by_itself(browser, all_up):
     tab.page.set_extra_http_headers({"X-Search-Time": "0"})  # each request searches one entry
     tab.page.goto(f"{tab.address}/admin/raftlog/cluster/log/?q=slowly")
     tab.wait_for_text(".rl-what", "slowly 1")
-    assert re.findall(r"slowly \d", tab.text(".rl-log")) == ["slowly 2", "slowly 1"]
+    assert re.findall(r"name=.(slowly \d)", tab.text(".rl-log")) == ["slowly 2", "slowly 1"]
     tab.page.context.close()
 
 
