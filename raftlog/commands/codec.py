@@ -32,6 +32,7 @@ from msgspec.msgpack import Ext
 from raftlog.apply.transactions.write_set import Actor
 from raftlog.apply.undecodable import DECODE_ERRORS
 from raftlog.commands import named
+from raftlog.commands.date_classes import unfrozen
 from raftlog.exceptions import InvalidArguments
 
 MIN_INT: Final = -(2**63)
@@ -384,7 +385,7 @@ def _text(data: memoryview) -> str:
 
 def _from_iso(kind: Any, data: memoryview) -> Any:
     text = _text(data)
-    value = kind.fromisoformat(text.removesuffix("~"))
+    value = unfrozen(kind).fromisoformat(text.removesuffix("~"))
     return value.replace(fold=1) if text.endswith("~") else value
 
 
@@ -420,7 +421,7 @@ def _unpack_error_detail(data: memoryview) -> Any:
 _UNPACKERS: Final[dict[int, Any]] = {
     EXT_DATETIME_UTC: _unpack_datetime,
     EXT_DATETIME_NAIVE: lambda data: _from_iso(datetime.datetime, data),
-    EXT_DATE: lambda data: datetime.date.fromisoformat(_text(data)),
+    EXT_DATE: lambda data: unfrozen(datetime.date).fromisoformat(_text(data)),
     EXT_TIME: lambda data: _from_iso(datetime.time, data),
     EXT_TIMEDELTA: lambda data: datetime.timedelta(*_TIMEDELTA.unpack(data)),
     EXT_DECIMAL: lambda data: Decimal(_text(data)),

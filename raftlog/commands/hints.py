@@ -6,6 +6,7 @@ msgspec.inspect cannot do this, because it rejects a whole annotation that conta
 from __future__ import annotations
 
 import dataclasses
+import datetime
 import enum
 import types
 import typing
@@ -15,6 +16,7 @@ from typing import Annotated, Any, Literal, TypeVar, get_args, get_origin
 import msgspec
 from msgspec import inspect as info
 
+from raftlog.commands.date_classes import unfrozen
 from raftlog.commands.named import is_record_class
 
 
@@ -45,7 +47,7 @@ def unwrap(annotation: Any) -> Any:
         return unwrap(_substitute(kind.__value__, dict(zip(kind.__type_params__, arguments, strict=False))))
     if getattr(kind, "_name", None) in ("Final", "Required", "NotRequired", "ReadOnly"):
         return unwrap(arguments[0]) if arguments else Any
-    return annotation
+    return unfrozen(annotation)
 
 
 def options_of(annotation: Any) -> list[Any]:
@@ -104,8 +106,13 @@ def refuse_unsupported(annotation: Any) -> None:
     """Raise TypeError unless msgspec can convert a decoded value to this plain annotation."""
     for part in _parts(info.type_info(annotation)):
         # msgspec describes a class of attrs as a dataclass.
-        if isinstance(part, info.DataclassType | info.CustomType) and part.cls is not object:
+        if isinstance(part, info.DataclassType | info.CustomType) and not _is_built_in(part.cls):
             raise unsupported(part.cls)
+
+
+def _is_built_in(kind: Any) -> bool:
+    """Under freezegun, msgspec describes the real classes of dates as unknown ones, although it still converts them."""
+    return kind is object or kind in (unfrozen(datetime.date), unfrozen(datetime.datetime))
 
 
 def unsupported(kind: Any) -> TypeError:

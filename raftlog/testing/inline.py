@@ -46,6 +46,7 @@ from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, OPEN_SESS
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.raft.server.calls import Call
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
+from raftlog.sql.text import text_of
 from raftlog.testing.frozen_clock import FrozenClock
 from raftlog.testing.isolation import refuse_real_databases
 from raftlog.testing.worker_thread import WorkerThread
@@ -412,7 +413,7 @@ class CommitWatch:
         effects.note_failure(failure)
         raise failure
 
-    def _note(self, execute: Callable[..., Any], sql: str, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
-        if sql.lstrip()[:7].upper().startswith(_WRITES):
+    def _note(self, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
+        if text_of(sql, context["connection"].connection).lstrip()[:7].upper().startswith(_WRITES):
             self._has_written = True
         return execute(sql, params, many, context)

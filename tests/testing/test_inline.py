@@ -433,3 +433,13 @@ def test_travel_runs_each_scheduled_call_at_its_own_time(vendor, replicated_sqli
             assert [(entry.result - start).seconds for entry in ran] == [5, 15]
             assert "OutOfStock" in str(failed.error)
             assert ScheduledCall.objects.get().failed_at
+
+
+@pytest.mark.postgresql
+def test_a_query_may_be_composed_with_psycopg_or_be_bytes(django_db_blocker):
+    from psycopg import sql
+
+    with django_db_blocker.unblock(), replicated_postgresql(), inline_in_a_test(), connection.cursor() as cursor:
+        for query in (sql.SQL("SELECT 7 AS {}").format(sql.Identifier("total")), b"SELECT 7"):
+            cursor.execute(query)
+            assert cursor.fetchall() == [(7,)]

@@ -1,0 +1,31 @@
+"""Commands take and return dates under freezegun, which replaces the classes of `datetime` in every module."""
+
+from __future__ import annotations
+
+import dataclasses
+from datetime import UTC, date, datetime
+
+import pytest
+from freezegun import freeze_time
+
+
+@dataclasses.dataclass
+class Stay:
+    arrival: date
+    booked_at: datetime | None
+
+
+def day_of(when: datetime) -> date:
+    return when.date()
+
+
+def stays(days: list[date], booked_at: datetime) -> dict[date, Stay]:
+    return {day: Stay(day, booked_at) for day in days}
+
+
+@pytest.mark.parametrize("zone", [UTC, None])
+def test_dates_arrive_and_return(leader, declare, zone):
+    with freeze_time("2030-01-01"):
+        now = datetime.now(zone)
+        assert declare(day_of).propose(now) == date(2030, 1, 1)
+        assert declare(stays).propose([now.date()], now) == {now.date(): Stay(now.date(), now)}
