@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from types import ModuleType
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from django.apps import AppConfig
 from django.db import connections
@@ -28,11 +28,11 @@ class RaftlogConfig(AppConfig):
     def ready(self) -> None:
         from raftlog import conf
         from raftlog.backends import former_models
-        from raftlog.backends.data_migrations import track_data_migrations
         from raftlog.backends.migration_records import record_with_migrations
         from raftlog.backends.offline import let_checks_read_locally
         from raftlog.checks import command_middleware, commands, packages  # noqa: F401  (this registers the checks)
         from raftlog.client import in_flight, propose
+        from raftlog.client.data_migrations import track_data_migrations
         from raftlog.commands import discovery
         from raftlog.django_internals.management import call_before_serving
         from raftlog.utils import blocks, forks, loggers
@@ -46,7 +46,8 @@ class RaftlogConfig(AppConfig):
         discovery.autodiscover()
         let_checks_read_locally()
         if not IS_WINDOWS:
-            call_before_serving(_run_scheduled_calls)
+            call_before_serving(_prepare_runserver)
+            post_migrate.connect(_remind_after_migrate, sender=self)
             in_flight.track_requests()
         pre_migrate.connect(record_with_migrations, sender=self)
         pre_migrate.connect(track_data_migrations, sender=self)
@@ -54,10 +55,18 @@ class RaftlogConfig(AppConfig):
         post_migrate.connect(former_models.end, sender=self)
 
 
-def _run_scheduled_calls() -> None:
-    from raftlog.node.runserver import run_scheduled_calls
+def _prepare_runserver() -> None:
+    from raftlog.node import reminders, runserver
 
-    run_scheduled_calls()
+    reminders.before_serving()
+    runserver.require_node()
+    runserver.run_scheduled_calls()
+
+
+def _remind_after_migrate(**kwargs: Any) -> None:
+    from raftlog.node import reminders
+
+    reminders.after_migrate(**kwargs)
 
 
 def _local_proposer() -> Proposer:

@@ -15,7 +15,8 @@ from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, NotSupportedError, models, router
 from django.db.migrations.state import StateApps
 
-from raftlog.backends import data_migrations, former_models
+from raftlog.backends import former_models
+from raftlog.client import data_migrations
 from raftlog.conf import load_settings
 from raftlog.conf.locations import is_installed
 from raftlog.models import ReplicatedModel

@@ -9,14 +9,16 @@ from django.conf import settings
 from django.db import connections
 from django.utils import timezone
 
-from raftlog.apply.introspection import is_inside_transaction
+from raftlog.apply.introspection import has_table, is_inside_transaction
 from raftlog.apply.port import BackendPort
+from raftlog.client import data_migrations
 from raftlog.client.node_log import log_for
 from raftlog.client.propose import limits
 from raftlog.commands.context import EPOCH, time_of_call
 from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.commands.registry import CommandFunction
 from raftlog.exceptions import InsideTransaction, InvalidArguments
+from raftlog.exceptions.commands import NotMigrated
 from raftlog.utils import clock
 
 MAX_KEY_LENGTH: Final = 200
@@ -38,6 +40,7 @@ def schedule(
         _check_key(key)
     _refuse_other_transaction(alias, command.name)
     due_at = _log_time_of(run_after or datetime.timedelta())
+    _require_table(alias)
     schedule_table.store(alias, command.name, body, due_at, key, key_namespace())
 
 
@@ -48,7 +51,20 @@ def cancel(command: CommandFunction, key: str) -> bool:
     alias = limits().alias
     _check_key(key)
     _refuse_other_transaction(alias, command.name)
+    _require_table(alias)
     return schedule_table.cancel(alias, command.name, key, key_namespace())
+
+
+def _require_table(alias: str) -> None:
+    """On a new database, a data migration may run before raftlog's own. A failed query would hide any explanation."""
+    from raftlog.apply.metadata.tables import ScheduledCall
+
+    running = data_migrations.running.get()
+    if running is not None and not has_table(connections[alias], ScheduledCall._meta.db_table):
+        raise NotMigrated(
+            f"{running.migration} schedules a call, but DATABASES[{alias!r}] has no table for those yet. Add "
+            '("raftlog", "0001_initial") to its dependencies, and let it run only on that database'
+        )
 
 
 def _log_time_of(run_after: RunAfter) -> int:

@@ -1,4 +1,4 @@
-"""Tells ReplicatedRouter which database a RunPython operation is migrating.
+"""Tells ReplicatedRouter and schedule() which RunPython operation is running, and on which database.
 
 Django does not pass that to a router. It is needed for a model that has since been deleted, and to keep an operation
 that runs once for each database from changing the same rows twice.
