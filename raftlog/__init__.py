@@ -13,14 +13,17 @@ __version__ = "0.1.0"
 
 __all__ = [
     "Actor",
+    "ClusterStatus",
     "Command",
     "CommandContext",
     "CommandMiddleware",
     "History",
     "IdempotentRequest",
+    "Member",
     "RecordedCall",
     "actor",
     "aoutcome",
+    "cluster_status",
     "command",
     "delay_shutdown",
     "history",
@@ -43,6 +46,7 @@ if TYPE_CHECKING:
     from raftlog.commands.middleware.base import CommandMiddleware
     from raftlog.commands.outcome import aoutcome, outcome
     from raftlog.operations.inspection.history import History, RecordedCall, history
+    from raftlog.operations.status.cluster_status import ClusterStatus, Member, cluster_status
 else:
     # Hidden from type checkers, which would otherwise accept any attribute of this module.
     def __getattr__(name):
@@ -66,4 +70,5 @@ _EXPORTS = {
     "commands.middleware.base": ("CommandMiddleware",),
     "commands.outcome": ("aoutcome", "outcome"),
     "operations.inspection.history": ("History", "RecordedCall", "history"),
+    "operations.status.cluster_status": ("ClusterStatus", "Member", "cluster_status"),
 }

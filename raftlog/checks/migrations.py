@@ -11,17 +11,15 @@ from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from django.apps import apps
-from django.db import DatabaseError, connections, router
+from django.db import router
 from django.db.migrations import Migration, operations
-from django.db.migrations.exceptions import BadMigrationError, CircularDependencyError, NodeNotFoundError
 from django.db.migrations.loader import MigrationLoader
 from django.db.migrations.operations.base import Operation
 from django.db.migrations.state import ModelState
 from django.db.models import Field
 
-from raftlog.apply.administration import administration_of
 from raftlog.conf.locations import is_installed
-from raftlog.conf.platforms import UnsupportedPlatform
+from raftlog.operations.status.migrations import BROKEN_MIGRATIONS, UNREADABLE, Applied, applied_migrations
 
 # You cannot change the migrations of an installed package.
 _STOP_FIRST: Final = (
@@ -31,13 +29,15 @@ _STOP_FIRST: Final = (
 
 # Id, message and hint of a system check (raftlog.checks).
 Found = tuple[str, str, str]
-Applied = set[tuple[str, str]]
 OldModels = dict[tuple[str, str], ModelState]
 
 
 def find_breaking(alias: str) -> list[Found]:
     """Return a warning for each operation in the unapplied migrations that would break older code."""
-    applied = _applied(alias)
+    try:
+        applied = applied_migrations(alias)
+    except UNREADABLE:
+        applied = None
     try:
         loader = MigrationLoader(None, ignore_no_migrations=True)
         found: list[Found] = []
@@ -47,18 +47,8 @@ def find_breaking(alias: str) -> list[Found]:
             elif applied is not None:  # otherwise a package's latest migration may be years old
                 found += [(code, text, _STOP_FIRST) for code, text, _ in _messages(loader, alias, label, applied)]
         return found
-    except (BadMigrationError, CircularDependencyError, NodeNotFoundError):
+    except BROKEN_MIGRATIONS:
         return []  # `migrate` and `makemigrations` report these errors
-
-
-def _applied(alias: str) -> Applied | None:
-    """Return the applied migrations, or None if they are unknown, for example before the database exists."""
-    try:
-        with administration_of(connections[alias]).querying() as query:
-            has_answer = query("SELECT count(*) FROM django_migrations")  # none without a database file
-            return set(query("SELECT app, name FROM django_migrations")) if has_answer else None
-    except (DatabaseError, UnsupportedPlatform):
-        return None
 
 
 def _messages(loader: MigrationLoader, alias: str, label: str, applied: Applied | None) -> Iterator[Found]:

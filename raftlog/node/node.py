@@ -39,6 +39,7 @@ from raftlog.node.status import node_status
 from raftlog.node.temporary_membership import JoinRequests, TemporaryMembership
 from raftlog.node.upkeep import Upkeep
 from raftlog.node.validation import check_entry
+from raftlog.node.voter_watch import VoterWatch
 from raftlog.node.web_server import WebServerWatch
 from raftlog.node.worker.deaths import LeaderDeaths
 from raftlog.node.worker.dispatcher import CommandDispatcher
@@ -425,6 +426,8 @@ class Node:
     def _make_components(self, service: RaftServer, storage: Storage, machine: StateMachine) -> Iterator[Component]:
         settings, node_id = self.settings, self.settings.node_id
         yield AddressLookup(node_id, self.peer_addresses, self._peers.ask, service.died)
+        if self._is_dedicated:
+            yield VoterWatch(service)
         if settings.web_server:
             self.web_server = WebServerWatch(settings, self.activity.are_processes_waiting, service.died)
             yield self.web_server

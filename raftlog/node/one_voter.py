@@ -83,6 +83,7 @@ class HostProposer(Proposer):
     def __init__(self, settings: Settings) -> None:
         self.settings = settings
         self.may_become_node = True  # otherwise all calls wait for `raft run`
+        self.waits_for_raft_run = True  # which may be restarting. Under `runserver`, calls fail at once instead
         self.runs_scheduled_calls = False  # whether a node in this process does; see runserver.py
         self._client = connect(self.settings)
         self._start_over()
@@ -337,6 +338,8 @@ class HostProposer(Proposer):
         """
         settings = self.settings
         if not (self._client.may_block() and self.may_become_node) or is_marked(settings.data_dir, SEVERAL_VOTERS):
+            if not self.waits_for_raft_run and self._client.may_block() and not is_listening(settings):
+                raise NodeUnavailable(f"no node runs on this host: {HOW_TO_START}")
             return True
         try:
             self._client.connect()

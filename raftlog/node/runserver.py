@@ -1,4 +1,4 @@
-"""Lets `runserver` run the scheduled calls of a cluster with one member, without `raft run`.
+"""`runserver` without `raft run`: it runs the scheduled calls of a single member, and says that several need a node.
 
 The serving process acts as the node only while it needs one (one_voter.py), so that other management commands can have
 the data directory. A thread therefore polls the table, and starts the node when a call is due. The autoreloader
@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import atexit
 import logging
+import sys
 import threading
 from contextlib import closing
 from math import inf
 from typing import Final
 
+from django.core.management.color import color_style
 from django.db import Error, connections
 
 from raftlog.apply.introspection import has_table
@@ -25,6 +27,7 @@ from raftlog.django_internals.handlers import stop_logging_queries
 from raftlog.exceptions import RaftlogError
 from raftlog.node.local_proposer import local_proposer
 from raftlog.node.one_voter import IDLE_TIME, HostProposer
+from raftlog.operations.ask import is_listening
 from raftlog.raft.log.markers import ALONE, is_marked
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
@@ -34,6 +37,21 @@ from raftlog.utils.staleness import local_reads
 logger = logging.getLogger("raftlog.commands")
 
 POLL_INTERVAL: Final = 1.0  # seconds between two queries at most, because other processes schedule calls too
+
+
+def require_node() -> None:
+    """Say if this host has other members but no node, and let queries fail at once instead of waiting for one."""
+    host = None if log_for(limits().alias).is_inline else local_proposer()
+    if not isinstance(host, HostProposer):
+        return
+    host.waits_for_raft_run = False
+    if not (host.is_alone() or is_listening(host.settings)):
+        text = (
+            "This host has other members, but no node is running, so queries of the replicated database will fail. "
+            "Start `manage.py raft run`. To develop on one host, leave RAFTLOG['MEMBERS'] out, and use another "
+            "DATA_DIR and database."
+        )
+        sys.stderr.write(color_style().ERROR(text) + "\n")
 
 
 def run_scheduled_calls() -> None:

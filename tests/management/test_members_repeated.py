@@ -7,6 +7,8 @@ import itertools
 import pytest
 from django.core.management import CommandError, call_command
 
+from raftlog.conf import load_settings
+from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.node.status import former_members
 from raftlog.operations.membership import members
 from raftlog.operations.status.report import MemberStatus, NodeStatus
@@ -86,7 +88,7 @@ def raft(command):
             ("remove c", THREE.without("c")),
             ("demote c", THREE.with_server("c", SERVERS["c"], voter=False)),
             ("replace c ws://c:2", THREE.with_server("c", Server("ws://c:2", NEW, 2), voter=True)),
-            ("replace c ws://d:1 --by d", THREE.without("c").with_server("d", Server("ws://d:1", NEW, 2), voter=True)),
+            ("replace c d ws://d:1", THREE.without("c").with_server("d", Server("ws://d:1", NEW, 2), voter=True)),
         ),
     ],
 )
@@ -105,3 +107,13 @@ def test_a_name_that_was_never_a_member_is_refused(leader_that_kills_at, command
     leader_that_kills_at(0)
     with pytest.raises(CommandError, match="x is not a member"):
         raft(command)
+
+
+@pytest.mark.parametrize("address", ["ws://c:1", "wss://C:1"])
+def test_a_second_member_at_one_address_is_refused_unless_it_replaces_the_first(leader_that_kills_at, address):
+    leader = leader_that_kills_at(0)
+    cluster, server = members.Cluster(load_settings()), Server(address, NEW)
+    with pytest.raises(ConfigurationChangeRefused, match=f"raft replace c d {address}"):
+        cluster.refuse_impossible(THREE.with_server("d", server, voter=True))
+    cluster.refuse_impossible(THREE.without("c").with_server("d", server, voter=True))
+    assert leader.history == [THREE]

@@ -43,7 +43,8 @@ def test_each_subcommand_has_help_with_its_exit_codes(name):
 def test_raft_without_a_subcommand_lists_all_subcommands():
     code, output = raft()
     assert code == 0
-    lines = output.splitlines()
+    lines = [line.strip() for line in output.splitlines()]
+    assert [line.split()[0] for line in lines[:2]] == ["Everyday:", "status"]
     for name, subcommand in find_subcommands().items():
         assert [line.split(maxsplit=1)[1] for line in lines if line.startswith(f"{name} ")] == [help_of(subcommand)[0]]
 

@@ -28,6 +28,13 @@ from tests.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
 BLOCK = re.compile(r"<!-- (\w+)(?:: ([\w/.]+))? -->\n```\w+\n(.*?)```", re.DOTALL)
+LOG_IN = """
+from django.contrib.auth.models import User
+from django.test import Client
+client = Client()
+client.force_login(User.objects.get())
+print(client.session.session_key)
+"""
 NODES = "abc"
 PORTS = {"a": "8001", "b": "8002", "c": "8003", "d": "8004"}  # as on the pages, which may add d later
 DATABASE_PREFIX = f"raftlog_test_{os.getpid()}_mysite_"
@@ -164,6 +171,24 @@ class Tutorial:
     def _create(self, path: str, text: str) -> None:
         assert not (self.project / path).exists()
         (self.project / path).write_text(text)
+
+    def _runserver(self, _: str, text: str) -> None:
+        """The server runs until the admin's log has shown the page's first command."""
+        self.commands["a"] = f"NODE=a {text.strip()} --noreload"
+        self.start("a")
+        session = self.manage("a", "shell", "-v", "0", "-c", LOG_IN).strip()
+
+        def log_page() -> str:
+            url = f"{self.address('a')}/admin/raftlog/cluster/log/"
+            return self._execute(
+                ["curl", "--silent", "--cookie", f"sessionid={session}", url], self.project, None
+            ).stdout
+
+        try:
+            assert "flags.set_quota" in wait_until(log_page, "runserver listens")
+        finally:
+            self.kill("a")
+            (self.directory / "a.log").unlink()
 
     def _terminals(self, _: str, text: str) -> None:
         for node_id, line in zip(NODES, text.splitlines(), strict=True):

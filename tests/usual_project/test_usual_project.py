@@ -93,7 +93,7 @@ def develop(project):
     project.environment["DEVELOPMENT"] = "1"
     assert "site-packages" in shell(project, "a", "import raftlog; print(raftlog.__file__)")
     project.manage("a", "makemigrations", "wallet")
-    project.follow_until("raft run")  # this includes the tutorial's test
+    project.follow_until("raft run")  # this includes the tutorial's own first steps under runserver, and its test
     project.follow_recipe("migrate-both", marker="on each host")
     with project.running("runserver", "manage.py", "runserver", "--noreload", str(project.ports["a"])):
         wait_until(lambda: project.request("a", "/admin/login/")[0], "runserver listens")

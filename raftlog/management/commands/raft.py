@@ -26,7 +26,7 @@ from raftlog.conf.platforms import IS_WINDOWS, USE_WSL, require_unix
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import DirectoryInUse
 from raftlog.management import raft
-from raftlog.management.output import Output, table
+from raftlog.management.output import Output
 from raftlog.utils.staleness import local_reads
 
 # Appended to the help of subcommands that do not document their own exit codes.
@@ -35,6 +35,18 @@ exit codes:
   0  success
   1  refused, failed or timed out; the message gives the reason and the current state
 """
+
+
+# The groups of `raft --help`, as in the reference. A part's subcommand names its own group in GROUP.
+GROUPS = {
+    "Everyday": ("status", "run", "check-host", "drain", "dashboard-url", "metrics"),
+    "Membership": ("members", "add", "remove", "replace", "promote", "demote", "update", "transfer", "time"),
+    "Data": (
+        *("init", "leave", "recover", "check-integrity", "repair"),
+        *("check-replicas", "compact", "vacuum", "certificates"),
+    ),
+    "Debugging": ("log", "scheduled", "activity", "threads"),
+}
 
 
 class HelpFormatter(DjangoHelpFormatter, argparse.RawDescriptionHelpFormatter):
@@ -56,12 +68,12 @@ class Command(BaseCommand):
     def add_arguments(self, parser: CommandParser) -> None:
         require_unix()
         self.subcommands = find_subcommands(self._wanted)
-        subcommands = parser.add_subparsers(dest="subcommand", metavar="SUBCOMMAND")
+        parser.description = f"{self.help}\n\n{list_subcommands(self.subcommands)}"
+        parser.formatter_class = HelpFormatter
+        subcommands = parser.add_subparsers(dest="subcommand", metavar="SUBCOMMAND", help="one of the above")
         for name, subcommand in self.subcommands.items():
             summary, details = help_of(subcommand)
-            subparser = subcommands.add_parser(
-                name, help=summary, description=summary, epilog=details, formatter_class=HelpFormatter
-            )
+            subparser = subcommands.add_parser(name, description=summary, epilog=details, formatter_class=HelpFormatter)
             if json_help := getattr(subcommand, "JSON_HELP", "print the result as a JSON object"):
                 subparser.add_argument("--json", action="store_true", help=json_help)
             if hasattr(subcommand, "add_arguments"):
@@ -70,12 +82,7 @@ class Command(BaseCommand):
     def handle(self, *args: Any, **options: Any) -> None:
         output = Output(self.stdout, self.stderr, as_json=options.get("json", False))
         if options["subcommand"] is None:
-            output.show(
-                table(
-                    ["subcommand", "description"],
-                    [(name, help_of(subcommand)[0]) for name, subcommand in self.subcommands.items()],
-                )
-            )
+            output.line(list_subcommands(self.subcommands))
             output.line("\nUse `manage.py raft SUBCOMMAND --help` for details. Start with `manage.py raft check-host`.")
             return
         subcommand = self.subcommands[options["subcommand"]]
@@ -96,6 +103,20 @@ def find_subcommands(wanted: str = "") -> dict[str, Any]:
     modules = {path.rpartition(".")[2].replace("_", "-"): path for path in [*own, *parts.subcommands()]}
     names = [wanted] if wanted in modules else sorted(modules)
     return {name: import_module(modules[name]) for name in names}
+
+
+def list_subcommands(subcommands: dict[str, Any]) -> str:
+    """Return each subcommand with its summary, in groups."""
+    groups = {title: [name for name in names if name in subcommands] for title, names in GROUPS.items()}
+    for name, subcommand in subcommands.items():
+        if hasattr(subcommand, "GROUP"):
+            groups.setdefault(subcommand.GROUP, []).append(name)
+    width = max(map(len, subcommands))
+    return "\n\n".join(
+        "\n".join([f"{title}:", *(f"  {name:{width}}  {help_of(subcommands[name])[0]}" for name in names)])
+        for title, names in groups.items()
+        if names
+    )
 
 
 def help_of(subcommand: Any) -> tuple[str, str]:

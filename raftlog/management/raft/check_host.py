@@ -44,6 +44,7 @@ from raftlog.operations.ask import fetch_status
 from raftlog.operations.host_checks import FAILED, OK, WARNING, MissingLines, Row
 from raftlog.operations.recovery.elsewhere import find_member
 from raftlog.operations.recovery.local_state import find_local_state
+from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
 from raftlog.operations.status.report import NodeStatus
 from raftlog.snapshots.unreplicated import refuse_unreplicated
 
@@ -61,6 +62,7 @@ def run(options: dict[str, Any], output: Output) -> int:
         settings = load_settings()
         rows += [directory_row(settings), database_row(settings), port_row(settings)]
         rows += [("not replicated", WARNING, each) for each in find_local_state(settings)]
+        rows += migration_rows(settings)
         rows += message_rows(check_waiting_calls(databases=[settings.database]))
         rows += peer_rows(settings, lambda address: fetch_status(settings, address, timeout=options["timeout"]))
         for module in parts.modules("host_checks", settings):
@@ -118,6 +120,12 @@ def database_row(settings: Settings) -> Row:
     except (CommandError, DatabaseError) as error:
         return ("database", FAILED, str(error))
     return ("database", OK, f"{alias}: all changes go through the log")
+
+
+def migration_rows(settings: Settings) -> list[Row]:
+    """This is only a warning, because the nodes of a new cluster start before its first `migrate`."""
+    text = describe_unapplied(settings.database, unapplied_migrations(settings.database))
+    return [("migrations", WARNING, text)] if text else []
 
 
 def port_row(settings: Settings) -> Row:

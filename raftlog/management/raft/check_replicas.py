@@ -36,6 +36,7 @@ from raftlog.operations.divergence.cluster_digest import (
 )
 from raftlog.operations.divergence.definitions import DefinitionReport, compare_members
 from raftlog.operations.inspection.entries import plain
+from raftlog.operations.status.without_node import runs_without_node
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -45,6 +46,10 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> int:
     settings = load_settings()
+    if runs_without_node(settings):
+        output.result({"nodes": {}, "differences": [], "definitions": [], "exit_code": 0})
+        output.line(f"{settings.node_id} is the only member, so there is no other database to compare.")
+        return 0
     status = find_members(settings)
     with output.progress("", counts=ITEMS) as on_progress:
         found = compare_rows(

@@ -38,6 +38,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> int:
     cluster = Cluster(load_settings())
+    cluster.require_node()
     if cluster.status.snapshots is None:
         raise CommandError("This cluster has no database, so its log is the only copy of the data and must be kept.")
     index = cluster.status.commit_index

@@ -24,6 +24,7 @@ from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output
 from raftlog.operations.ask import ask
+from raftlog.operations.status.without_node import NO_NODE_NEEDED, runs_without_node
 
 TIMEOUT = 2.0  # seconds for a node's answer
 
@@ -36,6 +37,10 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
+    if runs_without_node(settings):
+        output.result({"url": None, "node_id": settings.node_id})
+        output.line(f"{NO_NODE_NEEDED} The admin has the same pages, under Raft.")
+        return
     node_id, address, key = make_key(settings, options["node"])
     path = f"{PATH}?key={key}"
     url = f"http{address.removeprefix('ws')}{path}"

@@ -17,6 +17,7 @@ from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output
 from raftlog.operations.ask import ask
+from raftlog.operations.status.without_node import NO_NODE_NEEDED, runs_without_node
 
 JSON_HELP = ""  # no --json option
 
@@ -26,8 +27,12 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
+    settings = load_settings()
+    if runs_without_node(settings):
+        output.line(f"# {NO_NODE_NEEDED} Only a node process has metrics.")
+        return
     try:
-        text = ask(load_settings(), "metrics", timeout=options["timeout"])
+        text = ask(settings, "metrics", timeout=options["timeout"])
     except (RaftlogError, OSError) as error:
         raise CommandError(f"the node does not answer: {error}. Start it with `manage.py raft run`") from error
     output.line(text.rstrip())

@@ -8,7 +8,7 @@ Start the new node first, as for `raft add`, with the current members in the new
 
 examples:
   manage.py raft replace c ws://10.0.0.3:8000                 the same ID, with an empty data directory
-  manage.py raft replace c ws://10.0.0.9:8000 --by c2         a different node
+  manage.py raft replace c d ws://10.0.0.4:8000               a different node
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ from raftlog.raft.consensus.configuration import Server
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("node_id", help="the member that is gone")
+    parser.add_argument("new_node_id", nargs="?", help="NODE_ID of the new node (default: the same)")
     parser.add_argument("address", help="ADDRESS of the new node")
-    parser.add_argument("--by", metavar="NODE_ID", help="NODE_ID of the new node (default: the same)")
     add_change_arguments(parser)
 
 
 def run(options: dict[str, Any], output: Output) -> None:
     cluster = stable_cluster(options, output)
-    old, new, address = options["node_id"], options["by"] or options["node_id"], options["address"]
+    old, new, address = options["node_id"], options["new_node_id"] or options["node_id"], options["address"]
     member, before = cluster.present_or_former_member(old), cluster.configuration
     server = Server(address, cluster.incarnation_at(address, new), member.priority)
     # An interrupted run may have removed the old member, or added the new one as well.

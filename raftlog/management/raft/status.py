@@ -37,7 +37,7 @@ examples:
 exit codes:
   0  there is a leader, and a majority of the voters is up
   1  there is no leader or no majority, or no majority can commit on PostgreSQL's primary
-  2  no member responds
+  2  no member responds, unless there is only one and it needs no node process
   3  the cluster works, but its scheduled backups cannot be found, or its archive cannot be updated
 """
 
@@ -59,12 +59,15 @@ from raftlog.management.output import Foldable, Output, render_condition, table
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.status import reach
 from raftlog.operations.status.dates import date_sentences
+from raftlog.operations.status.diagnosis import FAR_BEHIND
+from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
 from raftlog.operations.status.report import ClusterReport, MemberReport
 from raftlog.operations.status.status import (
     collect,
     feature_sentence,
     lease_sentence,
     milliseconds,
+    outdated_members_sentence,
     primary_sentence,
     role_word,
     sentence,
@@ -83,7 +86,14 @@ def add_arguments(parser: CommandParser) -> None:
 def run(options: dict[str, Any], output: Output) -> int:
     settings, timeout = load_settings(), options["timeout"]
     probe = partial(reach.probe, settings, timeout)
-    poll = partial(collect, settings, partial(fetch_status, settings, timeout=timeout), timeout, probe)
+
+    def poll() -> ClusterReport:
+        report = collect(settings, partial(fetch_status, settings, timeout=timeout), timeout, probe)
+        # The database of a host that is down, behind or not yet a member may lack what the cluster has.
+        if any(row.node_id == report.here and row.up and (row.behind or 0) <= FAR_BEHIND for row in report.members):
+            report.unapplied_migrations = unapplied_migrations(settings.database)
+        return report
+
     report = poll()
     if not options["watch"]:
         show(report, output)
@@ -113,9 +123,17 @@ def rendered(report: ClusterReport) -> RenderableType:
     summary = " ".join(filter(None, [sentence(report), report.health, write_lock_sentence(report)]))
     shown = Foldable(columns, [list(row.values()) for row in rows], at=columns.index("trip"))
     dates = date_sentences(report, clock.wall_microseconds() / 1e6)
-    subjects = (temporary_learners_sentence, primary_sentence, lease_sentence, feature_sentence)
+    subjects = (
+        temporary_learners_sentence,
+        primary_sentence,
+        lease_sentence,
+        feature_sentence,
+        outdated_members_sentence,
+    )
     sentences = [*(describe(report) for describe in subjects), *dates]
     facts = [*links(report), *releases(report), *map(Text, filter(None, sentences))]
+    if text := describe_unapplied(load_settings().database, report.unapplied_migrations):
+        facts.append(Text(text, style="yellow"))
     return Group(Text(summary, style="bold"), shown, *facts, *map(render_condition, report.conditions))
 
 
@@ -165,7 +183,7 @@ def releases(report: ClusterReport) -> list[Text]:
 
 def role_of(row: MemberReport) -> str:
     """A member's role, and its kind unless it is a voter."""
-    if not row.reachable:
+    if not (row.reachable or row.up):
         return "unreachable"
     kind = row.kind
     role = role_word(row.role)

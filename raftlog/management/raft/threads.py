@@ -19,6 +19,7 @@ from raftlog.conf import load_settings
 from raftlog.management.output import Output, table
 from raftlog.operations.ask import ask
 from raftlog.operations.inspection.read_log import address_of
+from raftlog.operations.status.without_node import NO_NODE_NEEDED, runs_without_node
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -29,6 +30,10 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
+    if runs_without_node(settings):
+        output.result([])
+        output.line(NO_NODE_NEEDED)
+        return
     address = address_of(settings, options["node"])
     threads = ask(settings, "threads", {"stacks": options["stacks"]}, target=address, timeout=options["timeout"])
     output.result(threads)

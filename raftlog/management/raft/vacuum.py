@@ -29,6 +29,7 @@ from raftlog.conf import load_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import PERCENT, Output, table
 from raftlog.operations.divergence.cluster_digest import find_members
+from raftlog.operations.status.without_node import runs_without_node
 from raftlog.operations.vacuum import vacuum_members
 
 
@@ -39,6 +40,8 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> int:
     settings = load_settings()
+    if runs_without_node(settings):
+        raise CommandError("This change needs a node process. Start `manage.py raft run` first.")
     status = find_members(settings)
     if status.snapshots is None or not status.members:
         raise CommandError(f"{status.node_id} has no replicated database to vacuum. See `manage.py raft status`.")

@@ -11,11 +11,9 @@ from raftlog import parts
 from raftlog.conf import Settings
 from raftlog.exceptions import HistoryUnavailable
 from raftlog.operations.inspection.read_log import LogSource, agrees_with
-from raftlog.raft.consensus.entries import EntryBatch
+from raftlog.raft.consensus.entries import FIRST_WRITE, EntryBatch
 from raftlog.utils import clock
 
-# Entry 1 is a cluster's first configuration. The log of an adopted database begins after that entry.
-FIRST_WRITE: Final = 2
 WRITE_TIMEOUT: Final = 2.0  # seconds for the log's file to get an entry that this host has applied
 POLL_INTERVAL: Final = 0.02
 

@@ -18,10 +18,10 @@ from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.exceptions.storage import RecoveryError, StorageError
 from raftlog.exceptions.transport import TransportError
 from raftlog.operations.ask import is_listening
-from raftlog.operations.inspection.kept_entries import FIRST_WRITE, KeptEntries
+from raftlog.operations.inspection.kept_entries import KeptEntries
 from raftlog.operations.inspection.read_log import DirectorySource, LogSource, NodeSource
 from raftlog.operations.membership.members import Cluster
-from raftlog.raft.consensus.entries import FRAGMENT, HEADER_BYTES, WRITE_SET_KINDS
+from raftlog.raft.consensus.entries import FIRST_WRITE, FRAGMENT, HEADER_BYTES, WRITE_SET_KINDS
 from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.snapshots.signing import WrongSignature
 

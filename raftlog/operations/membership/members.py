@@ -150,6 +150,7 @@ class Cluster:
             raise ConfigurationChangeRefused("This would leave no voters. Keep or add at least one.")
         if target == self.configuration:
             raise ConfigurationChangeRefused(f"Nothing to change: the cluster already has {describe(target)}.")
+        _refuse_shared_address(self.configuration, target)
         down = [n for n in target.voters if n != self.leader_id and n in self.members and not self.members[n].connected]
         if 2 * len(down) >= len(target.voters):
             raise ConfigurationChangeRefused(
@@ -273,6 +274,30 @@ class Cluster:
                 f"only {supported}. Install the release that the other hosts run there, and restart the node."
             )
         return status.incarnation
+
+
+def _refuse_shared_address(current: Configuration, target: Configuration) -> None:
+    """Only one node can listen there, so the other member would count toward the majority but never respond."""
+    before = current.servers
+    for node_id, server in target.servers.items():
+        if node_id in before and before[node_id].address == server.address:
+            continue
+        endpoints = _endpoints(server.address)
+        for other_id, other in target.servers.items():
+            if other_id != node_id and endpoints & _endpoints(other.address):
+                raise ConfigurationChangeRefused(
+                    f"{other_id} already has the address {other.address}. If {other_id} is gone, use "
+                    f"`manage.py raft replace {other_id} {node_id} {server.address}`."
+                )
+
+
+def _endpoints(address: str) -> set[tuple[str, int]]:
+    """Return the host and the port of an address, also with each IP address of the host."""
+    _, host, port = parse_address(address)
+    endpoints = {(host.lower(), port)}
+    with contextlib.suppress(OSError):  # the name of a host that is gone may not resolve
+        endpoints |= {(str(found[4][0]), port) for found in socket.getaddrinfo(host, port)}
+    return endpoints
 
 
 def _differing(one: Configuration, other: Configuration) -> set[str]:

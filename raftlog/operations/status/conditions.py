@@ -128,7 +128,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     # Nodes that are not members, or do not match the log's record of them
     "waits_to_be_added": Condition("is waiting to be added to the cluster", steps=(_ADD,)),
     "never_added": Condition(
-        "is in this host's RAFTLOG['MEMBERS'] but does not respond, and was either never added or removed",
+        "is in this host's RAFTLOG['MEMBERS'] but does not respond, and was never added",
         "Start and add it, or remove it from MEMBERS:",
         (_RUN, _ADD),
     ),

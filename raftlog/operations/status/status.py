@@ -32,8 +32,9 @@ from raftlog.operations.status.report import (
     NodeStatus,
     SelfReported,
 )
-from raftlog.operations.status.without_node import NO_NODE_NEEDED
+from raftlog.operations.status.without_node import NO_NODE_NEEDED, runs_without_node, status_without_node
 from raftlog.raft.consensus.configuration import configuration_as_data
+from raftlog.raft.consensus.entries import FIRST_WRITE
 from raftlog.raft.consensus.read_leases import LeaseState
 from raftlog.raft.log.data_directory import read_last_end
 from raftlog.raft.server.threads import in_background
@@ -112,10 +113,27 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
         found = probe({node_id: answer.address or None for node_id, answer in answers.items() if answer.status})
         answers = {node_id: answer._replace(reaches=found.get(node_id)) for node_id, answer in answers.items()}
     report = summarize(answers, here, _newest(answers, known), settings)
+    if report.runs_in_clients and runs_without_node(settings):
+        _describe_from_directory(report, settings)
     for condition in report.conditions:
         if settings.is_temporary and condition["node_id"] == here:
             condition["steps"] = steps_for_temporary_learner(condition["steps"])
     return report
+
+
+def _describe_from_directory(report: ClusterReport, settings: Settings) -> None:
+    """A single member that needs no node process is not down, unless a condition says that something is wrong."""
+    if report.conditions:
+        return
+    try:
+        status = status_without_node(settings)
+    except SurvivorError:
+        return
+    [row] = [row for row in report.members if row.node_id == report.here]
+    row.up, row.error, row.role, row.kind, row.address = True, None, status.role, "voter", settings.address
+    row.current_term, row.commit_index = status.current_term, status.commit_index
+    report.leader_id, report.term, report.commit_index = status.node_id, status.current_term, status.commit_index
+    report.voters_up, report.majority, report.can_write, report.exit_code = 1, True, True, HAS_LEADER
 
 
 def in_directory(settings: Settings) -> NodeStatus:
@@ -197,7 +215,13 @@ def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, se
     voters = [node_id for node_id, member in members.items() if member.voter]
     # Include non-members that do not respond, if they are this host or are listed in the settings.
     named = settings.members if statuses else {}
-    others = [node_id for node_id, answer in answers.items() if answer.last_end or node_id in named]
+    absent = [node_id for node_id in named if node_id not in {*members, *statuses, here}]
+    outdated = [node_id for node_id in absent if _may_have_been_removed(node_id, newest)]
+    others = [
+        node_id
+        for node_id, answer in answers.items()
+        if answer.last_end or (node_id in named and node_id not in outdated)
+    ]
     rows = [
         _row(node_id, answers.get(node_id, NOT_ASKED), members.get(node_id, MemberStatus()), newest, leader, statuses)
         for node_id in dict.fromkeys([*members, *statuses, *others])
@@ -216,6 +240,7 @@ def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, se
         primary=_primary(statuses.values()),
         configuration=newest.configuration or None,
         members=rows,
+        outdated_members=outdated,
         temporary_learners=newest.temporary_learners,
         feature_version=max(filter(None, (row.feature_version for row in rows)), default=None),
         **dates_of(rows),
@@ -235,6 +260,11 @@ def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, se
         report.exit_code = max((condition["exit_code"] for condition in found), default=HAS_LEADER)
     report.health = health(report)
     return report
+
+
+def _may_have_been_removed(node_id: str, newest: NodeStatus) -> bool:
+    """A log that has been compacted no longer shows whether a host was ever a member."""
+    return node_id in newest.former_members or newest.first_index > FIRST_WRITE
 
 
 def _failing_primary(report: ClusterReport) -> str:
@@ -354,6 +384,13 @@ def sentence(report: ClusterReport) -> str:
     if report.leader_id is None:
         return "No leader."
     return f"{report.leader_id} leads in term {report.term}."
+
+
+def outdated_members_sentence(report: ClusterReport) -> str:
+    if not report.outdated_members:
+        return ""
+    names = " and ".join(report.outdated_members)
+    return f"RAFTLOG['MEMBERS'] still lists {names}, which the cluster does not have. That does no harm."
 
 
 def feature_sentence(report: ClusterReport) -> str:

@@ -27,6 +27,9 @@ import msgspec
 
 from raftlog.exceptions.consensus import InvalidEntry, MalformedEntry
 
+# Entry 1 is a cluster's first configuration. The log of an adopted database begins after that entry.
+FIRST_WRITE: Final = 2
+
 NO_OP: Final = 0
 CONFIGURATION: Final = 1
 OPEN_SESSION: Final = 2

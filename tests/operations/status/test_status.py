@@ -90,6 +90,19 @@ def test_a_host_of_the_settings_that_was_never_added_is_reported_even_if_it_is_d
     assert condition["steps"][-1]["run"].endswith(f"raft add c {ADDRESSES['c']}")
 
 
+@pytest.mark.parametrize("history", [{"former_members": {"c": {}}}, {"first_index": 500}], ids=["removed", "compacted"])
+def test_a_removed_member_that_the_settings_still_list_gets_only_a_note(config, history):
+    voters = {"voters": ["a", "b"], "outgoing": [], "goal_voters": [], "learners": []}
+    members = {name: {"address": ADDRESSES[name], "voter": True} for name in "ab"}
+    own, leader = (status_of(name, configuration=voters, members=members, **history) for name in members)
+    report = module.collect(config, asking(own, b=leader | {"role": "leader"}))
+    assert [each["name"] for each in report.conditions if each["node_id"] == "c"] == []
+    assert ([row.node_id for row in report.members], report.outdated_members) == (["a", "b"], ["c"])
+    console = Console(file=io.StringIO(), width=200)
+    console.print(module.rendered(report))
+    assert "still lists c" in console.file.getvalue()
+
+
 def test_a_voter_that_the_leader_does_not_hear_is_not_up(config):
     leader = status_of("b", role="leader")
     leader["members"]["a"]["last_contact"] = 6.2
