@@ -21,6 +21,7 @@ from raftlog.operations.divergence.cluster_digest import (
     find_members,
     sentence,
 )
+from raftlog.operations.status.without_node import runs_without_node
 from raftlog.utils import clock
 
 TIMEOUT: Final = 60.0  # seconds for each answer
@@ -69,11 +70,14 @@ _comparison = Comparison()
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
+    is_only_member = runs_without_node(load_settings())
     if request.method == "POST":
         refuse_unless(request, "run_digest")
-        if not _comparison.begin():
+        if not is_only_member and not _comparison.begin():
             messages.warning(request, _("A comparison is already running. Wait for its result."))
         return HttpResponseRedirect(request.path)
+    if is_only_member:
+        return render(request, "consistency", context | {"is_only_member": True})
     context |= {"may_run": may(request, "run_digest"), "hashes": hashes(), "comparison": _comparison}
     if (found := _comparison.found) is not None:
         rows_of = visibility_for(request).rows_of

@@ -8,8 +8,10 @@ from typing import Any, Final
 from raftlog.operations.status.report import ClusterReport, MemberReport
 from raftlog.operations.status.status import role_word
 
-WIDTH, HEIGHT, RADIUS = 640, 340, 34  # the diagram's size, and the radius of a node
-HEIGHT_OF_MANY: Final = 480  # the diagram's height with five or more nodes
+WIDTH, HEIGHT, RADIUS = 460, 270, 28  # the diagram's size, and the radius of a node
+HEIGHT_OF_MANY: Final = 340  # the diagram's height with five or more nodes
+HEIGHT_OF_ONE: Final = 80
+LETTER_WIDTH: Final = 11  # on average, in a node's name
 
 
 def picture(report: ClusterReport) -> dict[str, Any]:
@@ -17,16 +19,19 @@ def picture(report: ClusterReport) -> dict[str, Any]:
     rows = report.members
     nodes, places = [], {}
     height = HEIGHT if len(rows) < 5 else HEIGHT_OF_MANY
+    if len(rows) == 1:
+        height = HEIGHT_OF_ONE
     for number, row in enumerate(rows):
         angle = 2 * math.pi * number / max(len(rows), 1) - math.pi / 2
-        x = WIDTH / 2 + math.cos(angle) * (WIDTH / 2 - 110) * (len(rows) > 1)
-        y = height / 2 + math.sin(angle) * (height / 2 - 80) * (len(rows) > 1)
+        x = WIDTH / 2 + math.cos(angle) * (WIDTH / 2 - 90) * (len(rows) > 1)
+        y = height / 2 + math.sin(angle) * (height / 2 - 56) * (len(rows) > 1)
         places[row.node_id] = (round(x, 1), round(y, 1))
-        # Two lines of text go above or below the node, on the outside, so that links do not cross them.
-        lines = (-RADIUS - 26, -RADIUS - 10) if y < height / 2 - 1 else (RADIUS + 18, RADIUS + 34)
+        # The label goes above or below the node, on the outside, so that links do not cross it.
+        label_y = -RADIUS - 10 if y < height / 2 - 1 else RADIUS + 20
+        half_width = max(RADIUS, LETTER_WIDTH * (len(row.node_id) + 2) // 2)  # a long name widens the node
         nodes.append(
             {"x": round(x, 1), "y": round(y, 1), "state": state_of(row), "row": row}
-            | {"label": label_of(row), "label_y": lines[0], "more_y": lines[1]}
+            | {"label": label_of(row), "label_y": label_y, "half_width": half_width}
         )
     links = []
     for number, row in enumerate(rows):
@@ -43,19 +48,19 @@ def picture(report: ClusterReport) -> dict[str, Any]:
             links.append({"x1": x1, "y1": y1, "x2": x2, "y2": y2, "kind": kind})
     # The picture ends below the lowest node and its text.
     lowest = max((y for _, y in places.values()), default=0.0)
-    return {"width": WIDTH, "height": round(lowest) + RADIUS + 46, "radius": RADIUS, "nodes": nodes, "links": links}
+    return {"width": WIDTH, "height": round(lowest) + RADIUS + 30, "radius": RADIUS, "nodes": nodes, "links": links}
 
 
 def state_of(row: MemberReport) -> str:
-    if not row.reachable:
+    if not (row.reachable or row.up):
         return "down"
-    return str(row.role) if row.up else "ill"
+    return str(row.role or "leader") if row.up else "ill"
 
 
 def label_of(row: MemberReport) -> str:
     """The text below the node's name."""
     if not row.reachable:
-        return "cannot be reached"
+        return "the only member" if row.up else "cannot be reached"
     if row.kind in ("learner", "joining", "leaving", "waiting"):
         return row.kind
     return role_word(row.role)

@@ -7,11 +7,13 @@ import threading
 from typing import Any, Final
 
 from django.http import HttpRequest, HttpResponseBase
+from django.utils.translation import gettext as _
 
 from raftlog.admin.pages import TIMEOUT, render, report_of_cluster
 from raftlog.conf import load_settings
 from raftlog.operations.ask import ask, in_parallel
 from raftlog.operations.status.report import ClusterReport
+from raftlog.raft.consensus.clocks import format_duration
 from raftlog.utils import clock
 
 SHOWN_EVENTS: Final = 200
@@ -29,7 +31,21 @@ def fragment_context(report: ClusterReport) -> dict[str, Any]:
     events = _shared.events_of_all(report)
     terms = terms_of(events)
     shown = [event | {"moment": moment(event["at"])} for event in without_repeats(events)[:SHOWN_EVENTS]]
-    return {"events": shown, "terms": terms, "bar": bar_of(terms), "bar_width": BAR}
+    context = {"report": report, "summary": summary(report, terms), "events": shown, "terms": terms}
+    return context | {"bar": bar_of(terms), "bar_width": BAR}
+
+
+def summary(report: ClusterReport, terms: list[dict[str, Any]]) -> str:
+    """Say in one sentence who leads, for how long, and why."""
+    if report.runs_in_clients:
+        return _("This host is the only member, so it always leads.")
+    if report.leader_id is None:
+        return _("The cluster has no leader, and cannot accept writes until a majority elects one.")
+    if not terms or terms[0]["term"] != report.term:
+        return _("Node %(leader_id)s is the leader.") % {"leader_id": report.leader_id}
+    if terms[0]["reason"]:
+        return _("Node %(leader_id)s has been the leader for %(duration)s, since %(reason)s.") % terms[0]
+    return _("Node %(leader_id)s has been the leader for %(duration)s.") % terms[0]
 
 
 class SharedAnswer:
@@ -83,19 +99,37 @@ def terms_of(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
     for term in sorted(first, reverse=True)[:SHOWN_TERMS]:
         event = first[term]
         before = [cause for cause in causes if cause["at"] <= event["at"] and cause["term"] in (term - 1, term)]
-        newest = cause_of(before)
+        previous = max((each for each in first if each < term), default=None)
+        seconds = max(until - event["at"], 0.0)
         terms.append(
             {
                 "term": term,
                 "leader_id": event["leader_id"],
                 "since": moment(event["at"]),
                 "at": event["at"],
-                "seconds": max(until - event["at"], 0.0),
-                "reason": f"{newest['node_id']}: {newest['text']}" if newest else "",
+                "seconds": seconds,
+                "duration": format_duration(seconds) if seconds >= 2 else _("under 2 seconds"),
+                "reason": reason_for(cause_of(before), "" if previous is None else first[previous]["leader_id"]),
             }
         )
         until = event["at"]
     return terms
+
+
+def reason_for(cause: dict[str, Any] | None, previous_leader: str) -> str:
+    """Word the event that led to an election as a clause, or return "" if it explains nothing, as at startup."""
+    if cause is None:
+        return ""
+    names = {"node": cause["node_id"], "leader": previous_leader}
+    if cause["kind"] == "pre-candidate":
+        return "" if previous_leader in ("", cause["node_id"]) else _("node %(leader)s stopped responding") % names
+    clauses = {
+        "transfer": _("node %(node)s transferred leadership"),
+        "transfer-abandoned": _("node %(node)s abandoned a leadership transfer"),
+        "stepped-down": _("node %(node)s stepped down"),
+    }
+    clause, detail = clauses[cause["kind"]] % names, cause["text"].partition(": ")[2]
+    return f"{clause} ({detail})" if detail else clause
 
 
 def cause_of(events: list[dict[str, Any]]) -> dict[str, Any] | None:

@@ -32,6 +32,7 @@ from raftlog.exceptions import RaftlogError
 from raftlog.node.live import LIVE_PATH, group, layer
 from raftlog.operations.ask import ask
 from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.without_node import runs_without_node
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.staleness import local_reads
 
@@ -82,6 +83,7 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
         """Keep asking the node to send reports. Its first response contains the samples of the last few minutes."""
         is_first = True
         while True:
+            await until_node_is_expected()
             try:
                 samples = await asyncio.to_thread(ask, load_settings(), "watch", timeout=2.0)
                 if is_first:
@@ -94,6 +96,7 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
     async def _follow(self, page: str) -> None:
         settings = load_settings()
         while True:
+            await until_node_is_expected()
             try:
                 channels = layer()
                 channel = await channels.new_channel()
@@ -126,6 +129,12 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
 
     async def _send_json(self, **what: Any) -> None:
         await self._send({"type": "websocket.send", "text": json.dumps(what)})
+
+
+async def until_node_is_expected() -> None:
+    """Wait while this host is the only member and has no node. Nothing sends reports then, so the page polls."""
+    while await asyncio.to_thread(runs_without_node, load_settings()):
+        await asyncio.sleep(WATCH_INTERVAL)
 
 
 async def rights_now(scope: dict[str, Any]) -> set[str]:
@@ -162,7 +171,10 @@ def poll(request: HttpRequest, page: str) -> JsonResponse:
         since = float(request.GET["since"])
     except ValueError:
         since = 0.0
-    message: dict[str, Any] = {"html": fragment(page, report_of_cluster(), rights_of(request.user))}
+    report = report_of_cluster()
+    message: dict[str, Any] = {"html": fragment(page, report, rights_of(request.user))}
+    if report.runs_in_clients:  # only a node takes samples
+        return JsonResponse(message)
     try:
         message["samples"] = ask(load_settings(), "samples", {"since": since}, timeout=TIMEOUT)
     except (RaftlogError, OSError) as error:

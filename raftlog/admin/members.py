@@ -15,6 +15,7 @@ from django.utils.translation import gettext_noop
 
 from raftlog import conf
 from raftlog.admin.cluster import colours
+from raftlog.admin.member_actions import accepts_changes, advised_action, is_changing, possible_actions
 from raftlog.admin.pages import may, refuse_unless, render, report_of_cluster
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
@@ -148,10 +149,14 @@ def show(request: HttpRequest, context: dict[str, Any], form: NodeForm) -> HttpR
 
 
 def fragment_context(report: ClusterReport) -> dict[str, Any]:
-    configuration = report.configuration
-    changing = bool(configuration and configuration["goal_voters"])
-    learners = temporary_learners_sentence(report)
-    return {"report": report, "changing": changing, "temporary_learners": learners, **colours(report)}
+    return {
+        "report": report,
+        "rows": [(row, possible_actions(row, report), advised_action(row, report)) for row in report.members],
+        "accepts_changes": accepts_changes(report),
+        "changing": is_changing(report),
+        "temporary_learners": temporary_learners_sentence(report),
+        **colours(report),
+    }
 
 
 def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:

@@ -1,6 +1,10 @@
 """The admin's page of elections lists the events that nodes remember."""
 
+import re
+
 import pytest
+
+from raftlog.operations.status.report import ClusterReport
 
 
 @pytest.fixture
@@ -45,7 +49,25 @@ def test_a_term_names_the_hand_over_that_began_it(page):
         seen(at=2, node_id="c", term=1, kind="transfer", text=asked),
         seen(at=3, node_id="c", term=2, kind="stepped-down", text="stepped down, now in term 2"),
         seen(at=4, node_id="b", term=2, kind="leader", leader_id="b"),
-        seen(at=5, node_id="b", term=2, kind="stepped-down", text="no majority answers"),
+        seen(at=5, node_id="b", term=2, kind="stepped-down", text="stepped down, now in term 2: no majority answers"),
         seen(at=6, node_id="a", term=3, kind="leader", leader_id="a"),
     ]
-    assert [term["reason"] for term in page.terms_of(events)] == ["b: no majority answers", f"c: {asked}", ""]
+    reasons = [
+        "node b stepped down (no majority answers)",
+        "node c transferred leadership (asked for by ada on web-1)",
+        "",
+    ]
+    assert [term["reason"] for term in page.terms_of(events)] == reasons
+
+
+def test_the_first_sentence_says_who_leads_and_why(page):
+    events = [
+        event(1, "b", "follows c") | {"term": 2, "kind": "follows", "leader_id": "c"},
+        event(2, "b", "became pre-candidate"),
+        event(3, "b", "became leader") | {"kind": "leader", "leader_id": "b"},
+    ]
+    terms = page.terms_of(events)
+    sentence = page.summary(ClusterReport(leader_id="b", term=3), terms)
+    assert re.fullmatch(r"Node b has been the leader for .+, since node c stopped responding\.", sentence)
+    assert page.summary(ClusterReport(leader_id="a", term=4), terms) == "Node a is the leader."
+    assert "has no leader" in page.summary(ClusterReport(term=3), terms)

@@ -72,7 +72,7 @@ def test_a_link_opens_once_and_the_browser_sees_the_pages_from_then_on(pages):
     assert get(pages, f"/raft/page/?key={key}").status == 403
     attributes = {each.strip() for each in cookie.split(";")[1:]}
     assert {"HttpOnly", "SameSite=Lax", "Max-Age=3600"} <= attributes
-    for path, shown in [("", "No voter is up."), ("members/", "ws://b:8000"), ("elections/", "No node has a record")]:
+    for path, shown in [("", "No voter is up."), ("members/", "ws://b:8000"), ("elections/", "has no leader")]:
         answer = get(pages, f"/raft/page/{path}", cookie=cookie.split(";")[0])
         assert answer.status == 200
         assert shown in answer.text

@@ -8,6 +8,8 @@ from django.contrib.auth import BACKEND_SESSION_KEY, SESSION_KEY
 from django.contrib.auth.models import AnonymousUser
 from django.contrib.sessions.backends.cache import SessionStore
 
+from tests.operations.status.reports import ADDRESSES
+
 
 class Backend:
     def get_user(self, user_id):
@@ -29,7 +31,7 @@ def live(settings, monkeypatch, tmp_path, django_db_blocker):
         "django.contrib.messages",
         "django.contrib.admin",
     ]
-    settings.RAFTLOG = {"DATA_DIR": str(tmp_path)}
+    settings.RAFTLOG = {"DATA_DIR": str(tmp_path), "NODE_ID": "a", "MEMBERS": ADDRESSES}
     from raftlog.admin import live
 
     channels = InMemoryChannelLayer()
@@ -86,6 +88,25 @@ def test_a_page_is_closed_when_its_user_loses_the_permission(live, monkeypatch):
         user = AnonymousUser()
         await asyncio.wait_for(page.task, 5)
         assert page.closed == [live.REFUSED]
+
+    asyncio.run(main())
+
+
+def test_a_single_member_without_a_node_is_sent_no_error(live, settings, monkeypatch, tmp_path):
+    def ask(*args, **kwargs):
+        raise OSError("no node")
+
+    settings.RAFTLOG = {"DATA_DIR": str(tmp_path)}
+    monkeypatch.setattr(live, "ask", ask)
+    monkeypatch.setattr(live, "SILENCE", 0.05)
+    monkeypatch.setattr(live, "CHECK_INTERVAL", 60)
+
+    async def main():
+        page = Page(live)
+        await asyncio.sleep(0.5)
+        page.to.put_nowait({"type": "websocket.disconnect"})
+        await asyncio.wait_for(page.task, 5)
+        assert page.sent == [{"type": "websocket.accept"}]
 
     asyncio.run(main())
 

@@ -143,6 +143,7 @@ def test_the_consistency_page_shows_a_row_only_to_those_who_may_view_it(as_staff
     found = {"differences": [difference], "reference": "a", "tables": {}, "majority": True}
     monkeypatch.setattr(consistency._comparison, "found", found)
     monkeypatch.setattr(consistency, "hashes", dict)
+    monkeypatch.setattr(consistency, "runs_without_node", lambda settings: False)
     lines = str(consistency.view(as_staff(*permissions), {}).context_data["lines"])
     assert "table bank_account" in lines
     assert ("sesame" in lines) == is_shown

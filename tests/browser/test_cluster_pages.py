@@ -48,13 +48,13 @@ def test_the_holder_of_the_write_lock_and_its_waiters_come_and_go_without_reload
         tab.wait_until_live()
         assert holder.run("BEGIN IMMEDIATE") == []
         waiter.begin(timeout=120)
-        tab.wait_for_text(".rl-sentence", waiter.name)
-        held, _, waiting = tab.text(".rl-sentence").partition("Waiting: ")
-        assert holder.name in held
+        tab.wait_for_text("#rl-write-lock", waiter.name)
+        held, _, waiting = tab.text("#rl-write-lock").partition("Waiting: ")
+        assert holder.name.lower() in held.lower()
         assert "(node a) has held the write lock for" in held
         assert waiter.name in waiting
         tab.page.screenshot(path=str(tmp_path / "write-lock.png"))
-    tab.page.wait_for_function("() => !document.querySelector('.rl-sentence').textContent.includes('write lock')")
+    tab.page.wait_for_selector("#rl-write-lock", state="detached")
     tab.page.context.close()
 
 
@@ -77,6 +77,7 @@ def test_an_election_is_seen_on_the_page_without_reload(browser, all_up, tmp_pat
     tab.open("cluster")
     tab.wait_until_live()
     tab.page.evaluate("window.notReloaded = true")
+    tab.page.set_viewport_size({"width": 1366, "height": 768})
     tab.shoot(tmp_path, "cluster")
     killed_at = time.monotonic()
     old.kill()
@@ -92,11 +93,32 @@ def test_an_election_is_seen_on_the_page_without_reload(browser, all_up, tmp_pat
     tab.wait_for_text(".rl-warnings", "python manage.py raft run")
     assert "`" not in tab.text("#content")
     tab.page.emulate_media(color_scheme="dark")
+    tab.page.wait_for_function("() => document.getAnimations().length === 0")  # links change their colour gradually
     tab.shoot(tmp_path, "cluster-dark")
     tab.open("elections")
-    tab.wait_for_text("#rl-terms", "became pre-candidate")
+    tab.wait_for_text("#rl-summary", f"since node {old.node_id} stopped responding")
     tab.page.emulate_media(color_scheme="light")
+    tab.page.wait_for_function("() => document.getAnimations().length === 0")
+    tab.page.set_viewport_size({"width": 1200, "height": 600})
     tab.shoot(tmp_path, "elections")
+    tab.page.context.close()
+
+
+def test_the_cluster_page_fits_a_laptop_and_its_details_stay_open(browser, all_up):
+    tab = open_tab(browser, all_up.leader)
+    tab.page.set_viewport_size({"width": 1366, "height": 768})
+    tab.open("cluster")
+    tab.wait_until_live()
+    tab.page.click("#rl-details summary")
+    all_up.followers[0].kill()
+    tab.wait_for_text("#rl-attention", "cannot be reached")
+    assert tab.page.is_visible("#rl-details table")
+    assert tab.page.evaluate("window.scrollY") == 0
+    for selector in ("#rl-health", "#rl-attention", ".rl-picture", *(f"#rl-progress [data-node={n}]" for n in "abc")):
+        box = tab.page.locator(selector).bounding_box()
+        assert box["y"] + box["height"] <= 768, selector
+    assert tab.page.locator("#rl-progress thead th").count() == 7
+    assert tab.page.evaluate(TOO_WIDE) == 0
     tab.page.context.close()
 
 
@@ -107,6 +129,7 @@ def test_a_node_is_added_and_goes_from_learner_to_voter_on_the_page(browser, all
     tab = open_tab(browser, all_up.leader)
     tab.open("members")
     tab.wait_until_live()
+    tab.page.click("#rl-add summary")
     tab.page.fill("#id_node_id", "d")
     tab.page.fill("#id_address", node.address)
     tab.page.click("input[value='Add…']")
@@ -117,6 +140,7 @@ def test_a_node_is_added_and_goes_from_learner_to_voter_on_the_page(browser, all
     tab.wait_for_text(".messagelist", "Add d: started.")
     tab.wait_for_text("tr[data-node=d]", "voter")
     tab.wait_for_text("#rl-health", "4 of 4 up")
+    tab.page.set_viewport_size({"width": 1366, "height": 600})
     tab.shoot(tmp_path, "members")
     history = all_up.leader.shell(  # the admin's own record of who changed what
         "from django.contrib.admin.models import LogEntry; e = LogEntry.objects.latest('pk');"
@@ -131,7 +155,7 @@ def test_a_node_is_added_and_goes_from_learner_to_voter_on_the_page(browser, all
     tab.page.context.close()
 
 
-def test_a_removal_that_would_lose_the_majority_is_refused(browser, all_up):
+def test_a_removal_that_would_lose_the_majority_is_not_offered_and_is_refused(browser, all_up):
     tab = open_tab(browser, all_up.leader)
     down = all_up.followers[0]
     down.kill()
@@ -139,7 +163,13 @@ def test_a_removal_that_would_lose_the_majority_is_refused(browser, all_up):
     tab.open("members")
     tab.wait_until_live()
     tab.wait_for_text(f"tr[data-node={down.node_id}]", "cannot be reached")
-    tab.page.click(f"button[aria-label='Remove {alive.node_id}']")
+    assert tab.page.query_selector(f"button[aria-label='Remove {alive.node_id}']") is None
+    # A page that was loaded before the failure still has that button.
+    tab.page.eval_on_selector(
+        f"button[aria-label='Remove {down.node_id}']",
+        "(button, node) => { button.form.elements.node_id.value = node; button.click(); }",
+        alive.node_id,
+    )
     tab.wait_for_text(".messagelist .error", "cannot be reached, so the cluster could no longer accept writes")
     assert len(all_up.leader.status()["configuration"]["voters"]) == 3
     tab.page.context.close()
@@ -156,7 +186,7 @@ def test_leadership_is_handed_over(browser, all_up):
     tab.wait_for_text(".messagelist", "started")
     all_up.wait_for(lambda found: found[to] and found[to]["role"] == "leader", 30, f"{to} leads")
     tab.open("elections")
-    tab.wait_for_text("#rl-terms", f"hands leadership over to {to}")
+    tab.wait_for_text("#rl-terms", "transferred leadership")
     assert "asked for by admin in the admin on " in tab.text("#rl-terms")
     tab.open("sessions")  # it names each process that has written, such as `manage.py shell` of Site.begin()
     assert re.search(r"shell \(process \d+\) on ", tab.text("#content"))
@@ -308,8 +338,8 @@ def test_a_button_stays_itself_while_the_page_follows_the_cluster(browser, all_u
     tab = open_tab(browser, all_up.leader)
     tab.open("members")
     tab.wait_until_live()
-    button = tab.page.wait_for_selector("button[aria-label^='Remove']")
     killed = all_up.followers[0]
+    button = tab.page.wait_for_selector(f"button[aria-label='Remove {killed.node_id}']")
     killed.kill()
     tab.wait_for_text(f"tr[data-node={killed.node_id}]", "cannot be reached")
     assert button.evaluate("(e) => e.isConnected")

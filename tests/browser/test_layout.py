@@ -110,13 +110,13 @@ def test_the_lists_are_laid_out_like_the_list_of_users(tab):
     assert measure("raftlog/scheduledcall") == expected
 
 
-def test_a_failed_call_is_shown_above_the_diagram_with_a_link_and_is_listed_first(tab, tmp_path):
+def test_a_failed_call_is_shown_beside_the_diagram_with_a_link_and_is_listed_first(tab, tmp_path):
     tab.open("cluster")
     assert tab.page.is_visible("#rl-attention a")
     tab.wait_until_live()
     assert "3 of 3 up" in tab.text("#rl-health.rl-warned")
     attention, diagram = (tab.page.locator(each).bounding_box() for each in ("#rl-attention", ".rl-picture"))
-    assert attention["y"] + attention["height"] <= diagram["y"]
+    assert attention["x"] + attention["width"] <= diagram["x"]
     follow(tab, "#rl-attention a:text-is('View the failed calls')")
     states = tab.page.locator("#result_list .field-state")
     assert [text.split()[0] for text in states.all_inner_texts()] == ["Failed"]

@@ -77,6 +77,7 @@ def test_no_page_that_asks_first_does_anything_against_it(open_tab):
     tab.page.click("input[value='Replace…']")
     tab.page.wait_for_selector(".rl-confirm, .messagelist .error, .errorlist")
     tab.open("members")
+    tab.page.click("#rl-add summary")
     tab.page.fill("#id_node_id", "d")
     tab.page.fill("#id_address", "nowhere")
     tab.page.click("input[value='Add…']")

@@ -31,6 +31,7 @@
             if (old.data !== wanted.data) old.data = wanted.data;
             return;
         }
+        if (old.nodeName === "DETAILS") wanted.open = old.open; // the visitor's choice
         for (const {name} of [...old.attributes]) if (!wanted.hasAttribute(name)) old.removeAttribute(name);
         for (const {name, value} of wanted.attributes) if (old.getAttribute(name) !== value) old.setAttribute(name, value);
         updateChildren(old, wanted);
@@ -208,6 +209,6 @@
             if (hasOpened) setTimeout(connect, RETRY); // a server without WebSockets would log each attempt
         };
     };
-    if (status.dataset.path) connect();
+    if (status.dataset.path && !("pollsOnly" in status.dataset)) connect();
     poll();
 })();

@@ -1,0 +1,52 @@
+"""Chooses the actions that the Members page offers for each member, and the one that it advises. Keeps no state.
+
+The report may be outdated by the time of the click, so members.py and the leader check each action again.
+"""
+
+from __future__ import annotations
+
+from raftlog.operations.status.report import ClusterReport, MemberReport
+
+
+def possible_actions(row: MemberReport, report: ClusterReport) -> list[str]:
+    """Return the keys of members.ACTIONS that can succeed for this member."""
+    if not accepts_changes(report) or is_changing(report):
+        return []
+    if row.kind == "waiting":
+        return ["add"] if "waits_to_be_added" in _conditions_of(row, report) else []
+    if row.kind == "learner":
+        return ["promote", "replace", "remove"] if row.up else ["replace", "remove"]
+    if row.kind != "voter":
+        return []
+    others = [each for each in report.members if each.kind == "voter" and each is not row]
+    reachable = sum(each.reachable for each in others)
+    keeps_majority = 2 * reachable > len(others)
+    is_possible = {
+        "transfer": row.up and not row.drained and row.node_id != report.leader_id,
+        "demote": keeps_majority,
+        "replace": 2 * (reachable + 1) > len(others) + 1,  # the new voter counts too
+        "remove": keeps_majority,
+    }
+    return [action for action, possible in is_possible.items() if possible]
+
+
+def advised_action(row: MemberReport, report: ClusterReport) -> str:
+    """Return the possible action that restores or completes the membership, or "" if this member needs none."""
+    possible = possible_actions(row, report)
+    if "add" in possible:
+        return "add"
+    return "replace" if "replace" in possible and not row.reachable else ""
+
+
+def accepts_changes(report: ClusterReport) -> bool:
+    """Return whether a leader runs and a majority responds."""
+    has_leader = report.leader_id is not None and not report.runs_in_clients
+    return has_leader and 2 * report.voters_answering > report.voters
+
+
+def is_changing(report: ClusterReport) -> bool:
+    return bool(report.configuration and report.configuration["goal_voters"])
+
+
+def _conditions_of(row: MemberReport, report: ClusterReport) -> set[str]:
+    return {each["name"] for each in report.conditions if each["node_id"] == row.node_id}
