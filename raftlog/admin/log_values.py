@@ -67,11 +67,19 @@ class FieldDisplay:
             model, name = field.related_model, str(key)
             if may_view(self._request, model) and not SECRET.search(model._meta.db_table):
                 try:
-                    name = str(model._base_manager.get(**{field.target_field.name: key}))
+                    name = _public_name(model._base_manager.get(**{field.target_field.name: key})) or name
                 except (ObjectDoesNotExist, DatabaseError):
                     name = str(key)
             self._related_names[field, key] = name
         return self._related_names[field, key]
+
+
+def _public_name(instance: models.Model) -> str:
+    """Return the object's name, or "" if that contains the value of a secret column."""
+    name = str(instance)
+    fields = [field for field in instance._meta.concrete_fields if SECRET.search(field.column or "")]
+    secrets = [field.value_from_object(instance) for field in fields]
+    return "" if any(str(secret) in name for secret in secrets if secret) else name
 
 
 def _is_automatic(field: Any) -> bool:

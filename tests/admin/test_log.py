@@ -196,6 +196,23 @@ def test_switching_a_flag_off_and_on_gives_different_rows(pages):
     assert "Staff status" not in pages.markup("", ["bank.view_account"])
 
 
+@pytest.mark.parametrize("stored", ['{"smtp": [{"host": "mx", "password": "sesame"}]}', '{"token": "sesame", "cut'])
+def test_a_secret_inside_a_json_column_is_neither_shown_nor_found(pages, stored):
+    pages.payloads.append(entry(Inserts(NOTE, [[1, stored]])))
+    assert "sesame" not in pages.markup() + pages.markup("1/")
+    assert ("mx" in pages.rows()[0]) == ("mx" in stored)
+    assert pages.indices("q=sesame") == []
+
+
+def test_a_related_object_is_not_named_by_its_secret(pages, monkeypatch):
+    monkeypatch.setattr(User, "__str__", lambda user: f"{user.username} ({user.password})")
+    User.objects.create(pk=7, username="ada", password="sesame")
+    pages.columns = lambda table, digest: Columns(["id", "user_id"], [0])
+    monkeypatch.setattr(log_values, "models_by_table", lambda: {"bank_note": User.groups.through})
+    pages.payloads.append(entry(Updates(NOTE, [1], [[1, HASH, 7]])))
+    assert "User: 7" in pages.rows()[0]
+
+
 class EncryptedField(models.TextField):
     def to_python(self, value):
         return "decrypted"

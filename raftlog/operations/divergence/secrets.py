@@ -7,6 +7,7 @@ field, and so cannot be complete. The functions are thread-safe.
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Collection, Mapping
 from functools import cache
@@ -23,6 +24,7 @@ SECRET: Final = re.compile(r"session|passw|passphrase|secret|token|credential|co
 _ENCODED: Final = frozenset({"raftlog_scheduledcall.body", "raftlog_scheduledcall.failure"})
 _POSITION: Final = re.compile(r"(column|key) \d+")  # the name of a value whose column is not known
 _PLACEHOLDER: Final = re.compile(r"hidden [0-9a-f]{8}")
+_JSON_KEY: Final = re.compile(r'"([^"]*)"\s*:')
 _LITERAL: Final = re.compile(r"'(?:[^']|'')*'")
 
 
@@ -52,11 +54,23 @@ def without_secrets(table: str, values: Mapping[str, Any], former: Collection[st
 
 def _without_secret_fields(value: Any) -> Any:
     """Redact the dicts inside a value, as which dataclasses are displayed too."""
+    if isinstance(value, str) and value.lstrip().startswith(("{", "[")):
+        return _without_secret_json(value)
     if isinstance(value, dict):
         return {
             key: hide(item) if SECRET.search(str(key)) else _without_secret_fields(item) for key, item in value.items()
         }
     return type(value)(map(_without_secret_fields, value)) if type(value) in (list, tuple) else value
+
+
+def _without_secret_json(text: str) -> Any:
+    """The value of a JSONField is stored as text."""
+    if not any(SECRET.search(key) for key in _JSON_KEY.findall(text)):
+        return text
+    try:
+        return json.dumps(_without_secret_fields(json.loads(text)), ensure_ascii=False)
+    except (ValueError, RecursionError):
+        return hide(text)
 
 
 def without_secret_literals(sql: str) -> str:
