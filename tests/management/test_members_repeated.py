@@ -117,3 +117,9 @@ def test_a_second_member_at_one_address_is_refused_unless_it_replaces_the_first(
         cluster.refuse_impossible(THREE.with_server("d", server, voter=True))
     cluster.refuse_impossible(THREE.without("c").with_server("d", server, voter=True))
     assert leader.history == [THREE]
+
+
+def test_a_member_cannot_move_to_the_address_of_another(leader_that_kills_at):
+    leader_that_kills_at(0)
+    with pytest.raises(ConfigurationChangeRefused, match=r"Choose another, or first move or remove c\.$"):
+        members.Cluster(load_settings()).refuse_impossible(THREE.with_server("b", SERVERS["c"], voter=True))

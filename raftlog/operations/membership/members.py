@@ -285,10 +285,11 @@ def _refuse_shared_address(current: Configuration, target: Configuration) -> Non
         endpoints = _endpoints(server.address)
         for other_id, other in target.servers.items():
             if other_id != node_id and endpoints & _endpoints(other.address):
-                raise ConfigurationChangeRefused(
-                    f"{other_id} already has the address {other.address}. If {other_id} is gone, use "
-                    f"`manage.py raft replace {other_id} {node_id} {server.address}`."
-                )
+                if node_id in before:
+                    advice = f"Choose another, or first move or remove {other_id}."
+                else:
+                    advice = f"If it is gone, use `manage.py raft replace {other_id} {node_id} {server.address}`."
+                raise ConfigurationChangeRefused(f"{other_id} already has the address {other.address}. {advice}")
 
 
 def _endpoints(address: str) -> set[tuple[str, int]]:
