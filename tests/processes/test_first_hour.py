@@ -110,6 +110,16 @@ def test_every_page_and_every_inspecting_subcommand_works(tmp_path, size, dead):
             assert {name: found[0] for name, text in seen.items() if (found := ASKS_FOR_A_NODE.search(text))} == {}
 
 
+def test_subcommands_explain_a_project_that_was_never_migrated(tmp_path):
+    with HostCluster(1, tmp_path, settings_module="demo_site.settings") as cluster:
+        host = cluster["a"]
+        host.directory.mkdir(exist_ok=True)
+        assert "no log yet" in host.manage("raft", "log")
+        assert "1970" not in host.manage("raft", "time")
+        with pytest.raises(RaftlogError, match=r"unapplied migrations.*migrate"):
+            host.manage("raft", "scheduled")
+
+
 def test_runserver_says_at_once_that_several_members_need_a_node(tmp_path):
     options = {"PROPOSAL_TIMEOUT": 60}
     with HostCluster(3, tmp_path, settings_module="demo_site.settings", options=options) as cluster:

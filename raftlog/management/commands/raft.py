@@ -22,6 +22,8 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db.utils import Error as DatabaseError
 
 from raftlog import parts
+from raftlog.apply.failures import lacks_schema
+from raftlog.conf import load_settings
 from raftlog.conf.platforms import IS_WINDOWS, USE_WSL, require_unix
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import DirectoryInUse
@@ -92,9 +94,21 @@ class Command(BaseCommand):
         except DirectoryInUse as error:
             raise CommandError(f"{error}. Stop it first. No two nodes can share a DATA_DIR") from error
         except (RaftlogError, ImproperlyConfigured, DatabaseError, OSError) as error:
-            raise CommandError(str(error) or type(error).__name__) from error
+            raise CommandError(describe_error(error)) from error
         if code:
             sys.exit(code)
+
+
+def describe_error(error: Exception) -> str:
+    """Add the unapplied migrations to an error about a missing table or column."""
+    text = str(error) or type(error).__name__
+    if not (isinstance(error, DatabaseError) and lacks_schema(error)):
+        return text
+    from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations  # a slow import
+
+    alias = load_settings().database
+    first_line = text.partition("\n")[0]  # PostgreSQL quotes the statement below it
+    return f"{first_line}. {describe_unapplied(alias, unapplied_migrations(alias))}".rstrip()
 
 
 def find_subcommands(wanted: str = "") -> dict[str, Any]:

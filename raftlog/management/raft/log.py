@@ -67,6 +67,9 @@ def add_arguments(parser: CommandParser) -> None:
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
     matches = build_filter(options)
+    if not (options["node"] or options["data_dir"] or any(settings.data_dir.glob("*"))):
+        output.line("This host has no log yet. The first write to the replicated database creates it.")
+        return
     with (
         contextlib.suppress(KeyboardInterrupt),
         contextlib.closing(open_source(settings, options["node"], options["data_dir"])) as source,

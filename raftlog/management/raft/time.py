@@ -63,4 +63,5 @@ def _show(cluster: Cluster, output: Output, summary: str) -> None:
     )
     rows = [(node_id, "unknown" if error is None else f"{error:+.3f} s") for node_id, error in members.items()]
     output.show(table(("node", "clock offset from the voters' median"), rows))
-    output.line(f"The latest entry is dated {log_time}; {summary}")
+    latest = f"The latest entry is dated {log_time}" if cluster.status.log_time else "No entry has a date yet"
+    output.line(f"{latest}; {summary}")
