@@ -255,7 +255,7 @@ class Router:
         """Wait for a primary, and begin a transaction there. Raises ReadNotConfirmed, psycopg.OperationalError."""
         self._is_cancelled = False
         primary = _primaries.get(self.local.database)
-        index = self._required_index(primary)
+        index = self._required_index(primary) or 0
         deadline = clock.monotonic() + self.log.timeout
         reason = "the cluster has no primary"
         while True:
@@ -276,12 +276,12 @@ class Router:
                 clock.sleep(RETRY_INTERVAL)
             index = self.log.read_index()
 
-    def _required_index(self, primary: Primary | None) -> int:
-        """Return the entry that the primary's server must have applied before a statement runs there, or 0.
+    def _required_index(self, primary: Primary | None) -> int | None:
+        """Return the entry that the primary's server must have applied before a statement runs there, if any.
 
         This host has applied that entry. Raises ReadNotConfirmed.
         """
-        return 0 if self._is_up_to_date(primary) else self.log.read_index()
+        return None if self._is_up_to_date(primary) else self.log.read_index()
 
     def _check_wait(self, deadline: float, reason: str) -> None:
         """Raise if the wait for the primary has been cancelled or has timed out."""
@@ -410,7 +410,7 @@ class Router:
         self._is_cancelled = False
         session, primary = self.last, self._primary
         index = self._required_index(primary)
-        if not index or session is self.local:
+        if index is None or session is self.local:
             return
         assert primary is not None  # a remote session is opened only for a primary
         self._require_same_primary()
