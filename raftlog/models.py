@@ -5,6 +5,7 @@ from django.db import models
 from raftlog.apply.metadata.tables import (  # noqa: F401 (this app's models)
     AppliedIndex,
     IdempotencyKey,
+    Schedule,
     ScheduledCall,
     SuspectCall,
 )

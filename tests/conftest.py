@@ -50,6 +50,7 @@ LONGEST = (
 
 def pytest_configure(config):
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(STARTUP)]))
+    os.environ["BANK_CLEANUP_CRON"] = ""  # many tests count the entries of the demo's bank, at any time of day
     hypothesis.settings.register_profile("raftlog", derandomize=not FIRST_SEED, database=None, deadline=None)
     hypothesis.settings.load_profile("raftlog")
     # pytest finds raftlog's plugin only if this checkout is installed, with its present entry points.

@@ -1,8 +1,12 @@
 """The bank's commands. The leader runs each call in a transaction, and every node applies its rows."""
 
-from django.db.models import F
+from datetime import timedelta
 
-from demo_site.bank.models import Account, Transfer
+from django.conf import settings
+from django.db.models import F
+from django.utils import timezone
+
+from demo_site.bank.models import Account, Note, Transfer
 from raftlog import command
 
 
@@ -42,3 +46,10 @@ def transfer(*, source: str, target: str, amount: int, reference: str = "") -> i
     Account.objects.filter(pk=payer.pk).update(balance=F("balance") - amount)
     Account.objects.filter(pk=payee.pk).update(balance=F("balance") + amount)
     return Transfer.objects.create(reference=reference, source=payer, target=payee, amount=amount).number
+
+
+@command(cron=getattr(settings, "BANK_CLEANUP_CRON", None))
+def delete_old_notes(*, days: int = 30) -> int:
+    """Delete the notes that are older than `days`, and return their number. It runs once in the whole cluster."""
+    count, _by_model = Note.objects.filter(made_at__lt=timezone.now() - timedelta(days=days)).delete()
+    return count

@@ -10,9 +10,11 @@ if apps.is_installed("django.contrib.admin"):  # otherwise only the standalone d
     from django.contrib import admin
 
     from raftlog.admin.scheduled import ScheduledCallAdmin
+    from raftlog.admin.schedules import ScheduleAdmin
     from raftlog.admin.site import ClusterAdmin
-    from raftlog.apply.metadata.tables import ScheduledCall
+    from raftlog.apply.metadata.tables import Schedule, ScheduledCall
     from raftlog.models import Cluster
 
     admin.site.register(Cluster, ClusterAdmin)
+    admin.site.register(Schedule, ScheduleAdmin)
     admin.site.register(ScheduledCall, ScheduledCallAdmin)

@@ -30,6 +30,7 @@ CONSISTENCY: Final = PageLink("consistency/", _("Compare the databases"), "view_
 FAILED_CALLS: Final = PageLink("../scheduledcall/?state=failed", _("View the failed calls"), "view_scheduledcall")
 RETRYING_CALLS: Final = PageLink("../scheduledcall/?state=retrying", _("View these calls"), "view_scheduledcall")
 OVERDUE_CALLS: Final = PageLink("../scheduledcall/?state=overdue", _("View the overdue calls"), "view_scheduledcall")
+SCHEDULES: Final = PageLink("../schedule/", _("View the schedules"), "view_schedule")
 
 BY_CONDITION: Final = {
     "election": ELECTIONS,
@@ -47,6 +48,7 @@ BY_TOPIC: Final[dict[str, PageLink]] = {
     WarningTopic.FAILED_CALLS: FAILED_CALLS,
     WarningTopic.RETRYING_CALLS: RETRYING_CALLS,
     WarningTopic.OVERDUE_CALLS: OVERDUE_CALLS,
+    WarningTopic.SCHEDULES: SCHEDULES,
     WarningTopic.SLOW_COMMAND: ACTIVITY,
     WarningTopic.DIVERGENCE: CONSISTENCY,
     WarningTopic.FAILED_ENTRY: LOG,

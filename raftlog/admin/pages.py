@@ -17,7 +17,14 @@ from raftlog.operations.status.status import collect
 
 TIMEOUT: Final = 1.0  # seconds for each node's answer
 # The permissions on which the content of a live page depends.
-LIVE_PERMISSIONS: Final = ("view_cluster", "view_log", "view_scheduledcall", "change_members", "transfer_leadership")
+LIVE_PERMISSIONS: Final = (
+    "view_cluster",
+    "view_log",
+    "view_schedule",
+    "view_scheduledcall",
+    "change_members",
+    "transfer_leadership",
+)
 
 
 def may(request: HttpRequest, permission: str) -> bool:

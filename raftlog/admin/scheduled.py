@@ -2,32 +2,27 @@
 
 from __future__ import annotations
 
-import datetime
-from typing import Any, ClassVar, Final
+from typing import Any, Final
 
 import msgspec
 from django.contrib import admin, messages
 from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse
-from django.template.response import TemplateResponse
-from django.utils import formats, timezone
 from django.utils.html import format_html
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import ngettext
 
+from raftlog.admin.confirmed_actions import ConfirmedActionsAdmin, formatted_time
 from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.commands import codec, named, schedule_table
-from raftlog.commands.context import EPOCH
 from raftlog.commands.registry import registry
 from raftlog.commands.schedule import cluster_time
 from raftlog.commands.scheduled_states import ORDERING, in_state, state_of
-from raftlog.conf import load_settings
 from raftlog.utils import clock
 
 LISTED_CHARACTERS: Final = 100  # of a call's arguments, in the list
-CONFIRMED_CALLS: Final = 20  # that the confirmation page names
 STATE_NAMES: Final = {
     "waiting": _("Waiting"),
     "retrying": _("Retrying"),
@@ -63,23 +58,14 @@ class CommandFilter(admin.SimpleListFilter):
         return queryset.filter(command=self.value()) if self.value() else queryset
 
 
-class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
+class ScheduledCallAdmin(ConfirmedActionsAdmin):
     """Keys, arguments, actors and messages require the permission `read_arguments` (rule: secrets)."""
 
     actions = ("run_now", "cancel")
     list_filter = (StateFilter, CommandFilter)
     ordering = ORDERING
-    sortable_by = ()
-    show_full_result_count = False
-    show_facets = admin.ShowFacets.NEVER
     search_help_text = _("Finds the calls with exactly this key.")
     change_form_template = "admin/raftlog/scheduledcall/call.html"
-
-    class Media:
-        css: ClassVar = {"all": ["raftlog/scheduled.css"]}
-
-    def get_queryset(self, request: HttpRequest) -> Calls:
-        return super().get_queryset(request).using(load_settings().database)
 
     def get_list_display(self, request: HttpRequest) -> tuple[str, ...]:
         return ("__str__", "due", "state", *(("key", "short_arguments") if _may_read_arguments(request) else ()))
@@ -100,23 +86,6 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         """A filter in the URL, such as `key__startswith`, would reveal a hidden value character by character."""
         return lookup in (StateFilter.parameter_name, CommandFilter.parameter_name)
 
-    def has_add_permission(self, request: HttpRequest) -> bool:
-        return False
-
-    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        """A call cannot be edited. The model's change permission allows running it."""
-        return False
-
-    def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        """Django's own pages would report success even if the call has run meanwhile."""
-        return False
-
-    def has_cancel_permission(self, request: HttpRequest) -> bool:
-        return super().has_delete_permission(request)
-
-    def has_run_permission(self, request: HttpRequest) -> bool:
-        return super().has_change_permission(request)
-
     def render_change_form(self, request: HttpRequest, context: dict[str, Any], *args: Any, **kwargs: Any) -> Any:
         context["has_run_permission"] = self.has_run_permission(request)
         context["has_cancel_permission"] = self.has_cancel_permission(request)
@@ -126,7 +95,7 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
 
     @admin.display(description=_("run after"))
     def due(self, call: ScheduledCall) -> str:
-        return _formatted(call.run_after)
+        return formatted_time(call.run_after)
 
     @admin.display(description=_("state"))
     def state(self, call: ScheduledCall) -> str:
@@ -141,7 +110,7 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
                 "limit": len(schedule_table.RETRY_PAUSES) + 1,
                 "error": name,
             }
-        text = _("Failed with %(error)s at %(time)s") % {"error": name, "time": _formatted(call.failed_at)}
+        text = _("Failed with %(error)s at %(time)s") % {"error": name, "time": formatted_time(call.failed_at)}
         return format_html('<span class="rl-failed">{}</span>', text)
 
     @admin.display(description=_("arguments"))
@@ -179,8 +148,8 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
     @admin.action(description=_("Run selected calls now"), permissions=["run"])
     def run_now(self, request: HttpRequest, queryset: Calls) -> HttpResponse | None:
         if not request.POST.get("post"):
-            return self._confirmation(request, queryset, "run_now", _("Run these calls now?"))
-        self._log_action(request, queryset, "Asked to run it now.")
+            return self.confirmation(request, queryset, "run_now", _("Run these calls now?"))
+        self.log_each(request, queryset, "Asked to run it now.")
         count = schedule_table.run_now(queryset, cluster_time())
         self._report(request, count, ngettext("%d call is now due.", "%d calls are now due.", count))
         return None
@@ -188,15 +157,11 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
     @admin.action(description=_("Cancel selected calls"), permissions=["cancel"])
     def cancel(self, request: HttpRequest, queryset: Calls) -> HttpResponse | None:
         if not request.POST.get("post"):
-            return self._confirmation(request, queryset, "cancel", _("Cancel these calls?"))
-        self._log_action(request, queryset, "Asked to cancel it.")
+            return self.confirmation(request, queryset, "cancel", _("Cancel these calls?"))
+        self.log_each(request, queryset, "Asked to cancel it.")
         count, _by_model = queryset.delete()
         self._report(request, count, ngettext("%d call was cancelled.", "%d calls were cancelled.", count))
         return None
-
-    def _log_action(self, request: HttpRequest, queryset: Calls, text: str) -> None:
-        for call in queryset.only("command")[:CONFIRMED_CALLS]:
-            self.log_change(request, call, text)
 
     def _report(self, request: HttpRequest, count: int, text: str) -> None:
         self.message_user(request, text % count)
@@ -206,29 +171,10 @@ class ScheduledCallAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             )
             self.message_user(request, text % missed, messages.WARNING)
 
-    def _confirmation(self, request: HttpRequest, queryset: Calls, action: str, title: Any) -> HttpResponse:
-        request.current_app = self.admin_site.name
-        context = self.admin_site.each_context(request) | {
-            "title": title,
-            "action": action,
-            "opts": self.opts,
-            "count": queryset.count(),
-            "calls": queryset.only("command")[:CONFIRMED_CALLS],
-            "checkbox_name": ACTION_CHECKBOX_NAME,
-            "selected": request.POST.getlist(ACTION_CHECKBOX_NAME),
-            "select_across": request.POST.get("select_across", "0"),
-        }
-        return TemplateResponse(request, "admin/raftlog/scheduledcall/confirm.html", context)
-
 
 def _may_read_arguments(request: HttpRequest) -> bool:
     user: Any = request.user
     return bool(user.has_perm("raftlog.read_arguments"))
-
-
-def _formatted(log_time: int) -> str:
-    moment = timezone.localtime(EPOCH + datetime.timedelta(microseconds=log_time))
-    return formats.date_format(moment, "Y-m-d H:i:sO")
 
 
 def _arguments_of(call: ScheduledCall) -> list[str]:

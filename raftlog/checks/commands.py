@@ -37,6 +37,17 @@ def check_annotations(settings: Settings) -> Iterator[CheckMessage]:
             yield error("E029", f"{problem}.", "Correct the annotation, because raftlog restores values by it.")
 
 
+@check()
+def check_schedules(settings: Settings) -> Iterator[CheckMessage]:
+    """E031: a periodic command could never run."""
+    for command in filter(None, map(registry.get, registry.known())):
+        try:
+            command.parse_schedule()
+        except ValueError as problem:
+            hint = 'Declare it as in @command(cron="0 3 * * *", time_zone="Europe/Berlin"), without required arguments.'
+            yield error("E031", f"The command {command.name!r} cannot run periodically, because {problem}.", hint)
+
+
 @check(tag=Tags.database, raftlog_engine=True, shown_by="migrate")
 def check_waiting_calls(settings: Settings) -> Iterator[CheckMessage]:
     """W021: scheduled calls are waiting that this release cannot run."""
@@ -53,11 +64,11 @@ def check_waiting_calls(settings: Settings) -> Iterator[CheckMessage]:
 
 
 def _waiting_calls(alias: str) -> Iterator[tuple[str, bytes]]:
-    """Yield the name and body of each call. There is none before the first `migrate`, which creates the table."""
+    """Yield the name and body of each call that the project has scheduled. The first `migrate` creates the table."""
     select = f"SELECT id, failed_at, command, body FROM {ScheduledCall._meta.db_table}"
     last = 0
     with contextlib.suppress(DatabaseError), administration_of(connections[alias]).querying() as query:
-        while rows := query(f"{select} WHERE id > {last} ORDER BY id LIMIT {PAGE_ROWS}"):
+        while rows := query(f"{select} WHERE due_at IS NULL AND id > {last} ORDER BY id LIMIT {PAGE_ROWS}"):
             yield from ((name, bytes(body)) for _, failed_at, name, body in rows if not failed_at)
             last = rows[-1][0]
 

@@ -52,7 +52,7 @@ class Arguments:
         parameters = list(signature_of(function).parameters.values())
         self._check_signature(parameters, takes_context=takes_context)
         self.parameters = {parameter.name: parameter for parameter in parameters[takes_context:]}
-        self._required = [name for name, parameter in self.parameters.items() if parameter.default is parameter.empty]
+        self.required = [name for name, parameter in self.parameters.items() if parameter.default is parameter.empty]
         self.names = frozenset(self.parameters)
         self.types = {
             name: annotated_type(function, repr(name), parameter.annotation, is_optional=parameter.default is None)
@@ -85,7 +85,7 @@ class Arguments:
         """Return `given` in the form that the function will get. Raises InvalidArguments."""
         if not given.keys() <= self.names:
             self._refuse_unknown(command, given)
-        for name in self._required:
+        for name in self.required:
             if name not in given:
                 raise InvalidArguments(f"{command}: argument {name!r} is missing; it takes {self._described()}")
         checked = {}
@@ -100,7 +100,7 @@ class Arguments:
         """Convert the arguments of a call to their annotated types. Raises like ValueType.receive()."""
         if unknown := sorted(stored.keys() - self.names):
             raise Mismatch(f"does not take the argument {unknown[0]!r}")
-        if missing := [name for name in self._required if name not in stored]:
+        if missing := [name for name in self.required if name not in stored]:
             raise Mismatch(f"requires the argument {missing[0]!r}")
         arguments = {}
         for name, value in stored.items():

@@ -34,12 +34,14 @@ class CommandContext:
         term: The term of the leader that runs the call. The call takes effect in this term or not at all.
         log_time: `now`, in microseconds since the epoch.
         actor: Who has made the call, or None.
+        due_at: The time of the schedule for which a periodic call runs, in the form of `now`. None in any other call.
     """
 
     command: str = ""
     term: int = 1
     log_time: int = field(default_factory=lambda: clock.wall_microseconds())
     actor: Actor | None = None
+    due_at: datetime.datetime | None = None
 
     @property
     def now(self) -> datetime.datetime:

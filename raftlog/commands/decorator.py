@@ -175,6 +175,8 @@ def command(
     raises: Iterable[type[Exception]] = (),
     time_limit: float = DEFAULT_TIME_LIMIT,
     max_bytes: int | None = None,
+    cron: str | None = None,
+    time_zone: str | None = None,
 ) -> Callable[[Callable[P, R]], Command[P, R]]: ...
 
 
@@ -186,6 +188,8 @@ def command(
     raises: Iterable[type[Exception]] = (),
     time_limit: float = DEFAULT_TIME_LIMIT,
     max_bytes: int | None = None,
+    cron: str | None = None,
+    time_zone: str | None = None,
 ) -> Callable[[Callable[Concatenate[CommandContext, P], R]], ContextCommand[P, R]]: ...
 
 
@@ -203,6 +207,9 @@ def command(function: Function | None = None, /, **options: Any) -> Any:
             call runs, and on SQLite so do all writes.
         raises (Iterable[type[Exception]]): Exceptions that are expected outcomes. They reach the caller unwrapped.
         max_bytes (int | None): The size limit of the encoded arguments, instead of `RAFTLOG["MAX_COMMAND_BYTES"]`.
+        cron (str | None): A cron expression of five fields, such as `"0 3 * * *"`. The leader calls the function at
+            those times, without arguments, and once in the whole cluster. A system check reports an invalid one.
+        time_zone (str | None): The name of the time zone of `cron`, by default `TIME_ZONE`.
 
     Returns:
         (Command): The command, whose `propose()` has the parameters and return type of the function.

@@ -21,13 +21,12 @@ from raftlog.apply.port import Blocked, GroupPort, port_of
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord
 from raftlog.client.handling import Retry, handling_of
 from raftlog.client.write_lock import claiming_for_commands
-from raftlog.commands import codec, schedule_table, suspect_table
-from raftlog.commands.context import CommandContext
+from raftlog.commands import codec, periodic, schedule_table, suspect_table
 from raftlog.commands.failures import encode_failure
 from raftlog.commands.hooks import Hook, hook_threads
 from raftlog.commands.registry import CommandFunction, Registry, registry
 from raftlog.commands.request_cycle import closing_old_connections
-from raftlog.commands.runner import Ended, UnbalancedAtomic, failed, find_command, run_call
+from raftlog.commands.runner import Ended, UnbalancedAtomic, context_of, failed, find_command, run_call
 from raftlog.conf import query_caches
 from raftlog.django_internals.transactions import is_closed_in_transaction, needs_rollback
 from raftlog.exceptions import CommandNotSupported, RaftlogError
@@ -179,9 +178,19 @@ class Group:
 
     def _handle(self, call: Call, port: GroupPort) -> None:
         """Run a call, unless it has ended already. Raises _RollBack, and Blocked after rolling back a savepoint."""
-        if call.is_scheduled and not schedule_table.lock_if_due(self._connection.alias, call, self._batch.log_time):
+        alias, log_time = self._connection.alias, self._batch.log_time
+        if call.key == periodic.ADVANCE.key:
+            periodic.advance(alias, log_time)
             self._obsolete.append(call.key)
-        elif call.failure:
+        elif not call.is_scheduled:
+            self._end_or_run(call, port)
+        elif locked := schedule_table.lock_if_due(alias, call, log_time):
+            self._end_or_run(locked, port)
+        else:
+            self._obsolete.append(call.key)
+
+    def _end_or_run(self, call: Call, port: GroupPort) -> None:
+        if call.failure:
             self._record(call, FAILED, call.failure, port)
         elif call.must_give_up(clock.monotonic()):
             self._record(call, FAILED, encode_failure(_blocked_error(call)), port)
@@ -196,7 +205,7 @@ class Group:
             self._record(call, FAILED, encode_failure(error), port)
             return
         self._started.append(_Started(call, command))
-        context = CommandContext(command=command.name, term=self._batch.term, log_time=self._batch.log_time)
+        context = context_of(call, command, self._batch.term, self._batch.log_time)
         end_call = partial(port.end_call, len(self._records))
         began_at, waited_before = clock.monotonic(), port.waited
         with self._watch(call, command, port), closing_old_connections(exempt=self._connection):

@@ -8,12 +8,15 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any, Final
 
 from django.apps import apps
+from django.conf import settings
 
 from raftlog.commands import codec, failures
 from raftlog.commands.arguments import Arguments, annotated_type, signature_of, without_defaults
+from raftlog.commands.cron import Cron, parse_cron
 from raftlog.commands.idempotency_key import IdempotencyName
 from raftlog.commands.middleware import loading
 from raftlog.commands.middleware.capturing import Captured, capture
@@ -41,6 +44,8 @@ class CommandFunction:
         raises: Iterable[type[Exception]] = (),
         time_limit: float = DEFAULT_TIME_LIMIT,
         max_bytes: int | None = None,
+        cron: str | None = None,
+        time_zone: str | None = None,
     ) -> None:
         if not isinstance(time_limit, int | float) or not 0 < time_limit <= MAX_TIME_LIMIT:
             raise TypeError(
@@ -52,6 +57,7 @@ class CommandFunction:
         self.time_limit = time_limit
         # The size limit of the encoded body, or None for RAFTLOG["MAX_COMMAND_BYTES"].
         self.max_bytes = max_bytes
+        self.cron, self.time_zone = cron, time_zone
         self.arguments = Arguments(function, takes_context=takes_context)
         self.result_type = annotated_type(function, "the result", signature_of(function).return_annotation)
         self.raises = failures.declare(raises, f"@command {function.__module__}.{function.__qualname__}")
@@ -75,6 +81,16 @@ class CommandFunction:
     def middleware(self) -> loading.Chain:
         """Raises ImproperlyConfigured."""
         return loading.ACTOR_ONLY if self.is_internal else loading.configured()
+
+    def parse_schedule(self) -> Cron | None:
+        """Return the times of a periodic command. Raises ValueError with a clause that says what is wrong."""
+        if self.cron is None:
+            if self.time_zone is not None:
+                raise ValueError("it has a time zone, but no expression")
+            return None
+        if self.arguments.required:
+            raise ValueError(f"its argument {self.arguments.required[0]!r} has no default")
+        return parse_cron(str(self.cron), str(self.time_zone or settings.TIME_ZONE))
 
     def __repr__(self) -> str:
         return f"<Command {self.__module__}.{self.function.__qualname__}>"
@@ -154,6 +170,16 @@ class Registry:
         """Return the sorted names of the commands that this process has."""
         self._name_all()
         return sorted(self._commands)
+
+    def schedules(self) -> dict[str, Cron]:
+        """Return the schedules by the names of their commands, apart from invalid ones, which a check reports."""
+        self._name_all()
+        schedules = {}
+        for name, command in list(self._commands.items()):
+            with suppress(ValueError):
+                if cron := command.parse_schedule():
+                    schedules[name] = cron
+        return schedules
 
     def has_project_commands(self) -> bool:
         self._name_all()

@@ -20,7 +20,7 @@ from raftlog.apply.port import BackendPort, Blocked
 from raftlog.client.in_command import in_command
 from raftlog.commands import codec, failures, idempotency_table, schedule_table
 from raftlog.commands.codec import CommandBody
-from raftlog.commands.context import CommandContext, time_of_call
+from raftlog.commands.context import CommandContext, datetime_of, time_of_call
 from raftlog.commands.hooks import Hook
 from raftlog.commands.middleware import table_access
 from raftlog.commands.middleware.loading import has_project_middleware
@@ -87,6 +87,11 @@ def find_command(commands: Registry, encoded: bytes) -> tuple[CommandFunction, C
     return command, body
 
 
+def context_of(call: Call, command: CommandFunction, term: int, log_time: int) -> CommandContext:
+    due_at = None if call.due_at is None else datetime_of(call.due_at)
+    return CommandContext(command=command.name, term=term, log_time=log_time, due_at=due_at)
+
+
 def run_call(
     alias: str,
     call: Call,
@@ -104,7 +109,7 @@ def run_call(
     first_hook = count_commit_hooks(connection)
     hooks = []
     try:
-        with _atomic_call(alias, call):
+        with _atomic_call(alias, call, context):
             with _own_blocks_only(connection), _closing_cursors(connection):
                 result, is_repeat = run_like_request(_call, alias, command, body, context)
             if is_closed_in_transaction(connection):
@@ -118,7 +123,7 @@ def run_call(
                 ]
                 discard_commit_hooks(connection, first_hook)
         if is_rolled_back:  # as with atomic(), the function's result stands, so the call has ended
-            with _atomic_call(alias, call):
+            with _atomic_call(alias, call, context):
                 check_changes()
     except Interrupted:
         raise
@@ -130,11 +135,11 @@ def run_call(
 
 
 @contextmanager
-def _atomic_call(alias: str, call: Call) -> Iterator[None]:
+def _atomic_call(alias: str, call: Call, context: CommandContext) -> Iterator[None]:
     """A scheduled call's row is deleted first, because the function may schedule a successor with the same key."""
     with transaction.atomic(using=alias):
         if call.is_scheduled:
-            schedule_table.remove(alias, call)
+            schedule_table.remove(alias, call, context.log_time)
         yield
 
 
@@ -214,7 +219,8 @@ def _call(alias: str, command: CommandFunction, body: CommandBody, context: Comm
     if recorded is not None and not recorded.has_expired:
         return recorded.result, True
     chain = command.middleware
-    check_required(chain, body)
+    if context.due_at is None:  # a periodic call has no caller whose context could be missing
+        check_required(chain, body)
     own_access = table_access.current(alias) if keyed is not None and has_project_middleware(chain) else None
     with other_databases_read_only(alias), CallerContext(chain, body, context) as with_actor:
         try:

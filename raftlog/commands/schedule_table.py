@@ -14,10 +14,12 @@ from typing import Final, NamedTuple
 
 import msgspec
 from django.db import connections, transaction
-from django.db.models import QuerySet
+from django.db.models import Q, QuerySet
 
 from raftlog.apply.failures import read_failure
-from raftlog.apply.metadata.tables import ScheduledCall
+from raftlog.apply.metadata.tables import Schedule, ScheduledCall
+from raftlog.commands import codec
+from raftlog.commands.registry import registry
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, NO_SESSION, TRANSACTION, client_header, client_payload
 from raftlog.raft.server.calls import Call
 
@@ -25,7 +27,7 @@ from raftlog.raft.server.calls import Call
 # the first failure, so that neither an outage nor a wait for a lock uses any of them up.
 RETRY_PAUSES: Final = (1, 2, 4, 8, 15, 30, 60, 180) + (300,) * 11
 
-_TABLE: Final = ScheduledCall._meta.db_table.encode()
+_TABLES: Final = tuple(model._meta.db_table.encode() for model in (Schedule, ScheduledCall))
 
 
 class DueRow(NamedTuple):
@@ -68,15 +70,37 @@ def _delete(alias: str, condition: str, *parameters: str | int) -> int:
 
 def run_now(rows: QuerySet[ScheduledCall], now: int) -> int:
     """Make waiting or failed calls due, and return their number."""
-    return rows.update(run_after=now, failed_at=0, failure=b"", failed_attempts=0)
+    with transaction.atomic(using=rows.db):
+        # A schedule has only one waiting call, so its failed call gives way to a newer one, which runs instead.
+        waiting = ScheduledCall.objects.using(rows.db).filter(due_at__isnull=False, failed_at=0)
+        failed = rows.filter(due_at__isnull=False, failed_at__gt=0, command__in=waiting.values("command"))
+        commands = list(failed.values_list("command", flat=True))
+        for command in commands:
+            delete_periodic(rows.db, command, "failed_at > 0")
+        due = rows.all() | waiting.filter(command__in=commands)
+        return due.update(run_after=now, failed_at=0, failure=b"", failed_attempts=0)
+
+
+def periodic_calls(alias: str, command: str) -> QuerySet[ScheduledCall]:
+    """Return the waiting and the failed call of the command's schedule, as far as it has them."""
+    return ScheduledCall.objects.using(alias).filter(command=command, due_at__isnull=False)
+
+
+def delete_periodic(alias: str, command: str, condition: str) -> None:
+    _delete(alias, f"command = %s AND due_at IS NOT NULL AND {condition}", command)
+
+
+def runnable(alias: str) -> QuerySet[ScheduledCall]:
+    """Return the calls, apart from those of schedules that this release lacks, which wait for another leader."""
+    return ScheduledCall.objects.using(alias).filter(Q(due_at=None) | Q(command__in=list(registry.schedules())))
 
 
 # The leader's scheduler
 
 
 def may_change(payload: bytes) -> bool:
-    """Return whether an entry may change the table. Every entry names the tables that it writes."""
-    return payload[0] == TRANSACTION and _TABLE in payload
+    """Return whether an entry may change the calls or the schedules. Every entry names the tables that it writes."""
+    return payload[0] == TRANSACTION and any(table in payload for table in _TABLES)
 
 
 def next_time(alias: str) -> float:
@@ -96,15 +120,14 @@ def due_rows(
     keys = [client_header(call.payload).sequence for call in excluded]
     rows = _waiting(alias).filter(run_after__lte=log_time).exclude(pk__in=keys).exclude(command__in=excluded_commands)
     due = []
-    for pk, command, run_after, body, failure in rows.values_list("pk", "command", "run_after", "body", "failure")[
-        :limit
-    ]:
-        payload = client_payload(COMMAND, NO_SESSION, pk, 0, bytes(body))
-        due.append(DueRow(command, run_after, Call(payload, is_suspect=_has_ended_leader(failure))))
+    for row in rows.values_list("pk", "command", "run_after", "body", "failure", "due_at", named=True)[:limit]:
+        payload = client_payload(COMMAND, NO_SESSION, row.pk, 0, bytes(row.body))
+        call = Call(payload, is_suspect=has_ended_leader(row.failure), due_at=row.due_at)
+        due.append(DueRow(row.command, row.run_after, call))
     return due
 
 
-def _has_ended_leader(stored_failure: bytes) -> bool:
+def has_ended_leader(stored_failure: bytes) -> bool:
     try:
         return bool(stored_failure) and read_failure(bytes(stored_failure)).has_ended_leader
     except msgspec.DecodeError:  # a row that was edited by hand must not end the scheduler's thread
@@ -112,42 +135,57 @@ def _has_ended_leader(stored_failure: bytes) -> bool:
 
 
 def _waiting(alias: str) -> QuerySet[ScheduledCall]:
-    return ScheduledCall.objects.using(alias).filter(failed_at=0).order_by("run_after", "pk")
+    return runnable(alias).filter(failed_at=0).order_by("run_after", "pk")
 
 
 # The worker, inside its transaction
 
 
-def lock_if_due(alias: str, call: Call, log_time: int) -> bool:
+def lock_if_due(alias: str, call: Call, log_time: int) -> Call | None:
     """Lock the call's row, so that nobody cancels or replaces the call while it runs.
 
-    Returns False if the call has run, failed, or been cancelled or replaced since the scheduler has read the row.
+    Returns the call, with the latest time of its schedule if it is periodic. Returns None if the call has run, failed,
+    or been cancelled or replaced since the scheduler has read the row.
     """
     with transaction.atomic(using=alias):  # the group must survive if the wait for the lock fails
-        found = list(_row_of(alias, call).select_for_update().values_list("failed_at", "run_after", "body"))
-    body = call.payload[HEADER_BYTES:]
-    return any(
-        not failed_at and run_after <= log_time and bytes(stored) == body for failed_at, run_after, stored in found
-    )
+        found = list(_row_of(alias, call).select_for_update().values_list("failed_at", "run_after", "body", "due_at"))
+    for failed_at, run_after, body, due_at in found:
+        if not failed_at and run_after <= log_time and bytes(body) == call.payload[HEADER_BYTES:]:
+            return msgspec.structs.replace(call, due_at=due_at)
+    return None
 
 
-def remove(alias: str, call: Call) -> None:
+def remove(alias: str, call: Call, log_time: int) -> None:
+    """Delete the row of a call that is about to run, in the savepoint that a failure rolls back."""
     _delete(alias, "id = %s", client_header(call.payload).sequence)
+    _record_outcome(alias, call, log_time, "")
 
 
 def record_failure(alias: str, call: Call, result: bytes, log_time: int) -> bytes:
     """Postpone the call after a transient failure, or mark it as failed. Returns `result`, with any `retry_at`."""
     row, failure = _row_of(alias, call), read_failure(result)
     earlier_attempts, earlier_failure = row.values_list("failed_attempts", "failure").get()
-    has_ended_leader_again = failure.has_ended_leader and _has_ended_leader(earlier_failure)
+    has_ended_leader_again = failure.has_ended_leader and has_ended_leader(earlier_failure)
     if failure.is_transient and earlier_attempts < len(RETRY_PAUSES) and not has_ended_leader_again:
         pause = max(RETRY_PAUSES) if failure.has_ended_leader else RETRY_PAUSES[earlier_attempts]
         retry_at = log_time + pause * 1_000_000
         result = msgspec.msgpack.encode(msgspec.structs.replace(failure, retry_at=retry_at))
         row.update(run_after=retry_at, failure=result, failed_attempts=earlier_attempts + 1)
     else:
+        if call.due_at is not None:  # a schedule keeps only its latest failure
+            delete_periodic(alias, _command_of(call), "failed_at > 0")
         row.update(failed_at=log_time, failure=result, failed_attempts=earlier_attempts + 1)
+    _record_outcome(alias, call, log_time, failure.name)
     return result
+
+
+def _record_outcome(alias: str, call: Call, log_time: int, error: str) -> None:
+    if call.due_at is not None:
+        Schedule.objects.using(alias).filter(pk=_command_of(call)).update(last_run_at=log_time, last_error=error)
+
+
+def _command_of(call: Call) -> str:
+    return codec.name_of_command(call.payload[HEADER_BYTES:])
 
 
 def _row_of(alias: str, call: Call) -> QuerySet[ScheduledCall]:

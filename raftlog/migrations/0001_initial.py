@@ -48,11 +48,17 @@ class Migration(migrations.Migration):
                 ("failed_at", models.BigIntegerField(default=0)),
                 ("failure", models.BinaryField(default=b"")),
                 ("failed_attempts", models.IntegerField(default=0)),
+                ("due_at", models.BigIntegerField(null=True)),
             ],
             {
                 "default_permissions": ("change", "delete", "view"),
                 "constraints": [
-                    models.UniqueConstraint(fields=["key", "command", "namespace"], name="raftlog_scheduledcall_key")
+                    models.UniqueConstraint(fields=["key", "command", "namespace"], name="raftlog_scheduledcall_key"),
+                    models.UniqueConstraint(
+                        fields=["command"],
+                        condition=models.Q(due_at__isnull=False, failed_at=0),
+                        name="raftlog_scheduledcall_one_waiting",
+                    ),
                 ],
                 "indexes": [
                     models.Index(fields=["-failed_at", "run_after", "id"], name="raftlog_scheduledcall_due"),
@@ -61,8 +67,24 @@ class Migration(migrations.Migration):
                         condition=models.Q(failed_attempts__gt=0),
                         name="raftlog_scheduledcall_retried",
                     ),
+                    models.Index(
+                        fields=["command"], condition=models.Q(due_at__isnull=False), name="raftlog_scheduledcall_cron"
+                    ),
                 ],
             },
+        ),
+        migrations.CreateModel(
+            "Schedule",
+            [
+                ("command", models.TextField(primary_key=True, serialize=False)),
+                ("expression", models.TextField()),
+                ("time_zone", models.TextField()),
+                ("advanced_to", models.BigIntegerField()),
+                ("next_at", models.BigIntegerField()),
+                ("last_run_at", models.BigIntegerField(default=0)),
+                ("last_error", models.TextField(default="")),
+            ],
+            {"default_permissions": ("change", "delete", "view")},
         ),
         migrations.CreateModel(
             "SuspectCall",

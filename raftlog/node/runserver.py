@@ -22,7 +22,7 @@ from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.client.node_log import log_for
 from raftlog.client.propose import limits
-from raftlog.commands import schedule_table
+from raftlog.commands import periodic, schedule_table
 from raftlog.django_internals.handlers import stop_logging_queries
 from raftlog.exceptions import RaftlogError
 from raftlog.node.local_proposer import local_proposer
@@ -93,6 +93,6 @@ def _next_time(host: HostProposer) -> float:
     # The connection does not stay open, because a developer may drop the database while the server is running.
     with local_reads(), closing(connections[host.settings.database]) as connection:
         stop_logging_queries(connection)  # with DEBUG, polling would flood that log
-        return (
-            schedule_table.next_time(connection.alias) if has_table(connection, ScheduledCall._meta.db_table) else inf
-        )
+        if not has_table(connection, ScheduledCall._meta.db_table):
+            return inf
+        return min(schedule_table.next_time(connection.alias), periodic.next_time(connection.alias))

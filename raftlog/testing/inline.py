@@ -13,7 +13,6 @@ import datetime
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
-from math import inf
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -21,20 +20,20 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.utils import DatabaseError
 
 from raftlog.apply.introspection import has_table, is_inside_transaction
-from raftlog.apply.metadata.tables import ScheduledCall
+from raftlog.apply.metadata.tables import Schedule, ScheduledCall
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.write_set import CallRecord
 from raftlog.client import effects
 from raftlog.client.node_log import log_for, log_replaced
 from raftlog.client.propose import InlineProposer, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
-from raftlog.commands import schedule_table
-from raftlog.commands.context import CommandContext, datetime_of
+from raftlog.commands import periodic, schedule_table
+from raftlog.commands.context import datetime_of
 from raftlog.commands.failures import decode_failure, encode_failure
 from raftlog.commands.hooks import Hook, run_hooks
 from raftlog.commands.named import plain
 from raftlog.commands.registry import decode_result, registry
-from raftlog.commands.runner import find_command, run_call
+from raftlog.commands.runner import context_of, find_command, run_call
 from raftlog.conf.platforms import require_unix
 from raftlog.django_internals.testing import is_testing
 from raftlog.django_internals.transactions import replacing_commits
@@ -134,7 +133,8 @@ class Inline(InlineProposer):
         """Move `context.now` and `timezone.now()` forward, and return the new value of `now`.
 
         Each scheduled call that becomes due on the way runs at its own time, and is added to `entries`. That includes
-        the calls that those schedule. `travel(0)` runs the calls that are due already.
+        the calls that those schedule, and each time of a periodic command. `travel(0)` runs the calls that are due
+        already.
 
         Raises:
             ValueError: `seconds` is negative.
@@ -145,9 +145,8 @@ class Inline(InlineProposer):
         if seconds < 0:
             raise ValueError(f"cannot advance log time by {seconds} s, because it never goes back. Pass 0 or more")
         end = self.log_time + round(seconds * 1_000_000)
-        while self._has_scheduled_calls() and (due_at := schedule_table.next_time(self.alias)) <= end:
-            self._clock.advance_to(int(due_at))
-            self._run_scheduled(*schedule_table.due_calls(self.alias, self.log_time, limit=1))
+        if self._has_scheduled_calls():
+            self._run_calls_until(end)
         self._clock.advance_to(end)
         return self.now
 
@@ -219,7 +218,7 @@ class Inline(InlineProposer):
         if isinstance(failure, NotInLog):
             raise failure
         if is_applied:
-            self._results[key] = self.worker.run(lambda: self._run(payload, hooks))
+            self._results[key] = self.worker.run(lambda: self._run(Call(payload), hooks))
         if failure is not None:
             text = failure.args[0] if failure.args else ""
             return Outcome(key, UNKNOWN, 0, msgspec.msgpack.encode((type(failure).__name__, str(text))))
@@ -264,11 +263,26 @@ class Inline(InlineProposer):
         """A test that has made its own database may lack the table."""
         return has_table(connections[self.alias], ScheduledCall._meta.db_table)
 
+    def _run_calls_until(self, end: int) -> None:
+        if registry.schedules():  # unlike a cluster's, a test's clock is set back in order to repeat something
+            with self._commits.paused():
+                periodic.reset(Schedule.objects.using(self.alias).filter(advanced_to__gt=self.log_time))
+        while True:
+            advance_at, call_at = periodic.next_time(self.alias), schedule_table.next_time(self.alias)
+            if min(advance_at, call_at) > end:
+                return
+            self._clock.advance_to(int(min(advance_at, call_at)))
+            if advance_at <= self.log_time:
+                with self._commits.paused():
+                    periodic.advance(self.alias, self.log_time)
+            else:
+                self._run_scheduled(*schedule_table.due_calls(self.alias, self.log_time, limit=1))
+
     def _run_scheduled(self, call: Call) -> None:
         hooks: list[Hook] = []
         with self._lock:
             try:
-                self.worker.run(lambda: self._run(call.payload, hooks))
+                self.worker.run(lambda: self._run(call, hooks))
             except CommandNotSupported as error:
                 schedule_table.record_failure(self.alias, call, encode_failure(error), self.log_time)
         self._run_hooks(hooks)
@@ -277,12 +291,12 @@ class Inline(InlineProposer):
         if hooks:
             self.worker.run(lambda: run_hooks(hooks))
 
-    def _run(self, payload: bytes, hooks: list[Hook]) -> Outcome:
+    def _run(self, call: Call, hooks: list[Hook]) -> Outcome:
         """Run a call, and add its hooks, which Django would drop with the test's transaction."""
-        call = Call(payload, deadline=inf)
+        payload = call.payload
         command, body = find_command(registry, payload[HEADER_BYTES:])
         self._last_index += 1
-        context = CommandContext(command=command.name, term=TERM, log_time=self.log_time)
+        context = context_of(call, command, TERM, self.log_time)
         with self._commits.paused():
             ended = run_call(self.alias, call, command, body, context, connections[self.alias].check_constraints)
         if isinstance(ended.error, KeyboardInterrupt):

@@ -11,11 +11,13 @@ from django.urls import path
 from django.utils import timezone
 
 import raftlog
-from raftlog.commands import failures, schedule_table
-from raftlog.models import ScheduledCall
+from raftlog.commands import failures, periodic, schedule_table
+from raftlog.models import Schedule, ScheduledCall
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import OutOfStock, add_item, take
+from tests.commands.conftest import declare
 
+__all__ = ["declare"]
 pytestmark = pytest.mark.django_db
 
 LIST = "/admin/raftlog/scheduledcall/"
@@ -27,10 +29,12 @@ def as_staff(with_admin, settings, client, monkeypatch):
     from django.contrib import admin
 
     from raftlog.admin.scheduled import ScheduledCallAdmin
+    from raftlog.admin.schedules import ScheduleAdmin
 
     site = admin.AdminSite()
     site.register(ScheduledCall, ScheduledCallAdmin)
-    monkeypatch.setattr(ScheduledCallAdmin, "log_change", lambda *_: None)  # the admin's own table is missing
+    site.register(Schedule, ScheduleAdmin)
+    monkeypatch.setattr(admin.ModelAdmin, "log_change", lambda *_: None)  # the admin's own table is missing
     settings.ROOT_URLCONF = urls = types.ModuleType("urls")
     urls.urlpatterns = [path("admin/", site.urls)]
     settings.STATIC_URL = "/static/"
@@ -131,3 +135,20 @@ def test_a_call_that_is_retried_shows_its_latest_attempt(as_staff, failed, state
     assert page.context["cl"].result_count == 1
     assert f"{state.title()}: attempt 1 of 20 ended with OutOfStock" in page.text
     assert "a-message" in client.get(f"{LIST}{failed}/change/").text
+
+
+def test_schedules_are_listed_and_need_a_permission_and_a_confirmation_to_run(as_staff, declare):
+    url, command = "/admin/raftlog/schedule/", declare(lambda: None, cron="0 3 * * *")
+    periodic.advance("default", clock.wall_microseconds())
+    run = {"action": "run_now", "_selected_action": command.name}
+    client = as_staff("view_schedule")
+    assert "Has not run yet" in client.get(url).text
+    client.post(url, run | {"post": "yes"})
+    client = as_staff("view_schedule", "change_schedule")
+    assert "The next time stays" in client.post(url, run).text
+    assert not ScheduledCall.objects.exists()
+    client.post(url, run | {"post": "yes"})
+    client.post(url, run | {"post": "yes", "action": "reset"})
+    assert ScheduledCall.objects.get().command == command.name
+    as_staff("view_schedule", "delete_schedule").post(url, run | {"post": "yes", "action": "reset"})
+    assert (Schedule.objects.count(), ScheduledCall.objects.count()) == (0, 0)

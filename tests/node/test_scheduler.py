@@ -6,20 +6,23 @@ import threading
 import pytest
 import time_machine
 from django.db import transaction
+from django.db.models import F
 
 import raftlog
 from raftlog.client.node_log import log_for
 from raftlog.commands import codec, schedule_table, scheduled_states
 from raftlog.commands.registry import registry
 from raftlog.exceptions.database import TransactionNotProposed
-from raftlog.models import ScheduledCall
+from raftlog.models import Schedule, ScheduledCall
 from raftlog.node.worker import scheduler
 from raftlog.raft.server.warning_topics import WarningTopic
 from tests.apply.warehouse.commands import add_item, take
 from tests.apply.warehouse.models import Item
 from tests.backends.postgresql.transaction.beside import in_thread
+from tests.commands.conftest import declare
 from tests.waiting import wait_until
 
+__all__ = ["declare"]
 pytestmark = pytest.mark.slow
 
 SOON = datetime.timedelta(seconds=0.2)
@@ -181,3 +184,16 @@ def test_the_worker_overtakes_the_writers_that_wait_for_the_write_lock(raft_clus
         writer.result(60)
     names = Item.objects.order_by("pk").values_list("name", flat=True)
     assert list(names[:3]) == ["first", "second", "call of first"]
+
+
+def test_the_leader_runs_a_schedule_by_its_corrected_clock_and_says_if_it_is_held_back(raft_cluster, declare):
+    command = declare(lambda: add_item(name=str(Item.objects.count())), cron="0 * * * *")
+    leader = node_of(raft_cluster(nodes=1), "a")
+    add_item.using(run_after=10 * LATER).schedule(name="wakes the scheduler")
+    wait_until(Schedule.objects.exists)
+    with time_machine.travel(LATER):
+        wait_until(Item.objects.exists)
+        assert [call.command for call in raftlog.history()] == [command.name]
+        Schedule.objects.update(advanced_to=F("advanced_to") + 3_600_000_000)
+        wait_until(lambda: WarningTopic.SCHEDULES in leader.status().warning_topics.values())
+        assert f"--reset --schedule {command.name}" in str(leader.status().warnings)

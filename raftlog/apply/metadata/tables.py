@@ -110,12 +110,19 @@ class ScheduledCall(models.Model):
     failure: models.BinaryField[bytes, bytes] = models.BinaryField(default=b"")
     # How often the call has failed since it was scheduled, or made due by hand.
     failed_attempts: models.IntegerField[int, int] = models.IntegerField(default=0)
+    # The time of its command's schedule for which the call runs, or None if the project has scheduled it.
+    due_at: models.BigIntegerField[int | None, int | None] = models.BigIntegerField(null=True)
 
     class Meta:
         app_label = "raftlog"
         default_permissions = ("change", "delete", "view")
         constraints = (
             models.UniqueConstraint(fields=["key", "command", "namespace"], name="raftlog_scheduledcall_key"),
+            models.UniqueConstraint(
+                fields=["command"],
+                condition=models.Q(due_at__isnull=False, failed_at=0),
+                name="raftlog_scheduledcall_one_waiting",
+            ),
         )
         indexes = (
             models.Index(fields=["-failed_at", "run_after", "id"], name="raftlog_scheduledcall_due"),
@@ -124,10 +131,35 @@ class ScheduledCall(models.Model):
                 condition=models.Q(failed_attempts__gt=0),
                 name="raftlog_scheduledcall_retried",
             ),
+            models.Index(
+                fields=["command"], condition=models.Q(due_at__isnull=False), name="raftlog_scheduledcall_cron"
+            ),
         )
 
     def __str__(self) -> str:
         return f"{self.command} #{self.pk}"
+
+
+class Schedule(models.Model):
+    """How far the schedule of a periodic command has come (commands/periodic.py). An ordinary table."""
+
+    command: models.TextField[str, str] = models.TextField(primary_key=True)
+    # As declared by the last leader that had the schedule.
+    expression: models.TextField[str, str] = models.TextField()
+    time_zone: models.TextField[str, str] = models.TextField()
+    # Log times, in microseconds since the epoch. No time up to `advanced_to` gets a call any more.
+    advanced_to: models.BigIntegerField[int, int] = models.BigIntegerField()
+    next_at: models.BigIntegerField[int, int] = models.BigIntegerField()
+    # The log time of the latest attempt at a call, or 0, and the name of its exception, or "".
+    last_run_at: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
+    last_error: models.TextField[str, str] = models.TextField(default="")
+
+    class Meta:
+        app_label = "raftlog"
+        default_permissions = ("change", "delete", "view")
+
+    def __str__(self) -> str:
+        return self.command
 
 
 class SuspectCall(models.Model):

@@ -1,4 +1,4 @@
-"""List scheduled calls, or run or cancel some of them.
+"""List schedules and scheduled calls, or run or cancel some of them.
 
 The list is read from this host's database. It has the failed calls first, and then the waiting ones as they are due.
 A waiting call is `retrying` after a crash, a timeout or a leader that could not run it, and `overdue` from ten seconds
@@ -6,11 +6,16 @@ after its time. Pass IDs to see the arguments and tracebacks of those calls too.
 
 --run and --cancel apply to the calls that are listed, and require IDs, --state or --command.
 
+The schedules of periodic commands come first, with their last outcomes and next times. With --schedule, --run makes an
+additional call, or resumes a suspended schedule. --reset lets a schedule begin again with its next time, after the
+cluster's time was set back, or removes the record of one that no release has any more.
+
 examples:
   manage.py raft scheduled --state failed
   manage.py raft scheduled 17
   manage.py raft scheduled --cancel 17 18
   manage.py raft scheduled --run --state failed --command shop.expire
+  manage.py raft scheduled --run --schedule shop.reset_quotas
 """
 
 from __future__ import annotations
@@ -22,8 +27,8 @@ from django.core.management.base import CommandError, CommandParser
 from django.db.models import QuerySet
 
 from raftlog.apply.failures import read_failure
-from raftlog.apply.metadata.tables import ScheduledCall
-from raftlog.commands import codec, named, schedule_table
+from raftlog.apply.metadata.tables import Schedule, ScheduledCall
+from raftlog.commands import codec, named, periodic, schedule_table
 from raftlog.commands.schedule import cluster_time
 from raftlog.commands.scheduled_states import ORDERING, STATES, in_state, state_of
 from raftlog.conf import load_settings
@@ -39,14 +44,77 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("ids", nargs="*", type=int, metavar="ID", help="only the calls with these IDs")
     parser.add_argument("--state", choices=STATES, help="only the calls in this state")
     parser.add_argument("--command", metavar="NAME", help="only the calls of this command")
+    parser.add_argument("--schedule", metavar="NAME", help="only the schedule of this periodic command")
     parser.add_argument("--limit", type=int, default=100, metavar="N", help="at most N calls (default: 100)")
     actions = parser.add_mutually_exclusive_group()
     actions.add_argument("--run", action="store_true", help="make the calls due now, after confirmation")
     actions.add_argument("--cancel", action="store_true", help="delete the calls, after confirmation")
+    actions.add_argument("--reset", action="store_true", help="start the schedule anew, after confirmation")
     add_noinput_argument(parser)
 
 
 def run(options: dict[str, Any], output: Output) -> None:
+    if options["schedule"]:
+        _handle_schedule(options, output)
+    elif options["reset"]:
+        raise CommandError("No schedule is selected. Pass its command's name with --schedule.")
+    else:
+        _handle_calls(options, output)
+
+
+# Schedules
+
+
+def _handle_schedule(options: dict[str, Any], output: Output) -> None:
+    if options["ids"] or options["state"] or options["command"] or options["cancel"]:
+        raise CommandError("--schedule can only be combined with --run or --reset.")
+    name = options["schedule"]
+    records = Schedule.objects.using(load_settings().database).filter(pk=name)
+    schedules = _list_schedules(records, output)
+    if not schedules:
+        raise CommandError(f"No leader has had a schedule of {name!r}. Run `manage.py raft scheduled` to list them.")
+    if options["run"]:
+        confirm(output, f"Run {name} now? That cannot be undone.", options)
+        periodic.run_now(records.db, name, cluster_time())
+        output.line(f"a call of {name} is now due", style="green")
+    elif options["reset"]:
+        confirm(output, f"Reset {name}? If the clock was set back, a time that has run may run again.", options)
+        periodic.reset(records)
+        output.line(f"the schedule of {name} was reset", style="green")
+    output.result({"schedules": schedules})
+
+
+def _list_schedules(records: QuerySet[Schedule], output: Output) -> list[dict[str, Any]]:
+    schedules = [_describe_schedule(records.db, record) for record in records.order_by("pk")]
+    if schedules:
+        headings = ("schedule", "cron", "state", "last outcome", "next time")
+        output.show(table(headings, [_row_of_schedule(schedule) for schedule in schedules]))
+    return schedules
+
+
+def _describe_schedule(alias: str, record: Schedule) -> dict[str, Any]:
+    state = periodic.state_of(alias, record, clock.wall_microseconds())
+    return {
+        "command": record.command,
+        "cron": record.expression,
+        "time_zone": record.time_zone,
+        "state": state,
+        "last_run_at": utc(record.last_run_at) if record.last_run_at else None,
+        "last_error": record.last_error or None,
+        "next_at": utc(record.next_at) if state in ("active", "held_back") else None,
+    }
+
+
+def _row_of_schedule(schedule: dict[str, Any]) -> tuple[Any, ...]:
+    outcome = schedule["last_run_at"] and f"{schedule['last_error'] or 'succeeded'} at {schedule['last_run_at']}"
+    cron, state = f"{schedule['cron']} ({schedule['time_zone']})", schedule["state"].replace("_", " ")
+    return schedule["command"], cron, state, outcome, schedule["next_at"]
+
+
+# Calls
+
+
+def _handle_calls(options: dict[str, Any], output: Output) -> None:
     has_action, limit = options["run"] or options["cancel"], options["limit"]
     if has_action and not (options["ids"] or options["state"] or options["command"]):
         raise CommandError("No calls are selected. Pass their IDs, --state or --command.")
@@ -57,10 +125,13 @@ def run(options: dict[str, Any], output: Output) -> None:
     calls = [_describe(call, now) for call in selected.order_by(*ORDERING)[: limit + 1]]
     calls, has_more = calls[:limit], len(calls) > limit
 
+    records = Schedule.objects.using(selected.db)
+    is_filtered = options["ids"] or options["state"] or options["command"]
+    schedules = [] if is_filtered else _list_schedules(records, output)
     _show(calls, output, with_details=bool(options["ids"]))
     if has_more:
         output.line(f"These are only the first {limit:,} calls. Raise --limit to include more.", style="yellow")
-    result: dict[str, Any] = {"calls": calls, "has_more": has_more}
+    result: dict[str, Any] = {"schedules": schedules, "calls": calls, "has_more": has_more}
     if has_action:
         result["due" if options["run"] else "cancelled"] = _run_or_cancel(selected, calls, options, output)
     output.result(result)
@@ -93,6 +164,7 @@ def _describe(call: ScheduledCall, now: int) -> dict[str, Any]:
         "arguments": arguments,
         "state": state_of(call, now),
         "run_after": utc(call.run_after),
+        "due_at": None if call.due_at is None else utc(call.due_at),
         "failed_attempts": call.failed_attempts,
         "failed_at": utc(call.failed_at) if call.failed_at else None,
         "error": failure.name if failure else None,

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.tables import ScheduledCall
-from raftlog.commands import schedule_table
+from raftlog.commands import periodic, schedule_table
 from raftlog.commands.scheduled_states import MAX_COUNTED, OVERDUE_AFTER, StateCounts, count_states, overdue_before
 from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.raft.consensus.state import Role
@@ -41,6 +41,16 @@ QUEUE_INTERVAL: Final = 0.05  # seconds between checks of the queue, which a cal
 CLOCK_INTERVAL: Final = 1.0  # seconds between checks of the log time, which may jump
 CLOCK_MARGIN: Final = 0.5  # seconds by which the former leader's log time may have been ahead
 REFRESH_INTERVAL: Final = 10.0  # seconds between two queries at most, because a migration or a snapshot gives no notice
+SCHEDULE_WARNINGS: Final = {
+    "suspended": (
+        "the schedule of {command} is suspended, because its call has ended the leader twice. Remove the cause, and "
+        "resume it with `manage.py raft scheduled --run --schedule {command}`"
+    ),
+    "held_back": (
+        "the schedule of {command} is held back, because the cluster's time was set back and no time runs twice. "
+        "Start it from the present with `manage.py raft scheduled --reset --schedule {command}`"
+    ),
+}
 
 
 def _number_of_calls(count: int, singular_verb: str, plural_verb: str) -> str:
@@ -64,6 +74,8 @@ class Scheduler(Component):
         self.counts = StateCounts()  # all 0 on a follower. Any thread may read this
         # What the last query has found, and in which term. Only this thread uses these fields.
         self._next_time = inf  # log time of the earliest waiting call
+        self._advance_at = inf  # log time from which a schedule is due, new or changed
+        self._schedule_states: dict[str, periodic.State] = {}  # any thread may read this
         self._term = 0
         self._read_at = -inf
         self._counted_at = -inf
@@ -97,6 +109,9 @@ class Scheduler(Component):
                 "`manage.py raft scheduled --state overdue`, and what is running with `manage.py raft activity`"
             )
             warnings[text] = WarningTopic.OVERDUE_CALLS
+        for command, state in self._schedule_states.items():
+            if state in SCHEDULE_WARNINGS:
+                warnings[SCHEDULE_WARNINGS[state].format(command=command)] = WarningTopic.SCHEDULES
         return warning_fields(warnings)
 
     def _note_change(self) -> None:
@@ -131,19 +146,32 @@ class Scheduler(Component):
             must_read = is_outdated and now >= self._read_at + READ_INTERVAL
             self._has_changed &= not must_read
         if not term:
-            self._term, self.counts = 0, StateCounts()
+            self._term, self.counts, self._schedule_states = 0, StateCounts(), {}
             connections.close_all()
             return None
         if must_read:
-            self._read(term)
+            self._read(term, log_time)
+        if self._advance_at <= log_time:
+            self._advance_schedules(term, log_time)
         if self._next_time <= log_time:
             return self._queue_due_calls(term, log_time)
-        return min((self._next_time - log_time) / 1e6, READ_INTERVAL if is_outdated != must_read else CLOCK_INTERVAL)
+        if self._advance_at <= log_time:
+            return QUEUE_INTERVAL
+        pause = (min(self._next_time, self._advance_at) - log_time) / 1e6
+        return min(pause, READ_INTERVAL if is_outdated != must_read else CLOCK_INTERVAL)
 
-    def _read(self, term: int) -> None:
+    def _read(self, term: int, log_time: int) -> None:
         self._has_table = self._has_table or has_table(connections[self._alias], ScheduledCall._meta.db_table)
-        self._next_time = schedule_table.next_time(self._alias) if self._has_table else inf
+        if self._has_table:
+            self._next_time, self._advance_at = schedule_table.next_time(self._alias), periodic.next_time(self._alias)
+            self._schedule_states = periodic.states(self._alias, log_time)
         self._term, self._read_at = term, clock.monotonic()
+
+    def _advance_schedules(self, term: int, log_time: int) -> None:
+        self._advance_at = periodic.next_time(self._alias)
+        if self._advance_at <= log_time:
+            with self._state.monitor:
+                self._state.queue_scheduled_calls(term, [periodic.ADVANCE])
 
     def _queue_due_calls(self, term: int, log_time: int) -> float:
         with self._state.monitor:
@@ -154,6 +182,8 @@ class Scheduler(Component):
                 return QUEUE_INTERVAL
             self._next_time = schedule_table.next_time(self._alias)
             return 0.0
+        if self._advance_at <= log_time:  # a periodic call may be about to take over a newer time
+            rows = [row for row in rows if row.call.due_at is None]
         # The former leader may have been running any call that was due by its own clock (rule: suspect calls).
         suspect_until = log_time - (since_failover - CLOCK_MARGIN) * 1e6
         calls = [replace(row.call, is_suspect=True) if row.run_after <= suspect_until else row.call for row in rows]
@@ -198,7 +228,7 @@ class Scheduler(Component):
             reason = error_without_values(f"{type(error).__name__}: {error}")
             text = "cannot read the scheduled calls, retrying: %s. If this continues, run `manage.py raft status`"
             logger.warning(text, reason, extra=log_fields("commands_held_up", node=self._node_id, reason=reason))
-        self._term, self._next_time, self._has_table = 0, inf, False
+        self._term, self._next_time, self._advance_at, self._has_table = 0, inf, inf, False
         connections.close_all()
 
 

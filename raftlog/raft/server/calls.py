@@ -36,6 +36,7 @@ class Call(msgspec.Struct, array_like=True, frozen=True):
     arrived_at: float = 0.0  # by this host's monotonic clock
     is_suspect: bool = False  # whether it may have ended a former leader's process (rule: suspect calls)
     not_before: float = 0.0  # by the same clock. The call waits for that leader's answer until then
+    due_at: int | None = None  # the time of its schedule, if the call is periodic
 
     @property
     def give_up_at(self) -> float:

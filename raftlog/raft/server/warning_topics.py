@@ -12,6 +12,7 @@ class WarningTopic(StrEnum):
     FAILED_CALLS = "failed_calls"
     RETRYING_CALLS = "retrying_calls"
     OVERDUE_CALLS = "overdue_calls"
+    SCHEDULES = "schedules"  # one is suspended or held back
     SLOW_COMMAND = "slow_command"  # it fills the queue of calls, or was blocked
     DIVERGENCE = "divergence"  # the hosts' databases differ, or may differ
     FAILED_ENTRY = "failed_entry"

@@ -1,0 +1,70 @@
+"""The base of the pages of scheduled calls and of schedules, whose rows only confirmed actions can change."""
+
+from __future__ import annotations
+
+import datetime
+from typing import Any, ClassVar, Final
+
+from django.contrib import admin
+from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
+from django.db.models import QuerySet
+from django.http import HttpRequest, HttpResponse
+from django.template.response import TemplateResponse
+from django.utils import formats, timezone
+
+from raftlog.commands.context import EPOCH
+from raftlog.conf import load_settings
+
+CONFIRMED_ROWS: Final = 20  # that the confirmation page names
+
+
+class ConfirmedActionsAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
+    sortable_by = ()
+    show_full_result_count = False
+    show_facets = admin.ShowFacets.NEVER
+
+    class Media:
+        css: ClassVar = {"all": ["raftlog/scheduled.css"]}
+
+    def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
+        return super().get_queryset(request).using(load_settings().database)
+
+    def has_add_permission(self, request: HttpRequest) -> bool:
+        return False
+
+    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        """A row cannot be edited. The model's change permission allows running it."""
+        return False
+
+    def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
+        """Django's own pages would report success even if a call has run meanwhile."""
+        return False
+
+    def has_cancel_permission(self, request: HttpRequest) -> bool:
+        return super().has_delete_permission(request)
+
+    def has_run_permission(self, request: HttpRequest) -> bool:
+        return super().has_change_permission(request)
+
+    def log_each(self, request: HttpRequest, queryset: QuerySet[Any], text: str) -> None:
+        for row in queryset.only("command")[:CONFIRMED_ROWS]:
+            self.log_change(request, row, text)
+
+    def confirmation(self, request: HttpRequest, queryset: QuerySet[Any], action: str, title: Any) -> HttpResponse:
+        request.current_app = self.admin_site.name
+        context = self.admin_site.each_context(request) | {
+            "title": title,
+            "action": action,
+            "opts": self.opts,
+            "count": queryset.count(),
+            "rows": queryset.only("command")[:CONFIRMED_ROWS],
+            "checkbox_name": ACTION_CHECKBOX_NAME,
+            "selected": request.POST.getlist(ACTION_CHECKBOX_NAME),
+            "select_across": request.POST.get("select_across", "0"),
+        }
+        return TemplateResponse(request, f"admin/raftlog/{self.opts.model_name}/confirm.html", context)
+
+
+def formatted_time(log_time: int) -> str:
+    moment = timezone.localtime(EPOCH + datetime.timedelta(microseconds=log_time))
+    return formats.date_format(moment, "Y-m-d H:i:sO")

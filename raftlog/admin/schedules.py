@@ -1,0 +1,72 @@
+"""The "Schedules" page: each periodic command with its last outcome and its next time."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from django.contrib import admin
+from django.db.models import QuerySet
+from django.http import HttpRequest, HttpResponse
+from django.utils.html import format_html
+from django.utils.translation import gettext_lazy as _
+from django.utils.translation import ngettext
+
+from raftlog.admin.confirmed_actions import ConfirmedActionsAdmin, formatted_time
+from raftlog.apply.metadata.tables import Schedule
+from raftlog.commands import periodic
+from raftlog.commands.schedule import cluster_time
+from raftlog.conf import load_settings
+from raftlog.utils import clock
+
+NO_NEXT_TIME: Final = {
+    "suspended": _("Suspended, because its call has ended the leader twice. Run it to resume"),
+    "held_back": _("Held back until %(time)s, because the clock was set back. Reset it to resume"),
+    "undeclared": _("Not in this release"),
+}
+
+
+class ScheduleAdmin(ConfirmedActionsAdmin):
+    actions = ("run_now", "reset")
+    fields = list_display = ("command", "cron", "last_outcome", "next_time")
+    list_display_links = None
+    ordering = ("command",)
+
+    @admin.display(description=_("schedule"))
+    def cron(self, record: Schedule) -> str:
+        return format_html("<code>{}</code> {}", record.expression, record.time_zone)
+
+    @admin.display(description=_("last outcome"))
+    def last_outcome(self, record: Schedule) -> str:
+        if not record.last_run_at:
+            return str(_("Has not run yet"))
+        values = {"error": record.last_error.rpartition(".")[2], "time": formatted_time(record.last_run_at)}
+        if not record.last_error:
+            return _("Succeeded at %(time)s") % values
+        return format_html('<span class="rl-failed">{}</span>', _("Failed with %(error)s at %(time)s") % values)
+
+    @admin.display(description=_("next time"))
+    def next_time(self, record: Schedule) -> str:
+        state = periodic.state_of(load_settings().database, record, clock.wall_microseconds())
+        time = formatted_time(record.next_at)
+        return time if state == "active" else NO_NEXT_TIME[state] % {"time": time}
+
+    @admin.action(description=_("Run selected schedules now"), permissions=["run"])
+    def run_now(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> HttpResponse | None:
+        if not request.POST.get("post"):
+            return self.confirmation(request, queryset, "run_now", _("Run these commands now?"))
+        self.log_each(request, queryset, "Asked to run it now.")
+        commands = list(queryset.values_list("pk", flat=True))
+        for command in commands:
+            periodic.run_now(queryset.db, command, cluster_time())
+        count = len(commands)
+        self.message_user(request, ngettext("%d call is now due.", "%d calls are now due.", count) % count)
+        return None
+
+    @admin.action(description=_("Reset selected schedules"), permissions=["cancel"])
+    def reset(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> HttpResponse | None:
+        if not request.POST.get("post"):
+            return self.confirmation(request, queryset, "reset", _("Reset these schedules?"))
+        self.log_each(request, queryset, "Asked to reset it.")
+        count = periodic.reset(queryset)
+        self.message_user(request, ngettext("%d schedule was reset.", "%d schedules were reset.", count) % count)
+        return None
