@@ -357,7 +357,7 @@ def health(report: ClusterReport) -> str:
     if spare < 0 and report.can_write:
         return f"{up} of {voters} up: writes still succeed, but fix the others before one more fails."
     if report.runs_in_clients:
-        return "Nothing is replicated."
+        return "The only member accepts writes, and no other host has a copy."
     if not report.voters_answering:
         return "No voter can be reached."
     if report.cluster_id == "" and not report.leader_id:

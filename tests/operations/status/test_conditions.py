@@ -342,7 +342,7 @@ def test_a_single_voter_without_a_node_process_has_no_condition():
     report = report_of(conf.load_settings({"NODE_ID": "a"}))
     assert report.conditions == []
     assert "none is needed" in sentence(report)
-    assert health(report) == "Nothing is replicated."
+    assert health(report) == "The only member accepts writes, and no other host has a copy."
 
 
 @pytest.mark.parts
