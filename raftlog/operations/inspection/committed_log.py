@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from concurrent.futures import Future
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import LogCompacted, RecoveryError
@@ -12,7 +12,9 @@ from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.consensus_state import ConsensusState
-from raftlog.raft.server.server import RaftServer
+
+if TYPE_CHECKING:  # subcommands import this module, and run no server
+    from raftlog.raft.server.server import RaftServer
 
 # The requests by which another process asks a node about an entry.
 DESCRIBE_ENTRY: Final = "describe_entry"  # {"index"} -> LogBase as plain data

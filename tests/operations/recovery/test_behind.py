@@ -20,6 +20,7 @@ from raftlog.raft.consensus.configuration import Configuration, Server, configur
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.log import open_storage
 from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.snapshots.unreplicated import inspect_database
 from tests.apply.log import CLUSTER, apply_all, batch, opened
 from tests.apply.machines import new_machine
@@ -74,7 +75,7 @@ FIVE = THREE.with_server("d", Server("ws://d:1"), voter=True).with_server("e", S
         ({"later": [WRITE, NO_OP_PAYLOAD], "compacted_to": 3}, "it lacks 1 write that b has"),
         ({"cluster_id": "d" * 32}, "b now belongs to another cluster"),
         ({"cluster_id": ""}, "b, c may have acknowledged writes"),
-        ({"problems": [{"code": "repairing", "text": "does not vote"}]}, "b, c may have acknowledged writes"),
+        ({"problems": [Problem(ProblemCode.REPAIRING, "does not vote")]}, "b, c may have acknowledged writes"),
         ({"configuration_index": 3, "configuration": configuration_as_data(FIVE)}, "c, d, e may have acknowledged"),
         (None, "b, c may have acknowledged writes that it lacks; b does not answer"),
     ],
