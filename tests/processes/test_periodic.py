@@ -9,7 +9,7 @@ import pytest
 from tests.hosts import HostCluster
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios")]
+pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios"), pytest.mark.timeout(480)]
 
 SETTINGS = "tests.processes.ticks.settings"
 KEYS = {"sqlite": "integer", "postgresql": "serial"}
