@@ -49,12 +49,12 @@ from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_l
 from raftlog.management.output import Output
 from raftlog.management.raft.check_integrity import finding_as_data, verify_data_directory
 from raftlog.operations.ask import ask, fetch_status
-from raftlog.operations.divergence.compare import ACCEPT_ENTRY
 from raftlog.operations.recovery.empty import empty_database, now_stamp
 from raftlog.operations.recovery.losses import rows_that_no_log_holds
 from raftlog.operations.recovery.recover import can_elect
 from raftlog.operations.recovery.replacement import fetch_replacement
 from raftlog.operations.recovery.survivors import other_members, read_directory
+from raftlog.operations.status.report import ACCEPT_ENTRY
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.log import Storage, open_storage
 from raftlog.raft.log.data_directory import LOCK

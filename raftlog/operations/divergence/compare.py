@@ -32,7 +32,7 @@ from raftlog.operations.divergence.diagnosis import Diagnoser, Divergence
 from raftlog.operations.divergence.lost_writes import RESULTS, SaveLostWrites, answer_results, find_lost_writes
 from raftlog.operations.divergence.row_requests import ANSWERS
 from raftlog.operations.divergence.table_reader import TableReader
-from raftlog.operations.status.report import HeldEntry
+from raftlog.operations.status.report import ACCEPT_ENTRY, HeldEntry
 from raftlog.raft.server.component import Component, Request, request
 from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.raft.server.server import RaftServer
@@ -47,7 +47,6 @@ QUIET_INTERVAL: Final = 10.0  # the same, while nothing is applied and all peers
 HELD_INTERVAL: Final = 0.05  # the same, while an entry is waiting for the result
 DIAGNOSIS_TIME: Final = 3.0  # seconds allowed for finding the rows that differ
 
-ACCEPT_ENTRY: Final = "accept_entry"  # the request of `raft repair --accept`
 REPAIR_ADVICE: Final = (
     "Stop the node, run `manage.py raft repair --database` on its host, and start it again to rebuild its database"
     " from the log"

@@ -68,6 +68,9 @@ class CommitFailure(Struct):
     others_can_commit: bool = False  # whether the leader has found a voter that can
 
 
+ACCEPT_ENTRY: Final = "accept_entry"  # the request of `raft repair --accept`
+
+
 class HeldEntry(Struct, frozen=True):
     """An entry at which a single voter waits for the operator (rule: replayed entries)."""
 
