@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from django.contrib import admin
+from django.contrib import admin, messages
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse
 from django.utils.html import format_html
@@ -14,6 +14,7 @@ from django.utils.translation import ngettext
 from raftlog.admin.confirmed_actions import ConfirmedActionsAdmin, formatted_time
 from raftlog.apply.metadata.tables import Schedule
 from raftlog.commands import periodic
+from raftlog.commands.registry import registry
 from raftlog.commands.schedule import cluster_time
 from raftlog.conf import load_settings
 from raftlog.utils import clock
@@ -52,6 +53,10 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
 
     @admin.action(description=_("Run selected schedules now"), permissions=["run"])
     def run_now(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> HttpResponse | None:
+        if undeclared := queryset.exclude(pk__in=list(registry.schedules())).first():
+            text = _("Nothing was run, because this release has no schedule of %s.") % undeclared.command
+            self.message_user(request, text, messages.ERROR)
+            return None
         if not request.POST.get("post"):
             return self.confirmation(request, queryset, "run_now", _("Run these commands now?"))
         self.log_each(request, queryset, "Asked to run it now.")

@@ -128,10 +128,10 @@ def run_now(alias: str, command: str, now: int) -> None:
 
 
 def reset(records: QuerySet[Schedule]) -> int:
-    """Delete schedules' records and waiting calls, and return their number. The leader takes them for new ones."""
+    """Delete schedules' records and calls, and return their number. The leader takes them for new ones."""
     with transaction.atomic(using=records.db), connections[records.db].cursor() as cursor:
         commands = list(records.values_list("pk", flat=True))
         for command in commands:
-            schedule_table.delete_periodic(records.db, command, "failed_at = 0")
+            schedule_table.delete_periodic(records.db, command)
             cursor.execute(f"DELETE FROM {Schedule._meta.db_table} WHERE command = %s", [command])
     return len(commands)

@@ -86,7 +86,7 @@ def periodic_calls(alias: str, command: str) -> QuerySet[ScheduledCall]:
     return ScheduledCall.objects.using(alias).filter(command=command, due_at__isnull=False)
 
 
-def delete_periodic(alias: str, command: str, condition: str) -> None:
+def delete_periodic(alias: str, command: str, condition: str = "TRUE") -> None:
     _delete(alias, f"command = %s AND due_at IS NOT NULL AND {condition}", command)
 
 

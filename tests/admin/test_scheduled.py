@@ -152,3 +152,14 @@ def test_schedules_are_listed_and_need_a_permission_and_a_confirmation_to_run(as
     assert ScheduledCall.objects.get().command == command.name
     as_staff("view_schedule", "delete_schedule").post(url, run | {"post": "yes", "action": "reset"})
     assert (Schedule.objects.count(), ScheduledCall.objects.count()) == (0, 0)
+
+
+def test_a_schedule_that_this_release_lacks_is_not_run(as_staff, declare):
+    command = declare(lambda: None, cron="0 3 * * *")
+    periodic.advance("default", clock.wall_microseconds())
+    command.cron = None
+    run = {"action": "run_now", "_selected_action": command.name, "post": "yes"}
+    response = as_staff("view_schedule", "change_schedule").post("/admin/raftlog/schedule/", run)
+    assert not ScheduledCall.objects.exists()
+    [message] = get_messages(response.wsgi_request)
+    assert "Nothing was run" in str(message)

@@ -172,6 +172,18 @@ def test_the_second_death_of_a_leader_suspends_the_schedule_until_it_is_run_by_h
     assert (job.minutes(), job.state()) == ([6, 61], "active")
 
 
+def test_a_reset_lets_a_suspended_schedule_begin_again(job):
+    for minutes in (1, 5):
+        job.leader.log_time += minutes * MINUTE
+        job.advance()
+        job.end_leader()
+    assert job.state() == "suspended"
+    periodic.reset(Schedule.objects.all())
+    job.run_at(7)
+    job.run_at(8)
+    assert (job.minutes(), job.calls(), job.state()) == ([8], [], "active")
+
+
 def test_a_clock_that_is_set_back_repeats_nothing_until_a_reset(job):
     for minute in (60, 59.5, 60, 1, 2):
         job.run_at(minute)
@@ -374,3 +386,10 @@ class TestInProject:
         raft("scheduled", "--reset", "--schedule", self.command.name, "--noinput")
         with pytest.raises(CommandError, match="No leader has had a schedule"):
             raft("scheduled", "--run", "--schedule", self.command.name, "--noinput")
+
+    def test_the_subcommand_refuses_to_run_a_schedule_that_this_release_lacks(self, raft_inline, times):
+        raft_inline.travel(0)
+        self.command.cron = None
+        with pytest.raises(CommandError, match="This release has no schedule"):
+            raft("scheduled", "--run", "--schedule", self.command.name, "--noinput")
+        assert not ScheduledCall.objects.exists()

@@ -74,11 +74,14 @@ def _handle_schedule(options: dict[str, Any], output: Output) -> None:
     if not schedules:
         raise CommandError(f"No leader has had a schedule of {name!r}. Run `manage.py raft scheduled` to list them.")
     if options["run"]:
+        if schedules[0]["state"] == "undeclared":
+            raise CommandError(f"This release has no schedule of {name!r}. Run it from a host whose release has one.")
         confirm(output, f"Run {name} now? That cannot be undone.", options)
         periodic.run_now(records.db, name, cluster_time())
         output.line(f"a call of {name} is now due", style="green")
     elif options["reset"]:
-        confirm(output, f"Reset {name}? If the clock was set back, a time that has run may run again.", options)
+        question = f"Reset {name} and delete its calls? If the clock was set back, a time that has run may run again."
+        confirm(output, question, options)
         periodic.reset(records)
         output.line(f"the schedule of {name} was reset", style="green")
     output.result({"schedules": schedules})
