@@ -455,6 +455,10 @@ class SimulatedNode(NodeCalls):
         waited = self.disk.waited
         succeeded = state.write(work)
         self.disk.waited = waited  # this time has already passed, outside the monitor
+        self._release_log(work, succeeded=succeeded)
+
+    def _release_log(self, work: UnstableEntries | None, *, succeeded: bool) -> None:
+        state = self.state
         with state.monitor:
             state.end_log_write(work, succeeded)
             afterwards = state.process_ready(state.monitor.monotonic())
@@ -506,7 +510,16 @@ class SimulatedNode(NodeCalls):
         if self.database_lost_at and batch.last_index >= self.database_lost_at:
             self.database_lost_at = 0
         if self.simulation.has_snapshots:
-            self.snapshots.compact()
+            self._compact()
+
+    def _compact(self) -> None:
+        """As in a node, a compaction keeps the log's writer busy, but not the monitor."""
+        waited = self.disk.waited
+        self.snapshots.compact()
+        seconds, self.disk.waited = self.disk.waited - waited, waited
+        if seconds:
+            self.state.log_writer_busy, self.state.log_write_began_at = True, self.local_now()
+            self._later(seconds, lambda: self._when_free(lambda: self._release_log(None, succeeded=True)))
 
     def _apply_later(self) -> None:
         self._later(0.0, lambda: self._when_free(self._apply))
