@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from raftlog.raft.consensus.extension import Cause
 from raftlog.raft.consensus.messages import RaftMessage
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.server.consensus_state import ConsensusState
@@ -92,7 +91,7 @@ class SimulatedState(ConsensusState):
 
     def end_sync(self) -> None:
         """The time of a sync passes only after the step, when SimulatedNode sets `sync_began_at`."""
-        self.raft.observe_delay(Cause.SLOW_DISK, self.disk.waited - self._waited_before, self.monitor.monotonic())
+        self.raft.observe_blocking_sync(self.disk.waited - self._waited_before, self.monitor.monotonic())
 
     def step(self, message: RaftMessage, now: float) -> None:
         self.raft.step(message, now)

@@ -20,9 +20,8 @@ WRITES: Final = 4
 SYNCS_PER_WRITE: Final = 25
 SYNCS_PER_FAILOVER: Final = 15
 MARGIN: Final = 3.0  # seconds
-MAX_NEW_TERMS: Final = (
-    3  # for a transfer to a faster disk, the priorities of the run, and one election that is repeated
-)
+# For a transfer to a faster disk, the priorities of the run, and one election that is repeated.
+MAX_NEW_TERMS: Final = 3
 
 
 def run_with_slow_disks(simulation: Simulation) -> None:

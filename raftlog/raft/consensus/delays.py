@@ -6,6 +6,7 @@ Timeouts decide only when a server gives up waiting, so nothing here affects saf
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from raftlog.raft.consensus.extension import Cause, Extension
@@ -28,6 +29,17 @@ def observe(state: ServerState, cause: Cause, seconds: float, now: float) -> Non
     elif cause is Cause.PAUSE and state.leader_id:
         # The leader's silence does not count while this server was not listening, because both may have been paused.
         state.election_deadline += min(seconds, now - state.last_heard_at)
+
+
+def observe_blocking_sync(state: ServerState, seconds: float, now: float) -> None:
+    """A sync inside the monitor has taken `seconds`, during which this server has handled no message.
+
+    That time does not count towards its election deadline, unless a vote has extended it. Servers whose disks are
+    equally slow would otherwise all stand for election at the moment when they have saved the same term.
+    """
+    observe(state, Cause.SLOW_DISK, seconds, now)
+    if state.voted_at == -inf:
+        state.election_deadline += seconds
 
 
 def back_off(state: ServerState, now: float) -> None:

@@ -148,6 +148,7 @@ class Raft(ServerState):
             request_vote.start_pre_vote(self, now, reason)
 
     observe_delay = delays.observe
+    observe_blocking_sync = delays.observe_blocking_sync
 
     # Connections
 

@@ -132,7 +132,7 @@ class LogWriter:
         seconds, self.sync_began_at = now - self.sync_began_at, inf
         if seconds > self.raft.settings.tolerated_delay:
             self.timer_due_at += seconds  # the timer has waited for the monitor, which is not a pause
-            self.raft.observe_delay(Cause.SLOW_DISK, seconds, now)
+            self.raft.observe_blocking_sync(seconds, now)
             self.count_arrivals()  # or this server would help to depose a leader that it has not had time to hear
 
     def must_wait(self, messages: Iterable[PeerMessage]) -> bool:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from raftlog.raft.consensus import leases, request_vote, temporary_learners, timing
+from raftlog.raft.consensus import leases, request_vote, roles, temporary_learners, timing
 from raftlog.raft.consensus.extension import HALF_LIFE, HALVINGS, MAX_EXTENSION, Cause
 from raftlog.raft.consensus.messages import SyncNotice
 from raftlog.raft.consensus.state import Role
@@ -38,6 +38,15 @@ def test_a_pause_of_all_hosts_causes_no_election(three):
     observe(three, "abc", 3, Cause.PAUSE)
     three.run(10, step=0.05)
     assert (three.leader.node_id, three.leader.current_term) == ("a", term)
+
+
+def test_a_sync_that_blocks_a_server_does_not_use_up_its_random_wait(three):
+    """Or servers that have saved a new term on equally slow disks would all be candidates at the same moment."""
+    raft = three.rafts["b"]
+    roles.become_follower(raft, raft.current_term + 1, "", three.now)
+    wait = raft.election_deadline - three.now
+    raft.observe_blocking_sync(2.0, three.now + 2.0)
+    assert raft.election_deadline - (three.now + 2.0) == pytest.approx(wait)
 
 
 def test_a_leader_without_a_majority_still_steps_down_and_then_waits_twice_as_long(three):
