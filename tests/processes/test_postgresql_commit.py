@@ -225,14 +225,15 @@ def test_an_open_transaction_sees_each_commit_while_the_leader_is_not_the_primar
     with ThreadPoolExecutor() as executor:
         transfer = executor.submit(primary.manage, "raft", "transfer", successor.node_id, "--timeout", "60")
         cluster.wait_for_leader(TIMEOUT, other_than=[primary.node_id])
-        missed = []
-        for name in itertools.islice(_names, 20):
+        names, missed = tuple(itertools.islice(_names, 20)), []
+        for name in names:
             writer.run(f"PROPOSE {name}")
             sql = f"SELECT name FROM bank_account WHERE name = '{name}'"
             if not reader.run(sql if statement == "SELECT" else f"COPY ({sql}) TO STDOUT"):
                 missed.append(name)
         reader.run("COMMIT")
         transfer.result()
+    writer.run(f"DELETE FROM bank_account WHERE name IN {names}")  # the total that recover() checks lacks these rows
     assert missed == []
 
 
