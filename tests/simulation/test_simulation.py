@@ -257,6 +257,12 @@ def test_the_check_of_recovery_time_fails_if_an_extension_outlasts_its_reason(mo
     assert simulate(options).invariant == "timely recovery"
 
 
+@pytest.mark.long("variants")
+@pytest.mark.xfail(strict=True, reason="a vote's sync outlasts the random wait, so votes are split, and take six terms")
+def test_transfers_away_from_wrong_clocks_take_few_terms_on_slow_disks():
+    assert not simulate(Options(seed=920314, nodes=5, events=2000)).violation
+
+
 def test_the_check_of_progress_with_slow_disks_fails_with_fixed_timeouts(monkeypatch):
     options = Options(seed=1, nodes=3, events=100, learners=0, slow_disks=True)
     assert not simulate(options).violation
