@@ -56,6 +56,7 @@ def manage(request, tmp_path):
     return run
 
 
+@pytest.mark.parts
 def test_the_api_can_be_imported_and_each_use_of_the_cluster_names_wsl(manage, tmp_path):
     lines = manage("shell", "-v0", "-c", "import use_api").splitlines()
     assert lines
@@ -63,6 +64,7 @@ def test_the_api_can_be_imported_and_each_use_of_the_cluster_names_wsl(manage, t
     assert (tmp_path / "shop/migrations/0001_initial.py").exists()
 
 
+@pytest.mark.parts
 def test_a_projects_tests_of_its_default_database_pass(manage):
     assert "Ran 1 test" in manage("test")
 

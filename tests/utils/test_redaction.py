@@ -52,6 +52,7 @@ def test_djangos_error_reports_do_not_show_the_password_of_the_node(settings):
     assert conf.load_settings().direct_connection == "user=node password=sesame"
 
 
+@pytest.mark.parts
 def test_a_failed_probe_does_not_repeat_the_password(tmp_path):
     """Its text becomes `commit_failure` and `server_failure` in the status."""
     pytest.importorskip("psycopg")
