@@ -76,7 +76,7 @@ def run_now(rows: QuerySet[ScheduledCall], now: int) -> int:
         failed = rows.filter(due_at__isnull=False, failed_at__gt=0, command__in=waiting.values("command"))
         commands = list(failed.values_list("command", flat=True))
         for command in commands:
-            delete_periodic(rows.db, command, "failed_at > 0")
+            _delete_failed_periodic(rows.db, command)
         due = rows.all() | waiting.filter(command__in=commands)
         return due.update(run_after=now, failed_at=0, failure=b"", failed_attempts=0)
 
@@ -86,8 +86,12 @@ def periodic_calls(alias: str, command: str) -> QuerySet[ScheduledCall]:
     return ScheduledCall.objects.using(alias).filter(command=command, due_at__isnull=False)
 
 
-def delete_periodic(alias: str, command: str, condition: str = "TRUE") -> None:
-    _delete(alias, f"command = %s AND due_at IS NOT NULL AND {condition}", command)
+def delete_periodic(alias: str, command: str) -> None:
+    _delete(alias, "command = %s AND due_at IS NOT NULL", command)
+
+
+def _delete_failed_periodic(alias: str, command: str) -> None:
+    _delete(alias, "command = %s AND due_at IS NOT NULL AND failed_at > 0", command)
 
 
 def runnable(alias: str) -> QuerySet[ScheduledCall]:
@@ -173,7 +177,7 @@ def record_failure(alias: str, call: Call, result: bytes, log_time: int) -> byte
         row.update(run_after=retry_at, failure=result, failed_attempts=earlier_attempts + 1)
     else:
         if call.due_at is not None:  # a schedule keeps only its latest failure
-            delete_periodic(alias, _command_of(call), "failed_at > 0")
+            _delete_failed_periodic(alias, command_of(call))
         row.update(failed_at=log_time, failure=result, failed_attempts=earlier_attempts + 1)
     _record_outcome(alias, call, log_time, failure.name)
     return result
@@ -181,10 +185,10 @@ def record_failure(alias: str, call: Call, result: bytes, log_time: int) -> byte
 
 def _record_outcome(alias: str, call: Call, log_time: int, error: str) -> None:
     if call.due_at is not None:
-        Schedule.objects.using(alias).filter(pk=_command_of(call)).update(last_run_at=log_time, last_error=error)
+        Schedule.objects.using(alias).filter(pk=command_of(call)).update(last_run_at=log_time, last_error=error)
 
 
-def _command_of(call: Call) -> str:
+def command_of(call: Call) -> str:
     return codec.name_of_command(call.payload[HEADER_BYTES:])
 
 

@@ -49,7 +49,7 @@ def add_arguments(parser: CommandParser) -> None:
     actions = parser.add_mutually_exclusive_group()
     actions.add_argument("--run", action="store_true", help="make the calls due now, after confirmation")
     actions.add_argument("--cancel", action="store_true", help="delete the calls, after confirmation")
-    actions.add_argument("--reset", action="store_true", help="start the schedule anew, after confirmation")
+    actions.add_argument("--reset", action="store_true", help="restart the schedule, after confirmation")
     add_noinput_argument(parser)
 
 

@@ -15,11 +15,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftlog import parts
-from raftlog.commands import codec
 from raftlog.commands.failures import report_stopped
+from raftlog.commands.schedule_table import command_of
 from raftlog.exceptions.commands import CommandCrashed
 from raftlog.node.worker.deaths import Evidence, LeaderDeaths
-from raftlog.raft.consensus.entries import HEADER_BYTES
 from raftlog.raft.server.call_queue import MAX_CALLS
 from raftlog.raft.server.calls import Call, CallBatch, Mark, Marking, Report
 from raftlog.utils import clock
@@ -68,7 +67,7 @@ class Suspects:
     def _needs_mark(self, call: Call) -> bool:
         if not (call.is_suspect and self._has_table) or call.failure:
             return False
-        command = _command_of(call)
+        command = command_of(call)
         if parts.is_system_command(command):  # these run none of the project's code
             return False
         # Each mark costs a commit. With many callers or slow disks, the last ones would miss their deadlines.
@@ -86,7 +85,7 @@ class Suspects:
             if report.problem:
                 self._is_copy_current = False
                 return report
-            self._counts[_command_of(call)] += 1
+            self._counts[command_of(call)] += 1
             self._marked_at = clock.monotonic()
         with self._deaths.running_marked_call(batch.term):
             report = attempt(replace(batch, marking=Marking.REMOVE))
@@ -107,8 +106,4 @@ class Suspects:
             f"was rolled back, because the leader {mark.node_id} died while running only this call, which was already "
             "suspected of having ended a leader. Make it use less memory, or raise the container's memory limit"
         )
-        return replace(call, failure=report_stopped(_command_of(call), CommandCrashed, what, "", has_ended_leader=True))
-
-
-def _command_of(call: Call) -> str:
-    return codec.name_of_command(call.payload[HEADER_BYTES:])
+        return replace(call, failure=report_stopped(command_of(call), CommandCrashed, what, "", has_ended_leader=True))
