@@ -258,7 +258,6 @@ def test_the_check_of_recovery_time_fails_if_an_extension_outlasts_its_reason(mo
 
 
 @pytest.mark.long("variants")
-@pytest.mark.xfail(strict=True, reason="a vote's sync outlasts the random wait, so votes are split, and take six terms")
 def test_transfers_away_from_wrong_clocks_take_few_terms_on_slow_disks():
     assert not simulate(Options(seed=920314, nodes=5, events=2000)).violation
 

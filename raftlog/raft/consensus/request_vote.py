@@ -162,8 +162,11 @@ def receive_request_vote(state: ServerState, message: RequestVote, now: float) -
         reason = _refusal(state, message)
         if reason and message.pre_vote:
             timing.confirm_silence(state, now)
-    if not reason and not message.pre_vote:
-        _grant_vote(state, message, now)
+    if not reason:
+        if message.pre_vote:
+            timing.wait_for_candidate(state, now)
+        else:
+            _grant_vote(state, message, now)
     granted = not reason
     state.replies.append(
         RequestVoteResponse(

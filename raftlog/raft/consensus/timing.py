@@ -87,6 +87,14 @@ def retry_election_soon(state: ServerState, now: float) -> None:
         state.election_deadline = min(state.election_deadline, soon)
 
 
+def wait_for_candidate(state: ServerState, now: float) -> None:
+    """This server has granted a pre-vote. With slow disks, the candidate needs time to save its term before it asks.
+
+    That can take longer than the random part of an election timeout, so without this wait the votes would be split.
+    """
+    state.election_deadline = max(state.election_deadline, now + state.extension.for_slow_disks(now) / 2)
+
+
 def confirm_silence(state: ServerState, now: float) -> None:
     """Another server has not heard the leader either, so this one need not wait for its extended deadline."""
     if state.leader_id and election_extension(state, now) and may_campaign(state):

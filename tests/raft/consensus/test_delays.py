@@ -4,7 +4,7 @@ import pytest
 
 from raftlog.raft.consensus import leases, request_vote, roles, temporary_learners, timing
 from raftlog.raft.consensus.extension import HALF_LIFE, HALVINGS, MAX_EXTENSION, Cause
-from raftlog.raft.consensus.messages import SyncNotice
+from raftlog.raft.consensus.messages import RequestVote, SyncNotice
 from raftlog.raft.consensus.state import Role
 from tests.raft.consensus.cluster import cluster_of
 
@@ -38,6 +38,29 @@ def test_a_pause_of_all_hosts_causes_no_election(three):
     observe(three, "abc", 3, Cause.PAUSE)
     three.run(10, step=0.05)
     assert (three.leader.node_id, three.leader.current_term) == ("a", term)
+
+
+@pytest.mark.parametrize(("sync", "wait"), [(0.0, 0.1), (2.0, 3.0)])
+def test_a_server_that_grants_a_pre_vote_lets_the_candidate_save_its_term(three, sync, wait):
+    raft = three.rafts["b"]
+    three.now += 1  # the leader is silent
+    roles.become_follower(raft, raft.current_term + 1, "", three.now)
+    observe(three, "b", sync)
+    raft.election_deadline = three.now + 0.1
+    request = RequestVote(
+        raft.current_term + 1,
+        "c",
+        "b",
+        raft.log.last_index,
+        raft.log.last_term,
+        pre_vote=True,
+        leadership_transfer=False,
+        recipient_incarnation=raft.incarnation,
+        incarnation=three.rafts["c"].incarnation,
+    )
+    request_vote.receive_request_vote(raft, request, three.now)
+    assert raft.replies[-1].vote_granted
+    assert raft.election_deadline - three.now == pytest.approx(wait)
 
 
 def test_a_sync_that_blocks_a_server_does_not_use_up_its_random_wait(three):
