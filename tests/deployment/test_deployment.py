@@ -217,13 +217,18 @@ def test_nginx_serves_new_pictures_from_the_shared_directory_while_its_node_is_s
 def test_a_host_that_loses_power_fails_only_the_requests_that_it_was_serving(site):
     node_id = site.leader()
     host = site.hosts[node_id]
+    old_lines = {name: each.log("shop-web") for name, each in site.hosts.items()}
     host.set_link("down")
     cut_at = time.monotonic()
     host.lose_power()
     site.wait_until_served_by(site.hosts.keys() - {node_id})
+    # On PostgreSQL, the leader's server was also running the open transactions of the other hosts' requests.
+    new_lines = {name: each.log("shop-web").removeprefix(old_lines[name]) for name, each in site.hosts.items()}
+    lost_primary = [name for name, text in new_lines.items() if "has become the primary; nothing was changed" in text]
     for failure in site.take_failures():
         (line,) = [line for line in site.balancer.log("haproxy").splitlines() if f"{failure.path} " in line]
-        assert (failure.began_at < cut_at, f"/{node_id} " in line) == (True, True), (failure, line)
+        was_serving = any(f"/{name} " in line for name in (node_id, *lost_primary))
+        assert (failure.began_at < cut_at, was_serving) == (True, True), (failure, line)
 
     host.set_link("up")
     host.boot(*UNITS)
