@@ -21,6 +21,7 @@ WAITS_FOR: Final[dict[WaitEvent | None, Any]] = {
     WaitEvent.LEADER: gettext_lazy("a leader"),
     WaitEvent.KEYS: gettext_lazy("primary keys"),
     WaitEvent.LOCK: gettext_lazy("a lock"),
+    WaitEvent.QUEUE: gettext_lazy("earlier calls of its command"),
     WaitEvent.COMMIT: gettext_lazy("a commit"),
     WaitEvent.APPLY: gettext_lazy("its host to catch up"),
     WaitEvent.PRIMARY: gettext_lazy("the primary"),

@@ -213,4 +213,6 @@ def proposal_failure(outcome: Outcome) -> Exception:
     if outcome.status == REFUSED:
         advice = "Check the database for an earlier attempt before you retry"
         return SessionExpired(f"{text}. {advice}", format_proposal_id(outcome.key))
+    if outcome.retry_after:
+        return Overloaded(text, outcome.retry_after)
     return _REFUSALS.get(name, NotProposed)(text)

@@ -36,6 +36,7 @@ REPORT_TIMEOUT: Final = 0.5  # seconds
 NOT_ANSWERING: Final = "this host's node is not answering: it is down, stopped, or waiting for its disk"
 REPORT_INTERVAL: Final = 0.25  # seconds between reports while a wait is urgent
 ROUTINE_INTERVAL: Final = 2.0  # otherwise, because each report costs the process and its node CPU time
+OVERLOAD_GAP: Final = 10.0  # seconds without a long wait in a command's queue, after which its overload is over
 MAX_UNREPORTED: Final = 65_536  # waits that a process keeps while its node does not answer
 
 Item = TypeVar("Item")
@@ -49,6 +50,7 @@ class WaitEvent(enum.StrEnum):
     LEADER = "leader"
     KEYS = "keys"
     LOCK = "lock"
+    QUEUE = "queue"
     COMMIT = "commit"
     APPLY = "apply"
     PRIMARY = "primary"
@@ -67,6 +69,7 @@ class Activity(msgspec.Struct):
     is_over: bool = False
     node_id: str = ""
     began_at: float = 0.0  # Unix time on that node
+    command: str = ""  # the one whose outcome is awaited, if any
 
 
 class ProcessReport(msgspec.Struct):
@@ -80,6 +83,7 @@ class ProcessReport(msgspec.Struct):
     has_read_feed: bool = False
     forwarded_queries: int = 0
     pid_namespace: int = 0  # processes in two containers can have the same `program`
+    refusals: dict[str, int] = {}  # the calls that the process has refused by itself, by command
 
 
 # The ID of a wait -> what it really waits for, and why.
@@ -100,16 +104,19 @@ def owner(request: object = None) -> str:
 class Wait:
     """A context manager around one wait. A wait inside another one counts as part of the outer wait.
 
-    `event` and `session_pid` are as in Activity. Another thread calls `holder`, which says who has the lock, if
-    known.
+    `event`, `session_pid` and `command` are as in Activity. Another thread calls `holder`, which says who has the lock,
+    if known.
     """
 
-    def __init__(self, event: WaitEvent | None, session_pid: str = "", *, holder: Callable[[], str] = str) -> None:
+    def __init__(
+        self, event: WaitEvent | None, session_pid: str = "", *, holder: Callable[[], str] = str, command: str = ""
+    ) -> None:
         self.event, self.id = event, next(_ids)
         self.cause: tuple[WaitEvent, str] | None = None  # as in Causes; the reporter sets this
         self.check: Callable[[], None] | None = None  # the reporter calls this every REPORT_INTERVAL
         self._session_pid = session_pid
         self._holder = holder
+        self._command = command
         self._request = in_flight.current_request()
         self._began_at = clock.monotonic()
 
@@ -129,11 +136,16 @@ class Wait:
         reporter.end(self, event, seconds)
         if (of_request := _totals.get()) is not None:
             of_request[event] = of_request.get(event, 0.0) + seconds
-        # A statement that takes long on PostgreSQL's primary for no reason of raftlog's is simply a slow statement.
-        if seconds >= LOGGED and (reason or event is not WaitEvent.PRIMARY):
+        if seconds >= LOGGED and self._is_worth_logging(event, reason):
             who, reason = owner(self._request), reason or "see `manage.py raft activity`"
             fields = log_fields("long_wait", about=event.value, reason=reason, seconds=seconds)
             logger.warning("%s waited %.1f s for %s: %s", who, seconds, event, reason, extra=fields)
+
+    def _is_worth_logging(self, event: WaitEvent, reason: str) -> bool:
+        if event is WaitEvent.QUEUE:  # thousands of calls may wait there, all for the same reason
+            return reporter.note_overload(self._command)
+        # A statement that takes long on PostgreSQL's primary for no reason of raftlog's is simply a slow statement.
+        return bool(reason) or event is not WaitEvent.PRIMARY
 
     @property
     def seconds(self) -> float:
@@ -141,7 +153,8 @@ class Wait:
 
     def as_activity(self, *, is_over: bool = False) -> Activity:
         event, reason = (self.cause or (self.event, "")) if is_over else (self.event, self._holder())
-        return Activity(event, owner(self._request), self.seconds, self._session_pid, reason, self.id, is_over)
+        who = owner(self._request)
+        return Activity(event, who, self.seconds, self._session_pid, reason, self.id, is_over, command=self._command)
 
 
 @contextmanager
@@ -174,6 +187,12 @@ def count_forwarded_query() -> None:
     reporter.start()
 
 
+def count_refusal(command: str) -> None:
+    """Count a call that this process has refused without asking the leader (rule: overload)."""
+    reporter.refusals.append(command)
+    reporter.start()
+
+
 class Reporter:
     """Sends this process's waits to its node. Thread-safe without a lock, because each change is one atomic call."""
 
@@ -189,6 +208,8 @@ class Reporter:
         self.conflicts: deque[str] = deque(maxlen=MAX_UNREPORTED)
         self.retries: deque[str] = deque(maxlen=MAX_UNREPORTED)
         self.forwarded_queries: deque[None] = deque(maxlen=MAX_UNREPORTED)  # an item for each, because += is not atomic
+        self.refusals: deque[str] = deque(maxlen=MAX_UNREPORTED)
+        self._overloaded_at: dict[str, float] = {}  # by command: the end of the latest long wait in its queue
         self._durations: deque[tuple[WaitEvent, float]] = deque(maxlen=MAX_UNREPORTED)
         self._ended: deque[Activity] = deque(maxlen=MAX_UNREPORTED // 64)  # the slow ones
         self._has_read_feed = False
@@ -206,6 +227,12 @@ class Reporter:
             self._ended.append(wait.as_activity(is_over=True))
         self.current.pop(wait.id, None)
         self.start()
+
+    def note_overload(self, command: str) -> bool:
+        """Note a long wait in the command's queue, and return whether it is the first of an overload."""
+        now = clock.monotonic()
+        previous, self._overloaded_at[command] = self._overloaded_at.get(command, -inf), now
+        return now - previous > OVERLOAD_GAP
 
     def note_feed_read(self) -> None:
         """Tell the node that this process reads the change feed, so that the node applies each entry immediately."""
@@ -237,7 +264,7 @@ class Reporter:
             self.start()
 
     def _has_news(self) -> bool:
-        has_counts = self.conflicts or self.retries or self.forwarded_queries
+        has_counts = self.conflicts or self.retries or self.forwarded_queries or self.refusals
         return bool(self.current or self._durations or has_counts or self._has_read_feed)
 
     def _waits(self) -> list[Wait]:
@@ -250,11 +277,11 @@ class Reporter:
             durations.setdefault(event, []).append(seconds)
         slow = [each.as_activity() for each in self._waits() if each.seconds >= URGENT]
         conflicts, retries = Counter(_drain(self.conflicts)), Counter(_drain(self.retries))
-        forwarded = len(_drain(self.forwarded_queries))
+        forwarded, refusals = len(_drain(self.forwarded_queries)), Counter(_drain(self.refusals))
         has_read_feed, self._has_read_feed = self._has_read_feed, False
         if has_read_feed:
             self._feed_report_at = clock.monotonic() + ROUTINE_INTERVAL
-        if slow or durations or conflicts or retries or forwarded or has_read_feed:
+        if slow or durations or conflicts or retries or forwarded or refusals or has_read_feed:
             activities = [*slow, *_drain(self._ended)]
             report = ProcessReport(
                 this_program(),
@@ -265,6 +292,7 @@ class Reporter:
                 has_read_feed,
                 forwarded,
                 pid_namespace(),
+                {**refusals},
             )
             for wait_id, cause in self.send(report).items():
                 if (wait := self.current.get(wait_id)) is not None:

@@ -20,6 +20,7 @@ from raftlog.client.actor import needs_user
 from raftlog.client.in_command import in_command
 from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, inline_proposer, limits
 from raftlog.client.waits import Wait, WaitEvent
+from raftlog.commands import overload
 from raftlog.commands.failures import decode_failure
 from raftlog.commands.hooks import in_hook
 from raftlog.commands.idempotency_key import IdempotencyName
@@ -28,7 +29,7 @@ from raftlog.commands.middleware.loading import has_project_middleware
 from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, decode_result
 from raftlog.conf.aliases import non_atomic_decorator
 from raftlog.django_internals.threads import calling_event_loop
-from raftlog.exceptions import InsideTransaction, OutcomeUnknown
+from raftlog.exceptions import InsideTransaction, OutcomeUnknown, Overloaded
 from raftlog.raft.consensus.entries import format_proposal_id
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
 from raftlog.utils import forks
@@ -45,11 +46,15 @@ def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: st
 
     A retry with a `proposal_id` that cannot be proposed raises OutcomeUnknown again, never NotProposed.
     """
+    seconds = _timeout_of(command, options.get("timeout"))
+    if not proposal_id:
+        overload.refuse_during_pause(command, seconds)
     captured = _check_and_capture(command)
     entry = _entry(command, arguments, captured, **options)
     with effects.proposing(), forks.using_node:
-        with Wait(WaitEvent.COMMIT):
+        with Wait(WaitEvent.COMMIT, command=command.name):
             outcome = entry.propose_again(proposal_id) if proposal_id else entry.propose()
+        overload.note_outcome(command, seconds, outcome)
         if _waits_for_hooks(outcome):
             ended, timeout = entry.watch_hooks(outcome)
             with _hooks_wait(command):
@@ -62,11 +67,19 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
     # That proposer uses the connection, which belongs to the thread of synchronous code.
     if inline_proposer() is not None:
         return await sync_to_async(propose)(command, arguments, proposal_id, **options)
+    seconds = _timeout_of(command, options.get("timeout"))
+    if not proposal_id:
+        try:
+            overload.refuse_during_pause(command, seconds)
+        except Overloaded:
+            await asyncio.sleep(0)  # or a task that retries at once would keep all others from running
+            raise
     captured = await _acheck_and_capture(command)
     entry = _entry(command, arguments, captured, **options)
     with effects.proposing(), forks.using_node:
-        with Wait(WaitEvent.COMMIT):
+        with Wait(WaitEvent.COMMIT, command=command.name):
             outcome = await (entry.propose_again_async(proposal_id) if proposal_id else entry.propose_async())
+        overload.note_outcome(command, seconds, outcome)
         if _waits_for_hooks(outcome):
             ended, timeout = entry.watch_hooks(outcome)
             with _hooks_wait(command):
@@ -130,14 +143,17 @@ def _entry(
     key: IdempotencyName | None = None,
 ) -> EntryProposal:
     """Validate and encode the call. If this raises, nothing was proposed."""
-    _, default_timeout, max_bytes, *_ = limits()
-    body = command.encode(given, max_bytes, key, captured)
-    seconds = timeout
-    if seconds is None:
-        seconds = min(default_timeout + max(command.time_limit - DEFAULT_TIME_LIMIT, 0), MAX_TIMEOUT)
-    if not 0 < seconds <= MAX_TIMEOUT:
-        raise ValueError(f"timeout is {seconds!r}; it must be above 0 and at most {MAX_TIMEOUT} seconds")
-    return EntryProposal(body, seconds, waits_for_progress=timeout is None)
+    body = command.encode(given, limits().max_command_bytes, key, captured)
+    return EntryProposal(body, _timeout_of(command, timeout), waits_for_progress=timeout is None)
+
+
+def _timeout_of(command: CommandFunction, given: float | None) -> float:
+    """Return the seconds for which a call may wait. Raises ValueError."""
+    if given is None:
+        return min(limits().timeout + max(command.time_limit - DEFAULT_TIME_LIMIT, 0), MAX_TIMEOUT)
+    if not 0 < given <= MAX_TIMEOUT:
+        raise ValueError(f"timeout is {given!r}; it must be above 0 and at most {MAX_TIMEOUT} seconds")
+    return given
 
 
 def refuse_inside_transaction(alias: str, name: str, alternative: str = "") -> None:

@@ -18,6 +18,7 @@ from raftlog.client.waits import (
     REPORT_REQUEST,
     ROUTINE_INTERVAL,
     SLOW,
+    URGENT,
     Activity,
     Causes,
     ProcessReport,
@@ -38,6 +39,7 @@ RECENT_FOR: Final = 900.0  # seconds for which a wait that is over is listed
 MAX_RECENT: Final = 100
 MAX_HOLDERS: Final = 3  # that a reason names
 PEER_TIMEOUT: Final = 0.25  # seconds
+QUEUES_REQUEST: Final = "long_queues"
 
 
 class ActivityMonitor(Component):
@@ -54,6 +56,10 @@ class ActivityMonitor(Component):
         self.conflicts: Counter[str] = Counter()  # by table
         self.retries: Counter[str] = Counter()
         self.forwarded_queries = 0
+        self.refusals: Counter[str] = Counter()  # by command
+        # The lengths of the leader's long queues by command, and the time until which they count as current.
+        self._long_queues: dict[str, int] = {}
+        self._long_queues_until = 0.0
         # By program and PID namespace: when the process last reported, its activities that are not over, and the causes
         # found for those activities.
         self._processes: dict[tuple[str, int], tuple[float, list[Activity], Causes]] = {}
@@ -83,6 +89,7 @@ class ActivityMonitor(Component):
             self.conflicts.update(report.conflicts)
             self.retries.update(report.retries)
             self.forwarded_queries += report.forwarded_queries
+            self.refusals.update(report.refusals)
             if ended := [each for each in activities if each.is_over]:
                 self._recent = sorted([*self._recent_waits(), *ended], key=lambda each: -each.seconds)[:MAX_RECENT]
             process = (report.program, report.pid_namespace)
@@ -90,10 +97,50 @@ class ActivityMonitor(Component):
             causes = {each.id: (event or each.event, delay) for each in current if each.event and delay}
             causes |= {each.id: known[each.id] for each in current if each.id in known}
             causes |= {each.id: (each.event, each.reason) for each in current if each.event and each.reason}
+            causes |= self._waits_in_queues(current)
             if current:
                 self._processes[process] = (clock.monotonic(), current, causes)
                 self.wake()
             return dict(causes)
+
+    def _waits_in_queues(self, waits: list[Activity]) -> Causes:
+        """Return the causes of the calls whose commands have long queues. Requires `_lock`."""
+        if clock.monotonic() > self._long_queues_until:
+            return {}
+        causes = {
+            command: (WaitEvent.QUEUE, f"{command!r} is overloaded: {length:,} calls are waiting for the worker")
+            for command, length in self._long_queues.items()
+        }
+        return {each.id: causes[each.command] for each in waits if each.command in causes}
+
+    @request(QUEUES_REQUEST)
+    def long_queues(self, arguments: dict[str, Any]) -> dict[str, int]:
+        """Return the lengths of the queues in which a call has a slow wait. Only a leader has any."""
+        with self._service.state.monitor:
+            return self._service.state.proposals.calls.long_queues(URGENT)
+
+    def _refresh_long_queues(self) -> None:
+        with self._service.state.monitor:
+            leader_id = self._service.state.raft.leader_id
+        if not leader_id:
+            return
+        try:
+            is_leader = leader_id == self._node_id
+            lengths = self.long_queues({}) if is_leader else self._ask(leader_id, QUEUES_REQUEST, {}, PEER_TIMEOUT)
+        except (RaftlogError, OSError):
+            return
+        with self._lock:
+            self._long_queues, self._long_queues_until = lengths, clock.monotonic() + CURRENT_FOR
+            for _, activities, causes in self._processes.values():
+                causes |= self._waits_in_queues(activities)
+
+    def _unexplained(self) -> list[Activity]:
+        """A call that was in a long queue keeps that cause, although the worker holds the write lock meanwhile."""
+        return [
+            each
+            for each, causes in self._current()
+            if each.event and not each.reason and causes.get(each.id, (None, ""))[0] is not WaitEvent.QUEUE
+        ]
 
     def _recent_waits(self) -> list[Activity]:
         return [each for each in self._recent if each.began_at + each.seconds > _unix_time() - RECENT_FOR]
@@ -155,7 +202,9 @@ class ActivityMonitor(Component):
         set_status("waiting for a slow wait")
         while self.wait_for_work(CURRENT_FOR if self._is_connected else None):
             set_status("explaining waits")
-            if waits := [each for each, _ in self._current() if each.event and not each.reason]:
+            if has_calls := any(each.command for each, _ in self._current()):
+                self._refresh_long_queues()
+            if waits := self._unexplained():
                 found = {(each.owner, each.id): cause for each, cause in zip(waits, self._explain(waits), strict=True)}
                 for each, causes in self._current():
                     cause = found.get((each.owner, each.id))
@@ -164,9 +213,10 @@ class ActivityMonitor(Component):
                     # A holder can no longer be named once it has prepared its commit, so the holder's name is kept.
                     if cause[1] != COMMITTING or causes.get(each.id, (None, ""))[0] is not WaitEvent.LOCK:
                         causes[each.id] = cause
-                self.stopping.wait(REPORT_INTERVAL)
             else:
                 self._disconnect()
+            if waits or has_calls:
+                self.stopping.wait(REPORT_INTERVAL)
             set_status("waiting for a slow wait")
 
     def _explain(self, waits: list[Activity]) -> list[tuple[WaitEvent, str]]:

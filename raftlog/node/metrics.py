@@ -188,6 +188,8 @@ def _of_applications(activity: ActivityMonitor) -> Iterator[Metric]:
     yield _histograms("raftlog_wait_seconds", "Waits of this host's application processes.", "event", waits)
     yield _counts("raftlog_conflicts", "Transactions that have conflicted.", ["table"], dict(activity.conflicts))
     yield _counts("raftlog_retries", "Retries after a conflict.", ["table"], dict(activity.retries))
+    text = "Calls that an application process has refused by itself, after a refusal of the leader."
+    yield _counts("raftlog_local_refusals", text, ["command"], dict(activity.refusals))
     text = "Queries that ran on the primary because this host was behind."
     yield CounterMetricFamily("raftlog_forwarded_queries", text, activity.forwarded_queries)
 

@@ -97,3 +97,16 @@ def test_a_reader_of_the_change_feed_is_reported_at_once_and_then_at_the_routine
         reporter._running.acquire()
         reporter._run()
     assert reported == [(0.25, True), (2.25, True), (4.25, True)]
+
+
+def test_an_overload_is_logged_once_for_each_command(time, caplog):
+    def wait_in_queue(command):
+        with Wait(WaitEvent.COMMIT, command=command) as wait:
+            wait.cause = WaitEvent.QUEUE, f"{command} is overloaded"
+            time.now += 4
+
+    for command in ["buy"] * 10 + ["sell"]:
+        wait_in_queue(command)
+    time.now += waits.OVERLOAD_GAP
+    wait_in_queue("buy")
+    assert [record.raftlog_reason.split()[0] for record in caplog.records] == ["buy", "sell", "buy"]

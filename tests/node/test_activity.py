@@ -67,3 +67,22 @@ def test_a_queue_for_the_write_lock_is_explained_without_asking_other_hosts(even
     monitor._delay, monitor.describe = lambda: (None, ""), lambda arguments: NodeActivity("")
     assert monitor._explain([Activity(event, "shell", 1.0)]) == [(event, "" if requests else HOLDER)]
     assert ask.call_count == requests
+
+
+def test_a_call_in_a_long_queue_is_not_blamed_on_the_workers_write_lock():
+    service, ask = MagicMock(), MagicMock(side_effect=[{"shop.buy": 1200}, {}])
+    monitor = ActivityMonitor(service, ask, "default")
+    monitor._delay = lambda: (None, "")
+    monitor._explain = lambda waits: [(WaitEvent.LOCK, HOLDER)] * len(waits)
+    monitor.wait_for_work = MagicMock(side_effect=[True, True, False])  # the queue is short again at the second check
+    monitor.stopping.set()
+    commands = ["shop.buy", "shop.sell", ""]
+    waits = [Activity(WaitEvent.COMMIT, "web", 1.0, id=number, command=name) for number, name in enumerate(commands)]
+    arguments = {"report": ProcessReport("web", waits, {}, {}, {})}
+    monitor.receive(arguments)
+    monitor._main(lambda status: None)
+    assert monitor.receive(arguments) == {
+        0: (WaitEvent.QUEUE, "'shop.buy' is overloaded: 1,200 calls are waiting for the worker"),
+        1: (WaitEvent.LOCK, HOLDER),
+        2: (WaitEvent.LOCK, HOLDER),
+    }

@@ -31,6 +31,9 @@ BLOCKED_PAUSE: Final = 0.25  # seconds for which the other calls have the worker
 LONG_LOCK_WAIT: Final = 0.25  # seconds from which even a successful wait is followed by a pause
 QUANTUM: Final = 0.02  # seconds by which a lane may be ahead of others before calls leave their order of arrival
 MAX_WAIT_SHARE: Final = 0.5  # of its timeout, for which a call may be expected to wait. The rest allows for errors
+# Of its timeout, for which a refused call's process refuses that command by itself. The queue has ten times that work.
+PAUSE_SHARE: Final = 0.05
+MAX_PAUSE: Final = 0.5  # seconds
 SUSPECT_FOR: Final = 60.0  # seconds after a failover in which a call that is sent again is suspect
 MAX_UNMEASURED: Final = 8  # waiting calls of a command that has never run
 
@@ -87,6 +90,15 @@ class CallQueue:
         waiting = (each.call for each in self._calls.values() if each is not running and not each.call.blocker)
         return now - min((call.arrived_at for call in waiting), default=now)
 
+    def long_queues(self, seconds: float) -> dict[str, int]:
+        """Return the lengths of those commands' queues that have several calls, and at least `seconds` of work."""
+        lanes = {each.command: each.lane for each in self._calls.values() if not each.call.is_scheduled}
+        return {
+            command: lane.length
+            for command, lane in lanes.items()
+            if lane.length > 1 and self._lanes.expected_wait(lane) >= seconds
+        }
+
     # Arrival
 
     def refusal_of(self, payload: bytes, deadline: float, now: float) -> CallRefusal | None:
@@ -99,10 +111,12 @@ class CallQueue:
         if wait <= limit and (lane.duration.value or lane.length < MAX_UNMEASURED):
             return None
         text = f"the queue of the command {command!r} has a length of {lane.length:,}"
-        if lane.duration.is_reliable:
-            self.measures.note_refusal(command, now)
-            text += f", and a wait of about {wait:.1f} s. The limit is {limit:.1f} s, half of the timeout"
-        return CallRefusal(f"{text}. Nothing was done; try again later", is_final=lane.duration.is_reliable)
+        if not lane.duration.is_reliable:
+            return CallRefusal(f"{text}. Nothing was done; try again later", is_final=False)
+        self.measures.note_refusal(command, now)
+        pause = min(max(PAUSE_SHARE * (deadline - now), 0.0), MAX_PAUSE)
+        text += f", and a wait of about {wait:.1f} s. The limit is {limit:.1f} s, half of the timeout"
+        return CallRefusal(f"{text}. Nothing was done; try again in {pause:.2g} s", is_final=True, retry_after=pause)
 
     def add(self, payload: bytes, deadline: float, sender: str, now: float, *, is_resent: bool = False) -> None:
         """Add a caller's call. `sender` is the peer that has forwarded it, or "" for this node."""

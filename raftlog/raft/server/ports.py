@@ -45,11 +45,13 @@ class Outcome(msgspec.Struct, array_like=True, frozen=True):
     is_on_primary: bool = False
     # Whether this is the first outcome of a call whose `on_commit()` hooks now run. See Proposer.watch_hooks().
     has_hooks: bool = False
+    # If the leader's queue has refused a call: the seconds for which it would probably refuse that command again.
+    retry_after: float = 0.0
 
 
-def not_proposed(key: bytes, error: type[Exception], text: str) -> Outcome:
+def not_proposed(key: bytes, error: type[Exception], text: str, retry_after: float = 0.0) -> Outcome:
     """Return an outcome for a proposal that was not and never will be applied. The caller raises `error`."""
-    return Outcome(key, NOT_PROPOSED, 0, msgspec.msgpack.encode((error.__name__, text)))
+    return Outcome(key, NOT_PROPOSED, 0, msgspec.msgpack.encode((error.__name__, text)), retry_after=retry_after)
 
 
 # Called with the outcomes of some proposals of one caller.
@@ -76,6 +78,7 @@ class CallRefusal(msgspec.Struct, array_like=True, frozen=True):
 
     text: str
     is_final: bool  # False while the leader does not know yet how long the command's calls take
+    retry_after: float = 0.0  # as in Outcome
 
 
 class ForwardResponse(Message, frozen=True, tag="fpr"):

@@ -466,7 +466,7 @@ class Proposals:
             if waiter.placements or (has_time and not refusal.is_final):
                 self._park([key], now)
             else:
-                outcomes.append(not_proposed(key, Overloaded, refusal.text))
+                outcomes.append(not_proposed(key, Overloaded, refusal.text, refusal.retry_after))
         return self.resolve(outcomes)
 
     def peer_lost(self, peer: str, now: float) -> None:
