@@ -42,7 +42,7 @@ class RaftlogConfig(AppConfig):
         blocks.start_threads_outside_blocks()
         conf.hide_from_error_reports()
         propose.set_proposer_factory(_local_proposer, is_real=True)
-        forks.pauses[forks.LOADING] = forks.Pause(_load_node, lambda: None)
+        forks.imports_first.add("raftlog.node.local_proposer")
         discovery.autodiscover()
         let_checks_read_locally()
         if not IS_WINDOWS:
@@ -75,8 +75,3 @@ def _local_proposer() -> Proposer:
     from raftlog.node.local_proposer import local_proposer
 
     return local_proposer()
-
-
-def _load_node() -> None:
-    """Finish this import before a fork. If another thread were importing it, the child would inherit a held lock."""
-    from raftlog.node import local_proposer  # noqa: F401

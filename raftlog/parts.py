@@ -38,6 +38,7 @@ class Part(NamedTuple):
     """A package, and what asks for it."""
 
     package: str
+    help_group: str = ""  # under which `raft --help` lists its subcommands
     vendor: str = ""  # the replicated database has this vendor
     settings: tuple[str, ...] = ()  # one of these keys of RAFTLOG is set
     is_app: bool = False  # it is in INSTALLED_APPS
@@ -60,12 +61,13 @@ PARTS: Final = (
     Part("raftlog.backends.postgresql", vendor="postgresql", status_fields=("primary",)),
     Part(
         "raftlog.contrib.backups",
+        help_group="Data",
         settings=("BACKUP_STORAGE", "BACKUP_ENCRYPTION_KEYS"),
         status_fields=("last_backup", "backup_keys"),
     ),
-    Part("raftlog.contrib.deploy"),
+    Part("raftlog.contrib.deploy", help_group="Everyday"),
     Part("raftlog.contrib.feed", on_import=True),
-    Part("raftlog.contrib.locks", is_app=True),
+    Part("raftlog.contrib.locks", help_group="Locks", is_app=True),
 )
 
 
@@ -80,6 +82,11 @@ def subcommands() -> list[str]:
     """Return the dotted names of all parts' subcommands, without importing anything."""
     packages = [f"{part.package}.subcommands" for part in PARTS]
     return [f"{package}.{name}" for package in packages for name in sorted(_module_names(package))]
+
+
+def part_of(module: str) -> Part | None:
+    """Return the part that has the module with this dotted name, or None for the core."""
+    return next((part for part in PARTS if module.startswith(f"{part.package}.")), None)
 
 
 def available_apps() -> list[str]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from typing import Any, Final
 
+from raftlog.operations.status.cells import role_word
 from raftlog.operations.status.report import ClusterReport, MemberReport
-from raftlog.operations.status.status import role_word
 
 WIDTH, HEIGHT, RADIUS = 460, 270, 28  # the diagram's size, and the radius of a node
 HEIGHT_OF_MANY: Final = 340  # the diagram's height with five or more nodes

@@ -13,7 +13,7 @@ from raftlog.admin.pages import TIMEOUT, render, report_of_cluster
 from raftlog.conf import load_settings
 from raftlog.operations.ask import ask, in_parallel
 from raftlog.operations.status.report import ClusterReport
-from raftlog.raft.consensus.clocks import format_duration
+from raftlog.raft.consensus.durations import format_duration
 from raftlog.utils import clock
 
 SHOWN_EVENTS: Final = 200

@@ -16,9 +16,7 @@ from django.utils.translation import ngettext
 from raftlog.admin.confirmed_actions import ConfirmedActionsAdmin, formatted_time
 from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import ScheduledCall
-from raftlog.commands import codec, named, schedule_table
-from raftlog.commands.registry import registry
-from raftlog.commands.schedule import cluster_time
+from raftlog.commands.lazy import codec, named, registry, schedule, schedule_table
 from raftlog.commands.scheduled_states import ORDERING, in_state, state_of
 from raftlog.utils import clock
 
@@ -150,7 +148,7 @@ class ScheduledCallAdmin(ConfirmedActionsAdmin):
         if not request.POST.get("post"):
             return self.confirmation(request, queryset, "run_now", _("Run these calls now?"))
         self.log_each(request, queryset, "Asked to run it now.")
-        count = schedule_table.run_now(queryset, cluster_time())
+        count = schedule_table.run_now(queryset, schedule.cluster_time())
         self._report(request, count, ngettext("%d call is now due.", "%d calls are now due.", count))
         return None
 

@@ -13,9 +13,7 @@ from django.utils.translation import ngettext
 
 from raftlog.admin.confirmed_actions import ConfirmedActionsAdmin, formatted_time
 from raftlog.apply.metadata.tables import Schedule
-from raftlog.commands import periodic
-from raftlog.commands.registry import registry
-from raftlog.commands.schedule import cluster_time
+from raftlog.commands.lazy import periodic, registry, schedule
 from raftlog.conf import load_settings
 from raftlog.utils import clock
 
@@ -62,7 +60,7 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
         self.log_each(request, queryset, "Asked to run it now.")
         commands = list(queryset.values_list("pk", flat=True))
         for command in commands:
-            periodic.run_now(queryset.db, command, cluster_time())
+            periodic.run_now(queryset.db, command, schedule.cluster_time())
         count = len(commands)
         self.message_user(request, ngettext("%d call is now due.", "%d calls are now due.", count) % count)
         return None

@@ -11,16 +11,17 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from django.core.exceptions import ImproperlyConfigured
 
-from raftlog.apply.modes import Mode
-from raftlog.apply.transactions.applier import AdmitGroup, BaseApplier
-from raftlog.apply.transactions.fingerprint import Unhashed
-from raftlog.apply.transactions.report import ApplyReport
-from raftlog.apply.transactions.write_set import CallGroup, UpkeepStatement, WriteSet
-from raftlog.raft.server.problems import Problem
+if TYPE_CHECKING:  # every process loads the ports, but not what passes through them
+    from raftlog.apply.modes import Mode
+    from raftlog.apply.transactions.applier import AdmitGroup, BaseApplier
+    from raftlog.apply.transactions.fingerprint import Unhashed
+    from raftlog.apply.transactions.report import ApplyReport
+    from raftlog.apply.transactions.write_set import CallGroup, UpkeepStatement, WriteSet
+    from raftlog.raft.server.problems import Problem
 
 
 class LocalTransaction(Protocol):

@@ -6,11 +6,12 @@ installed with the package. raftlog.conf validates the RAFTLOG setting (E001 to 
 
 from __future__ import annotations
 
+import importlib.util
 import shutil
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import django
 from django.apps import apps
@@ -27,24 +28,47 @@ from raftlog import conf, parts
 from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.backends.base import ReplicatedWrapper
 from raftlog.backends.creation import is_test_database
-from raftlog.backends.sqlite3 import checks as sqlite_checks
-from raftlog.commands.registry import registry
+from raftlog.commands.lazy import registry
 from raftlog.conf import Settings
 from raftlog.conf.aliases import is_second_alias, non_atomic_decorator
 from raftlog.exceptions.apply import DatabaseNotAdopted
-from raftlog.operations.ask import made_certificates
+from raftlog.operations.certificates import made_certificates
 from raftlog.operations.recovery.local_state import IN_PROCESS_CACHES, local_media_root
 from raftlog.operations.status.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE, READABLE, readable_on_the_wire
 from raftlog.raft.transport.certificates import HOW_TO_MAKE
 from raftlog.snapshots.published import why_path_is_published
-from raftlog.snapshots.unreplicated import refuse_unreplicated
+from raftlog.utils.lazy import LazyModule
 from raftlog.utils.staleness import local_reads
+
+if TYPE_CHECKING:
+    from raftlog.backends.sqlite3 import checks as sqlite_checks
+    from raftlog.checks import migrations as migration_checks
+    from raftlog.snapshots import unreplicated
+else:  # every process registers the checks, but a web server runs none
+    sqlite_checks = LazyModule("raftlog.backends.sqlite3.checks")
+    migration_checks = LazyModule("raftlog.checks.migrations")
+    unreplicated = LazyModule("raftlog.snapshots.unreplicated")
 
 TAG: Final = "raftlog"
 NEWEST_DJANGO: Final = (6, 1)  # the newest feature release that the tests have passed on
 # Commands that show raftlog's warnings. On every `migrate` and `shell`, they would bury more important output.
 WARNING_COMMANDS: Final = frozenset({"check", "runserver", "raft run", "raft check-host"})
 
+# The libraries that only some processes load, and the names under which pip installs them.
+LATE_DEPENDENCIES: Final = {
+    "autobahn": "autobahn",
+    "blake3": "blake3",
+    "channels": "channels",
+    "cronsim": "cronsim",
+    "cryptography": "cryptography",
+    "daphne": "daphne",
+    "OpenSSL": "pyopenssl",
+    "prometheus_client": "prometheus_client",
+    "rich": "rich",
+    "twisted": "twisted",
+    "websockets": "websockets",
+    "zope.interface": "zope.interface",
+}
 
 # A check's implementation. The function is only called with valid raftlog settings.
 Finder = Callable[[Settings], Iterator[CheckMessage]]
@@ -122,6 +146,21 @@ def check_django_version(settings: Settings) -> Iterator[CheckMessage]:
             f"Django {django.get_version()} is newer than {newest}, the newest release that raftlog was tested with.",
             f"Upgrade raftlog, or install Django {newest}. raftlog replaces parts of Django that may have changed.",
         )
+
+
+@check()
+def check_dependencies(settings: Settings) -> Iterator[CheckMessage]:
+    """E032: a missing library, which would otherwise fail the first write or the start of the node."""
+    if missing := [package for module, package in LATE_DEPENDENCIES.items() if not _can_import(module)]:
+        message = f"raftlog requires {', '.join(missing)}, which this Python lacks."
+        yield error("E032", message, f"Run `pip install {' '.join(missing)}`.")
+
+
+def _can_import(module: str) -> bool:
+    try:
+        return importlib.util.find_spec(module) is not None
+    except ModuleNotFoundError:  # its package is missing
+        return False
 
 
 # RAFTLOG
@@ -297,7 +336,7 @@ def check_adopted(settings: Settings) -> Iterator[CheckMessage]:
     if is_test_database(settings.database):
         return
     try:
-        refuse_unreplicated(settings)
+        unreplicated.refuse_unreplicated(settings)
     except DatabaseNotAdopted as refused:
         hint = (
             "To create a cluster from this data, run `manage.py raft init --adopt`. If another host has already "
@@ -313,9 +352,7 @@ def check_migrations(settings: Settings) -> Iterator[CheckMessage]:
     They also apply to a single node, because a migration is written, and easily changed, under development settings.
     """
     if shows_warnings("migrate"):
-        from raftlog.checks.migrations import find_breaking  # loads the migrations, which few processes need
-
-        yield from (warning(*found) for found in find_breaking(settings.database))
+        yield from (warning(*found) for found in migration_checks.find_breaking(settings.database))
 
 
 # The rest of the project

@@ -11,9 +11,8 @@ from django.core.checks import CheckMessage
 from django.core.exceptions import ImproperlyConfigured
 
 from raftlog.checks import check, error
+from raftlog.commands.lazy import loading, registry
 from raftlog.commands.middleware.base import CommandMiddleware
-from raftlog.commands.middleware.loading import configured
-from raftlog.commands.registry import registry
 from raftlog.conf import Settings
 
 # Not all of these have to be in INSTALLED_APPS, but a project that uses one has imported it with its models or backend.
@@ -24,7 +23,7 @@ _TENANT_PACKAGES: Final = ("django_tenants", "tenant_schemas", "django_pgschemas
 def check_command_middleware(settings: Settings) -> Iterator[CheckMessage]:
     """E026: a middleware cannot be loaded. E027: commands would run without their caller's tenant."""
     try:
-        chain = configured()
+        chain = loading.configured()
     except ImproperlyConfigured as problem:
         yield error("E026", str(problem), "Correct the class or its path, or remove it from the list.")
         return

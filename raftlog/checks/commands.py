@@ -14,10 +14,7 @@ from django.db import DatabaseError, connections
 from raftlog.apply.administration import administration_of
 from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.checks import check, error, warning
-from raftlog.commands import codec
-from raftlog.commands.middleware.wrapping import check_required
-from raftlog.commands.named import Mismatch
-from raftlog.commands.registry import idempotent_result_types, registry
+from raftlog.commands.lazy import codec, idempotent_result_types, is_in_use, named, registry, wrapping
 from raftlog.conf import Settings
 from raftlog.exceptions import CommandNotSupported
 
@@ -27,6 +24,8 @@ PAGE_ROWS: Final = 200  # each may take MAX_COMMAND_BYTES
 @check()
 def check_annotations(settings: Settings) -> Iterator[CheckMessage]:
     """E029: an annotation could not be resolved at its definition, and is still unusable."""
+    if not is_in_use():
+        return
     value_types = list(idempotent_result_types.values())
     for command in filter(None, map(registry.get, registry.known())):
         value_types += [*command.arguments.types.values(), command.result_type]
@@ -40,6 +39,8 @@ def check_annotations(settings: Settings) -> Iterator[CheckMessage]:
 @check()
 def check_schedules(settings: Settings) -> Iterator[CheckMessage]:
     """E031: a periodic command could never run."""
+    if not is_in_use():
+        return
     for command in filter(None, map(registry.get, registry.known())):
         try:
             command.parse_schedule()
@@ -83,11 +84,11 @@ def _why_unsupported(encoded: bytes) -> str:
     if command is None:
         return "it has no such command"
     try:
-        check_required(command.middleware, body)
+        wrapping.check_required(command.middleware, body)
         command.arguments.receive(body.arguments)
     except CommandNotSupported:
         return "the required command middleware has changed"
-    except Mismatch as mismatch:
+    except named.Mismatch as mismatch:
         return f"the command {mismatch}"
     except Exception as problem:  # noqa: BLE001  (`__post_init__()` may raise anything, which must not stop `migrate`)
         return f"restoring the arguments raises {type(problem).__name__}"

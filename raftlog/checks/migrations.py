@@ -19,7 +19,13 @@ from django.db.migrations.state import ModelState
 from django.db.models import Field
 
 from raftlog.conf.locations import is_installed
-from raftlog.operations.status.migrations import BROKEN_MIGRATIONS, UNREADABLE, Applied, applied_migrations
+from raftlog.operations.status.migrations import (
+    BROKEN_MIGRATIONS,
+    UNREADABLE,
+    Applied,
+    applied_migrations,
+    may_have_unapplied,
+)
 
 # You cannot change the migrations of an installed package.
 _STOP_FIRST: Final = (
@@ -38,14 +44,22 @@ def find_breaking(alias: str) -> list[Found]:
         applied = applied_migrations(alias)
     except UNREADABLE:
         applied = None
+    labels = sorted(
+        app.label
+        for app in apps.get_app_configs()
+        if app.label != "raftlog"
+        if applied is not None or not is_installed(app.path)  # or a package's latest migration may be years old
+        if may_have_unapplied(app.label, applied or set())
+    )
+    if not labels:
+        return []
     try:
         loader = MigrationLoader(None, ignore_no_migrations=True)
         found: list[Found] = []
-        for label in sorted(loader.migrated_apps - {"raftlog"}):
-            if not is_installed(apps.get_app_config(label).path):
-                found += _messages(loader, alias, label, applied)
-            elif applied is not None:  # otherwise a package's latest migration may be years old
-                found += [(code, text, _STOP_FIRST) for code, text, _ in _messages(loader, alias, label, applied)]
+        for label in labels:
+            is_package = is_installed(apps.get_app_config(label).path)
+            for code, text, hint in _messages(loader, alias, label, applied):
+                found.append((code, text, _STOP_FIRST if is_package else hint))
         return found
     except BROKEN_MIGRATIONS:
         return []  # `migrate` and `makemigrations` report these errors

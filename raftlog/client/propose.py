@@ -27,9 +27,9 @@ from raftlog.django_internals.testing import is_testing
 from raftlog.exceptions import OutcomeUnknown, SessionExpired
 from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.transport import RequestFailed
 from raftlog.raft.consensus.entries import COMMAND, client_payload
 from raftlog.raft.server.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Outcome, Proposer, RequiredSpace
-from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock, forks
 
 MAX_TIMEOUT: Final = 86_400  # seconds

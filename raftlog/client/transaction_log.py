@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from raftlog.apply.transactions.applier import BaseApplier
 from raftlog.apply.transactions.results import ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.client.write_lock import HeldWriteLock
@@ -13,6 +12,9 @@ from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest
 from raftlog.raft.log.access import make_database
 from raftlog.raft.server.lease_page import Lease
 from raftlog.utils import clock
+
+if TYPE_CHECKING:
+    from raftlog.apply.transactions.applier import BaseApplier
 
 
 class TransactionLog(Protocol):

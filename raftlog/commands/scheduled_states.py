@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from django.db.models import Q, QuerySet
 
 from raftlog.apply.metadata.tables import ScheduledCall
-from raftlog.commands import schedule_table
+from raftlog.commands.lazy import schedule_table
 
 STATES: Final = ("waiting", "retrying", "overdue", "failed")
 OVERDUE_AFTER: Final = 10  # seconds after its time. That is longer than a failover, or another call's default limit

@@ -37,3 +37,14 @@ class FrameRefused(TransportError):
     def __init__(self, message: str, code: int = 4400) -> None:
         self.code = code
         super().__init__(message)
+
+
+class RequestFailed(RaftlogError):
+    """The node could not answer the request `name`. `error` is the class name of the node's exception."""
+
+    def __init__(self, name: str, error: str, text: str) -> None:
+        self.error, self.text = error, text
+        super().__init__(name, error, text)
+
+    def __str__(self) -> str:
+        return f"the node could not answer {self.args[0]!r}: {self.error}: {self.text}"

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from raftlog.conf import Settings
 from raftlog.raft.consensus.raft import Raft
-from raftlog.raft.log import Storage
 from raftlog.raft.log.markers import ALONE, CREATED_ALONE, SEVERAL_VOTERS, mark, unmark
+from raftlog.raft.log.storage import Storage
 
 
 def note_first_members(storage: Storage, settings: Settings) -> None:

@@ -47,7 +47,8 @@ from raftlog.node.worker.in_process import InProcessWorker
 from raftlog.node.worker.interface import Worker
 from raftlog.node.worker.scheduler import Scheduler, warn_that_nothing_is_scheduled
 from raftlog.node.worker.suspects import Suspects
-from raftlog.operations.ask import Connections, client_tls
+from raftlog.operations.ask import Connections
+from raftlog.operations.certificates import client_tls
 from raftlog.operations.divergence.compare import Comparison
 from raftlog.operations.divergence.definition_check import DefinitionCheck
 from raftlog.operations.divergence.diagnosis import Divergence
@@ -65,11 +66,11 @@ from raftlog.raft.consensus.events import ConfigurationChanged, Event, RemovedFr
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.state import Role
-from raftlog.raft.log import Storage, open_storage
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.interest import Interest
 from raftlog.raft.log.markers import ALONE, unmark
 from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.storage import Storage, open_storage
 from raftlog.raft.log.verify import Finding
 from raftlog.raft.server.component import Component, Request, requests_of
 from raftlog.raft.server.entry_rules import DEFAULT_RULES, EntryRules

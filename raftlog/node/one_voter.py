@@ -22,10 +22,17 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.storage import DirectoryInUse, StorageFailed
+from raftlog.exceptions.transport import RequestFailed
 from raftlog.operations.ask import connect, is_listening
 from raftlog.raft.consensus.entries import KEY
-from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
-from raftlog.raft.coordinator.reads import ReadDone
+from raftlog.raft.coordinator.messages import (
+    AllocatedKeys,
+    ClaimAnswer,
+    ClaimStatus,
+    KeyRequest,
+    ReadDone,
+    WriteLockClaim,
+)
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.interest import Interest
 from raftlog.raft.log.markers import ALONE, SEVERAL_VOTERS, is_marked
@@ -33,7 +40,6 @@ from raftlog.raft.server.hook_waiters import HookWaiters
 from raftlog.raft.server.lease_page import Lease
 from raftlog.raft.server.ports import NOT_PROPOSED, Outcome, Proposer, RequiredSpace
 from raftlog.raft.server.threads import STOP_TIMEOUT
-from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
 

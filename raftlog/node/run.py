@@ -25,7 +25,8 @@ from raftlog.node.probes import Probes
 from raftlog.node.requests import NodeRequests
 from raftlog.node.shutdown import GracefulShutdown
 from raftlog.node.worker.process import ProcessWorker
-from raftlog.operations.ask import is_listening, made_certificates, make_own_certificates
+from raftlog.operations.ask import is_listening
+from raftlog.operations.certificates import made_certificates, make_own_certificates
 from raftlog.raft.log.access import share_socket
 from raftlog.raft.log.data_directory import LastEnd, forget_last_end, write_last_end
 from raftlog.raft.server.component import Request, requests_of

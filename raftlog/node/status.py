@@ -15,8 +15,8 @@ from raftlog.operations.status.report import MemberStatus, NodeStatus, Temporary
 from raftlog.raft.consensus.configuration import Configuration, configuration_as_data
 from raftlog.raft.consensus.progress import ProgressState
 from raftlog.raft.consensus.raft import Raft
-from raftlog.raft.consensus.read_leases import LeaseState, follower_lease_state, holds_lease, own_lease_state
-from raftlog.raft.consensus.state import Role
+from raftlog.raft.consensus.read_leases import follower_lease_state, holds_lease, own_lease_state
+from raftlog.raft.consensus.state import LeaseState, Role
 from raftlog.raft.coordinator.lock_table import LockRequest
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.peer import Peer

@@ -16,7 +16,7 @@ from raftlog.conf.temporary import FILE_NAME, TemporaryIdentity, read_identity
 from raftlog.exceptions.storage import IdentityMismatch
 from raftlog.exceptions.transport import TransportError
 from raftlog.node.from_settings import vendor_of
-from raftlog.operations.ask import make_own_certificates
+from raftlog.operations.certificates import make_own_certificates
 from raftlog.raft.log.data_directory import LOCK, METADATA, replace_file
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.snapshots.unreplicated import refuse_unreplicated

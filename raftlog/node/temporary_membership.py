@@ -19,6 +19,7 @@ from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import ConfigurationChangeRefused
+from raftlog.exceptions.transport import RequestFailed
 from raftlog.node.from_settings import vendor_of
 from raftlog.operations.ask import ask
 from raftlog.operations.membership.members import poll
@@ -26,12 +27,11 @@ from raftlog.operations.membership.peer_addresses import PeerAddresses
 from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.raft.consensus.configuration import Server
 from raftlog.raft.consensus.raft import Raft
-from raftlog.raft.log import Storage
+from raftlog.raft.log.storage import Storage
 from raftlog.raft.server.component import Component, request
 from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus, in_background
-from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 

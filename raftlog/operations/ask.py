@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import ssl
 import threading
 from collections.abc import Callable, Iterable
 from concurrent.futures import wait
@@ -13,42 +12,18 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from raftlog.conf import Settings, parse_address
+from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.transport import RequestFailed
+from raftlog.operations.certificates import client_tls
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.server.threads import in_background
-from raftlog.raft.transport.certificates import Certificates, make_certificates, member_context
 from raftlog.raft.transport.client import NodeClient
-from raftlog.raft.transport.client_messages import RequestFailed
 
 PEER_TIMEOUT: Final = 1.0  # seconds for a peer's answer
 CONNECT_TIMEOUT: Final = 0.5
 
 T = TypeVar("T")
-
-
-def made_certificates(settings: Settings) -> Certificates | None:
-    """Return the certificates from `raft certificates`, or None if there are none or the settings name others."""
-    files = Certificates(settings.certificates_directory)
-    named = settings.tls_certificate or settings.tls_key or settings.tls_ca
-    return files if files.exist() and not named else None
-
-
-def make_own_certificates(settings: Settings) -> list[str]:
-    """Write or replace this host's certificate, and return the names that it is for. Raises OSError."""
-    names = list(dict.fromkeys([parse_address(settings.address)[1], socket.gethostname(), "localhost", "127.0.0.1"]))
-    make_certificates(Certificates(settings.certificates_directory), settings.cluster, settings.secret_keys, names)
-    return names
-
-
-def client_tls(settings: Settings) -> ssl.SSLContext:
-    """Return the context for outgoing wss connections, which verifies the peer's certificate. Raises OSError."""
-    if made_certificates(settings):
-        return member_context(settings.secret_keys)
-    context = ssl.create_default_context(cafile=settings.tls_ca)
-    if settings.tls_certificate is not None:
-        context.load_cert_chain(settings.tls_certificate, settings.tls_key)
-    return context
 
 
 def is_listening(settings: Settings) -> bool:

@@ -11,9 +11,9 @@ from typing import Any
 from raftlog.apply.metadata.position import check_position
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.conf import Settings
-from raftlog.raft.log import Storage
 from raftlog.raft.log.data_directory import segment_name
 from raftlog.raft.log.recovery import list_segments
+from raftlog.raft.log.storage import Storage
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.component import AskPeer, Component, Request, requests_of
 from raftlog.raft.server.server import RaftServer

@@ -10,7 +10,8 @@ from django.db import connections
 
 from raftlog.apply.administration import engine_module
 from raftlog.apply.transactions.write_set import UpkeepStatement
-from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader
+from raftlog.snapshots.file import Contents, Position, SnapshotHeader
+from raftlog.snapshots.progress import Progress
 from raftlog.snapshots.space import Need
 
 

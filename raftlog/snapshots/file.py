@@ -14,7 +14,7 @@ These functions run on the thread that creates, verifies or installs the snapsho
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import closing
 from hashlib import blake2b
 from pathlib import Path
@@ -28,6 +28,7 @@ from raftlog.apply.features import FIRST
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log.filesystem import RealFileSystem
+from raftlog.snapshots.progress import Progress, ignore_progress
 from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature
 
 BLOCK_BYTES: Final = 256 << 10  # read at once
@@ -97,19 +98,8 @@ def read_position(connection: Any, name: str, no_table: type[Exception]) -> Posi
 
 # Describes the copy made by a vendor module: the row count of each table, and the database version.
 Contents = tuple[dict[str, int], str]
-# (bytes done, total bytes)
-Progress = Callable[[int, int], object]
 
 _file_system: Final = RealFileSystem()
-
-
-def ignore_progress(done: int, total: int) -> None:
-    """The default progress callback, which does nothing."""
-
-
-def part_of(on_progress: Progress, number: int, parts: int) -> Progress:
-    """Return the callback for one of several equal parts of some work. They are numbered from 0."""
-    return lambda done, total: on_progress((number * total + done) // parts, total)
 
 
 def digest_content(file: IO[bytes], database_bytes: int, on_progress: Progress) -> bytes:

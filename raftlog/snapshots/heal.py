@@ -18,7 +18,8 @@ from raftlog.exceptions.apply import ApplyStopped, DatabaseReplaced
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.server.ports import MaintenanceHooks, OnApplied
-from raftlog.snapshots.file import Progress, SnapshotHeader
+from raftlog.snapshots.file import SnapshotHeader
+from raftlog.snapshots.progress import Progress
 from raftlog.snapshots.tally import DONE, FAILED, Tally
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields

@@ -16,14 +16,8 @@ import msgspec
 from raftlog.raft.log.access import create_private
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.large_files import Flusher, flush_file, remove_in_steps
-from raftlog.snapshots.file import (
-    Progress,
-    SnapshotHeader,
-    ignore_progress,
-    read_header,
-    rename_durably,
-    verify_snapshot,
-)
+from raftlog.snapshots.file import SnapshotHeader, read_header, rename_durably, verify_snapshot
+from raftlog.snapshots.progress import Progress, ignore_progress
 
 DIRECTORY: Final = "incoming"
 

@@ -24,15 +24,14 @@ from raftlog.raft.log.large_files import open_flushed, remove_in_steps
 from raftlog.snapshots.engine import snapshot_engine
 from raftlog.snapshots.file import (
     Position,
-    Progress,
     SnapshotHeader,
     digest_content,
-    ignore_progress,
     read_header,
     rename_durably,
     seal,
     verify_snapshot,
 )
+from raftlog.snapshots.progress import Progress, ignore_progress
 from raftlog.snapshots.signing import signing_keys
 from raftlog.snapshots.space import Need
 from raftlog.utils import clock

@@ -30,12 +30,11 @@ from typing import Any, Final
 
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.storage import SnapshotError
-from raftlog.exceptions.transport import TransportError
+from raftlog.exceptions.transport import RequestFailed, TransportError
 from raftlog.raft.consensus.log_base import NO_TRANSFER, SnapshotWanted, Transfer
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.component import AskPeer, request
 from raftlog.raft.server.consensus_state import ConsensusState
-from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.heal import Healing
 from raftlog.snapshots.incoming import About, Incoming

@@ -18,8 +18,9 @@ from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.log.large_files import remove_in_steps
 from raftlog.raft.server.component import request
 from raftlog.snapshots import tally
-from raftlog.snapshots.file import Progress, SnapshotHeader
+from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.make import Describe
+from raftlog.snapshots.progress import Progress
 from raftlog.snapshots.space import require_space
 from raftlog.snapshots.tally import Tally
 from raftlog.utils import clock

@@ -16,7 +16,8 @@ so a statement that is run with parameters must follow its driver's rules, such 
 from __future__ import annotations
 
 import re
-from importlib import resources
+import sys
+from pathlib import Path
 from typing import Final
 
 _NAME: Final = re.compile(r"^-- name: (\w+)\n", re.MULTILINE)
@@ -26,9 +27,8 @@ _PLACEHOLDER: Final = re.compile(r"\{\{ (\w+) \}\}")
 
 def load_sql(module_name: str, /, **constants: object) -> dict[str, str]:
     """Return the statements of a module's file by name, in the order of the file."""
-    package, _, module = module_name.rpartition(".")
-    text = resources.files(package).joinpath(f"{module}.sql").read_text(encoding="utf-8")
-    return parse_sql(text, **constants)
+    path = Path(str(sys.modules[module_name].__file__)).with_suffix(".sql")
+    return parse_sql(path.read_text(encoding="utf-8"), **constants)
 
 
 def parse_sql(text: str, /, **constants: object) -> dict[str, str]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import string
 from collections.abc import Collection, Iterator, Sequence
+from functools import cache
 from typing import Final, NamedTuple
 
 
@@ -31,23 +32,24 @@ class Token(NamedTuple):
     stop: int
 
 
-_WORD: Final = r"(?P<word>[A-Za-z_\x80-\U0010ffff][\w$\x80-\U0010ffff]*)"
+# Both databases accept any such character in a name. As a range, it would take milliseconds to compile for each use.
+NON_ASCII: Final = r"[^\x00-\x7f]"
+_FIRST_LETTER: Final = rf"(?:[A-Za-z_]|{NON_ASCII})"
+_WORD: Final = rf"(?P<word>{_FIRST_LETTER}(?>(?:[\w$]++|{NON_ASCII})*))"
 _NUMBER: Final = r"(?P<number>\d[\w.]*)"
-_SQLITE: Final = re.compile(
+_SQLITE: Final = (
     r"(?P<space>\s+|--[^\n]*|/\*.*?(?:\*/|\Z))"
     r"|(?P<string>[xX]?'(?:[^']|'')*')"
     r"""|(?P<name>"(?:[^"]|"")*"|`(?:[^`]|``)*`|\[[^\]]*\])"""
-    rf"|{_WORD}|{_NUMBER}|(?P<other>.)",
-    re.DOTALL,
+    rf"|{_WORD}|{_NUMBER}|(?P<other>.)"
 )
-_POSTGRESQL: Final = re.compile(
+_POSTGRESQL: Final = (
     r"(?P<space>\s+|--[^\n\r]*)"
     r"|(?P<comment>/\*)"
     r"|(?P<string>[eE]'(?:[^'\\]|\\.|'')*'|(?:[uU]&|[bBxXnN])?'(?:[^']|'')*'"
-    r"|\$(?P<tag>(?:[A-Za-z_\x80-\U0010ffff][\w\x80-\U0010ffff]*)?)\$.*?\$(?P=tag)\$)"
+    rf"|\$(?P<tag>(?:{_FIRST_LETTER}(?>(?:\w++|{NON_ASCII})*))?)\$.*?\$(?P=tag)\$)"
     r'|(?P<name>(?:[uU]&)?"(?:[^"]|"")*")'
-    rf"|{_WORD}|{_NUMBER}|(?P<other>%s|%\(\w+\)s|.)",
-    re.DOTALL,
+    rf"|{_WORD}|{_NUMBER}|(?P<other>%s|%\(\w+\)s|.)"
 )
 _UPPER: Final = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)  # str.upper() would turn ß into SS
 _NESTING: Final = {"(": 1, ")": -1}
@@ -110,8 +112,14 @@ def postgresql_statements(sql: str, tokens: Sequence[Token]) -> tuple[str, ...]:
     return tuple(parts)
 
 
-def _tokens(sql: str, pattern: re.Pattern[str]) -> Iterator[Token]:
-    position = 0
+@cache
+def _compiled(dialect: str) -> re.Pattern[str]:
+    """A process needs at most one dialect."""
+    return re.compile(dialect, re.DOTALL)
+
+
+def _tokens(sql: str, dialect: str) -> Iterator[Token]:
+    pattern, position = _compiled(dialect), 0
     while match := pattern.match(sql, position):
         kind = match.lastgroup
         start, position = match.span()

@@ -12,11 +12,11 @@ from django.utils.html import escape
 from django.utils.safestring import SafeString
 from rich.filesize import decimal
 
-from raftlog.operations.status import status as view
+from raftlog.operations.status import cells
 
 register = template.Library()
-register.filter(view.role_word)
-register.filter(view.snapshot_of)
+register.filter(cells.role_word)
+register.filter(cells.snapshot_of)
 
 
 @register.filter
@@ -36,7 +36,7 @@ def size_or_dash(value: Any) -> str:
 @register.filter
 def milliseconds(value: Any) -> str | None:
     """Format a duration given in seconds, or return None if it is unknown."""
-    return view.milliseconds(value or None)
+    return cells.milliseconds(value or None)
 
 
 @register.filter

@@ -28,9 +28,9 @@ from raftlog import conf
 from raftlog.conf.platforms import require_unix
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.transport import RequestFailed
 from raftlog.operations.ask import connect
 from raftlog.raft.transport.client import NodeClient
-from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock
 
 # Below Linux's ephemeral port range. An ephemeral port could be assigned to a peer that is trying to reconnect while

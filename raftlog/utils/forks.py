@@ -1,8 +1,8 @@
 """Keeps the state of a process consistent across a fork.
 
-Before a fork, the process loads its node and then pauses its transactions, its node and its database. The order matters
-because a transaction needs the node to commit, and a stopping node uses the database. Python's own handlers would run
-in an order that depends on imports. After the fork, each module resets the state that the child inherited.
+Before a fork, the process finishes its imports and pauses its transactions, its node and its database. The order
+matters because a transaction needs the node to commit, and a stopping node uses the database. Python's own handlers
+would run in an order that depends on imports. After the fork, each module resets the state that the child inherited.
 
 uWSGI forks in C and by default runs none of Python's fork hooks. A child therefore compares its process id before using
 the database or the node, and uWSGI's master stops its threads after each use instead of before the fork.
@@ -15,12 +15,12 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import ContextDecorator
+from importlib import import_module
 from typing import Final, NamedTuple
 
-LOADING: Final = 0
-TRANSACTIONS: Final = 1
-NODE: Final = 2
-DATABASE: Final = 3
+TRANSACTIONS: Final = 0
+NODE: Final = 1
+DATABASE: Final = 2
 
 
 class Pause(NamedTuple):
@@ -30,7 +30,10 @@ class Pause(NamedTuple):
     end: Callable[[], None]
 
 
-# Order -> pause, where LOADING comes first. A module adds its own pause on import.
+# Modules that are otherwise imported on first use. If another thread were importing one during the fork, the child
+# would inherit a held lock.
+imports_first: Final[set[str]] = set()
+# Order -> pause, where TRANSACTIONS comes first. A module adds its own pause on import.
 pauses: Final[dict[int, Pause]] = {}
 # Each function returns whether the forking thread is in a write transaction, in which case nothing can be paused.
 in_write_transaction: Final[list[Callable[[], bool]]] = []
@@ -42,10 +45,11 @@ _forking = threading.local()  # .begun: the pauses that this thread has begun fo
 def _before_fork() -> None:
     notice()
     _forking.begun = []
-    for order in range(LOADING, DATABASE + 1):  # the node adds its own pause on loading
-        if order in pauses:
-            _forking.begun.append(pauses[order])
-            pauses[order].begin()
+    for name in sorted(imports_first):
+        import_module(name)
+    for _, pause in sorted(pauses.items()):
+        _forking.begun.append(pause)
+        pause.begin()
 
 
 def _after_fork() -> None:

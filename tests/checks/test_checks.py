@@ -1,6 +1,8 @@
 """System checks name mistakes in a project, and its tables that are not replicated."""
 
 import io
+import re
+import tomllib
 
 import pytest
 from django.core.checks import run_checks
@@ -11,6 +13,7 @@ from django.test import override_settings
 from django.test.utils import isolate_apps
 
 from raftlog import checks
+from tests.architecture.source import ROOT
 
 MEMBERS = {"a": "ws://127.0.0.1:8001", "b": "ws://127.0.0.1:8002"}
 TWO_NODES = {"NODE_ID": "a", "MEMBERS": MEMBERS}
@@ -18,6 +21,12 @@ TWO_NODES = {"NODE_ID": "a", "MEMBERS": MEMBERS}
 
 def ids(messages):
     return [message.id for message in messages]
+
+
+def test_each_dependency_is_either_checked_or_needed_to_run_the_checks():
+    required = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
+    names = {re.split("[<>=]", each)[0] for each in required}
+    assert names - {"asgiref", "django", "msgspec"} == set(checks.LATE_DEPENDENCIES.values())
 
 
 @override_settings(RAFTLOG={"NODEID": "a"})

@@ -8,7 +8,7 @@ from django.db import connections
 from django.test import override_settings
 
 from raftlog import checks
-from raftlog.backends.sqlite3 import checks as sqlite_checks
+from raftlog.backends.sqlite3 import db_config
 from raftlog.commands.registry import registry
 
 OURS = "raftlog.backends.sqlite3"
@@ -138,10 +138,10 @@ def test_what_the_database_holds_is_named(make_database, monkeypatch):
     assert (message.id, "'now' of pair fills words, and uses random" in message.msg) == ("raftlog.E019", True)
     with raw.internal():
         raw.cursor.execute("DROP TRIGGER now")
-    monkeypatch.setattr(sqlite_checks, "why_no_virtual_tables", lambda: "needs Python 3.12")
+    monkeypatch.setattr(db_config, "why_no_virtual_tables", lambda: "needs Python 3.12")
     [message] = run_checks()
     assert (message.id, "virtual table words, which needs Python" in message.msg) == ("raftlog.E019", True)
-    monkeypatch.setattr(sqlite_checks, "can_switch_triggers_off", lambda: False)
+    monkeypatch.setattr(db_config, "can_switch_triggers_off", lambda: False)
     assert "trigger audit" in run_checks()[1].msg
     assert checks.check_schema(None, databases=None) == []
 

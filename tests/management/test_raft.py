@@ -6,6 +6,7 @@ import socket
 import sqlite3
 import subprocess
 import sys
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -34,7 +35,7 @@ def test_each_subcommand_has_help_with_its_exit_codes(name):
     with pytest.raises(SystemExit) as ended:
         parser.parse_args([name, "--help"])
     assert ended.value.code == 0
-    summary, details = help_of(find_subcommands()[name])
+    summary, details = help_of(import_module(find_subcommands()[name]).__doc__)
     assert summary.endswith(".")
     assert "exit codes:" in details
     assert {"run", "status", "singleton", "check-host"} <= find_subcommands().keys()
@@ -45,24 +46,35 @@ def test_raft_without_a_subcommand_lists_all_subcommands():
     assert code == 0
     lines = [line.strip() for line in output.splitlines()]
     assert [line.split()[0] for line in lines[:2]] == ["Everyday:", "status"]
-    for name, subcommand in find_subcommands().items():
-        assert [line.split(maxsplit=1)[1] for line in lines if line.startswith(f"{name} ")] == [help_of(subcommand)[0]]
+    for name, module in find_subcommands().items():
+        summary, _ = help_of(import_module(module).__doc__)
+        assert [line.split(maxsplit=1)[1] for line in lines if line.startswith(f"{name} ")] == [summary]
 
 
 @pytest.mark.parametrize(
-    ("wanted", "found"),
-    [("status", 1), pytest.param("singleton", 1, marks=pytest.mark.parts), ("stat", None), ("-h", None)],
+    ("arguments", "loaded"),
+    [
+        (["status", "--help"], ["status"]),
+        (["--verbosity", "0", "status", "--help"], ["status"]),
+        pytest.param(["singleton", "--help"], ["singleton"], marks=pytest.mark.parts),
+        (["stat"], []),
+        (["-h"], []),
+    ],
 )
-def test_a_known_subcommand_is_loaded_without_the_others(wanted, found):
-    assert len(find_subcommands(wanted)) == (found or len(find_subcommands()))
+def test_a_command_line_loads_only_the_subcommand_that_it_names(arguments, loaded, capsys):
+    command = Command()
+    with pytest.raises(SystemExit):
+        command.run_from_argv(["manage.py", "raft", *arguments])
+    assert list(command.subcommands) == loaded
+    assert ("exit codes:" if loaded else "check-replicas") in "".join(capsys.readouterr())
 
 
 LOADED = """
-import json, sys, django
+import importlib, json, sys, django
 django.setup()
 from raftlog.management.commands.raft import find_subcommands
 for name in sys.argv[1:]:
-    find_subcommands(name)
+    importlib.import_module(find_subcommands()[name])
     print(json.dumps([name, list(sys.modules)]))
 """
 NODE = {"raftlog.raft.server.server", "channels", "daphne", "twisted", "prometheus_client"}

@@ -19,8 +19,8 @@ from raftlog.raft.consensus.configuration import Configuration, Server, encode_c
 from raftlog.raft.consensus.entries import OPEN_SESSION, EntryBatch, Run, client_payload
 from raftlog.raft.consensus.state import HardState
 from raftlog.raft.coordinator.messages import ClaimStatus, WriteLockClaim
-from raftlog.raft.log import open_storage
 from raftlog.raft.log.interest import Interest
+from raftlog.raft.log.storage import open_storage
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED
 from tests.waiting import wait_until
 

@@ -11,8 +11,8 @@ from raftlog.conf.temporary import FILE_NAME
 from raftlog.exceptions.storage import IdentityMismatch
 from raftlog.node import temporary_identity
 from raftlog.node.temporary_identity import become_temporary
-from raftlog.operations.ask import made_certificates
-from raftlog.raft.log import open_storage
+from raftlog.operations.certificates import made_certificates
+from raftlog.raft.log.storage import open_storage
 
 
 @pytest.fixture

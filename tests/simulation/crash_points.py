@@ -34,9 +34,9 @@ from raftlog.raft.consensus.configuration import Configuration, encode_configura
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, PLAIN, EntryBatch, Run
 from raftlog.raft.consensus.log_base import NO_BASE, LogBase
 from raftlog.raft.consensus.state import HardState
-from raftlog.raft.log import Storage, open_storage
 from raftlog.raft.log.data_directory import HARD_STATE
 from raftlog.raft.log.filesystem import SECTOR_BYTES
+from raftlog.raft.log.storage import Storage, open_storage
 from raftlog.utils import clock
 from tests.simulation.crash_disk import CrashDisk
 

@@ -10,8 +10,7 @@ from raftlog.exceptions.proposals import ConfigurationChangeRefused, NotLeader
 from raftlog.raft.consensus.configuration import Configuration
 from raftlog.raft.consensus.membership import ConcurrentChange
 from raftlog.raft.consensus.messages import AppendEntries, InstallSnapshot, ReadIndexRequest, RequestVote, TimeoutNow
-from raftlog.raft.coordinator.messages import CoordinatorRequest
-from raftlog.raft.coordinator.reads import ReadDone
+from raftlog.raft.coordinator.messages import CoordinatorRequest, ReadDone
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.deferred import run
 from raftlog.raft.server.ports import Done, ForwardProposals, PeerMessage

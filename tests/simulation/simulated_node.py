@@ -29,8 +29,8 @@ from raftlog.raft.consensus.extension import Cause, Extension
 from raftlog.raft.consensus.log import FetchEntries, UnstableEntries
 from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, InstallSnapshotResponse
 from raftlog.raft.consensus.raft import Raft
-from raftlog.raft.log import Storage, open_storage
 from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.storage import Storage, open_storage
 from raftlog.raft.server.deferred import DeferredCalls, run
 from raftlog.raft.server.ports import PeerMessage
 from tests.simulation import repairing

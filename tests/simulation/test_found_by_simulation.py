@@ -4,7 +4,7 @@ import random
 
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
 from raftlog.raft.consensus.messages import AppendEntries, ReadIndexResponse
-from raftlog.raft.log import open_storage
+from raftlog.raft.log.storage import open_storage
 from tests.simulation.disk import SimulatedDisk
 from tests.simulation.simulation import Options, Simulation
 

@@ -8,9 +8,9 @@ import msgspec
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.apply import DatabaseReplaced
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.transport import RequestFailed
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.component import requests_of
-from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.snapshots.compact import Compactor, LogFile
 from raftlog.snapshots.file import SnapshotHeader, digest_content, read_header, seal
 from raftlog.snapshots.heal import Healing

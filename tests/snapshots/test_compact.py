@@ -13,7 +13,7 @@ from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.extension import Cause, Extension
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.settings import RaftSettings
-from raftlog.raft.log import open_storage
+from raftlog.raft.log.storage import open_storage
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.component import requests_of
 from raftlog.snapshots.compact import Compactor, LogFile, keep_from, why_compact

@@ -11,7 +11,7 @@ from raftlog.node.node import Node
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import HardState
-from raftlog.raft.log import open_storage
+from raftlog.raft.log.storage import open_storage
 from raftlog.snapshots.heal import Healing
 from tests.apply.conftest import default_database
 

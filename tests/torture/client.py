@@ -18,8 +18,8 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.transport import RequestFailed
 from raftlog.raft.consensus.entries import COMMAND, SCHEMA, TRANSACTION, EntryBatch
-from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock
 from tests.torture import records
 from tests.torture.asking import (

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import msgspec
 
-import raftlog.raft.log
+import raftlog.raft.log.storage
 from raftlog.raft.log.data_directory import HARD_STATE
 from raftlog.raft.log.filesystem import Buffer, File, FileSystem, RealFileSystem
 
@@ -32,7 +32,7 @@ _STALL_POLL: Final = 0.01  # seconds
 def meet_faults() -> None:
     """Let this process open its log through a file system with faults, if the environment variable is set."""
     if control := os.environ.get(ENVIRONMENT_VARIABLE):
-        vars(raftlog.raft.log)["RealFileSystem"] = lambda: FaultyFileSystem(RealFileSystem(), control)
+        vars(raftlog.raft.log.storage)["RealFileSystem"] = lambda: FaultyFileSystem(RealFileSystem(), control)
 
 
 class FaultControl:

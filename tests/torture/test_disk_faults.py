@@ -8,7 +8,7 @@ import threading
 
 import pytest
 
-import raftlog.raft.log
+import raftlog.raft.log.storage
 from raftlog.exceptions.storage import DiskFull, StorageFailed
 from raftlog.raft.consensus.state import HardState
 from raftlog.raft.log.filesystem import RealFileSystem
@@ -20,7 +20,7 @@ from tests.torture.disk_faults import ENVIRONMENT_VARIABLE, FaultyFileSystem, me
 def control(tmp_path, monkeypatch):
     path = tmp_path / "faults.json"
     monkeypatch.setenv(ENVIRONMENT_VARIABLE, str(path))
-    monkeypatch.setattr("raftlog.raft.log.RealFileSystem", RealFileSystem)  # put back afterwards
+    monkeypatch.setattr("raftlog.raft.log.storage.RealFileSystem", RealFileSystem)  # put back afterwards
     meet_faults()
 
     def set_faults(faults):
@@ -40,7 +40,7 @@ def storage(tmp_path, control):
 def test_without_the_variable_there_are_no_faults(monkeypatch):
     monkeypatch.delenv(ENVIRONMENT_VARIABLE, raising=False)
     meet_faults()
-    assert raftlog.raft.log.RealFileSystem is RealFileSystem
+    assert raftlog.raft.log.storage.RealFileSystem is RealFileSystem
 
 
 def test_with_the_variable_and_no_file_all_is_well(control, storage):

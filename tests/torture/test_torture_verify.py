@@ -7,7 +7,7 @@ import sqlite3
 import pytest
 
 from raftlog.raft.consensus.entries import COMMAND, EntryBatch, Run
-from raftlog.raft.log import open_storage
+from raftlog.raft.log.storage import open_storage
 from tests.torture import verify
 from tests.torture.records import APPLIED, NOTHING, REFUSED, UNANSWERED, Call, Called, Ended
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from raftlog.apply.transactions.table_schema import NODE_LOCAL_TABLES
 from raftlog.exceptions.storage import StorageError
-from raftlog.raft.log import open_storage
+from raftlog.raft.log.storage import open_storage
 from raftlog.utils import clock
 from tests.checkers.history import Operation
 from tests.checkers.linearizability import Counterexample, check

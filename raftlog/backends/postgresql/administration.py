@@ -21,7 +21,8 @@ from raftlog.backends.postgresql.schema.roles import problems_of_this_host
 from raftlog.backends.postgresql.snapshot import extension_tables, privileges
 from raftlog.backends.postgresql.snapshot.database import OBJECTS_WITHOUT_SCHEMA, dump
 from raftlog.backends.postgresql.sql.rewriting import restore_definitions
-from raftlog.snapshots.file import Progress, ignore_progress, rename_durably
+from raftlog.snapshots.file import rename_durably
+from raftlog.snapshots.progress import Progress, ignore_progress
 from raftlog.sql.files import load_sql
 
 _SQL: Final = load_sql(

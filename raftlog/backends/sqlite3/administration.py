@@ -16,7 +16,7 @@ from raftlog.backends.sqlite3.connection.file import follow_link, remove_journal
 from raftlog.backends.sqlite3.connection.side import connect
 from raftlog.operations.recovery.empty import path_aside, rename_aside
 from raftlog.raft.log.access import adopt_database
-from raftlog.snapshots.file import Progress
+from raftlog.snapshots.progress import Progress
 from raftlog.sql.files import load_sql
 
 MAX_PROBLEMS: Final = 20  # that each integrity check reports

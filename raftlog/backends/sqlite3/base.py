@@ -7,13 +7,12 @@ import sqlite3
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from django.db.backends.sqlite3 import base as stock
 
-from raftlog.backends.base import ReplicatedWrapper, max_transaction_bytes
-from raftlog.backends.sqlite3 import idle_pool, overrides
-from raftlog.backends.sqlite3.apply_port import ApplyPort
+from raftlog.backends.base import ReplicatedWrapper
+from raftlog.backends.sqlite3 import overrides
 from raftlog.backends.sqlite3.connection.file import (
     FILLING,
     DatabaseFile,
@@ -23,25 +22,23 @@ from raftlog.backends.sqlite3.connection.file import (
     open_existing,
     remove_journals,
 )
-from raftlog.backends.sqlite3.connection.raw import Connection, Cursor
 from raftlog.backends.sqlite3.connection.side import SideConnection
-from raftlog.backends.sqlite3.forking import transactions, wrappers
-from raftlog.backends.sqlite3.inspection.table_reader import TableReader
-from raftlog.backends.sqlite3.interceptor import ProposingInterceptor, StatementInterceptor
 from raftlog.backends.sqlite3.locks.connection_lock import fork_lock
-from raftlog.backends.sqlite3.locks.write_lock import WriteLock
-from raftlog.backends.sqlite3.transaction.command_group import SQLiteGroup
-from raftlog.backends.sqlite3.transaction.inline import InlineTransaction
-from raftlog.backends.sqlite3.transaction.key_allocation import automatic_keys
-from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.node_log import NodeLog, log_for
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.exceptions.database import DatabaseLocked, DatabaseMissing, TransactionConflict, TransactionNotProposed
 from raftlog.raft.log.access import make_database
 from raftlog.utils import forks
+from raftlog.utils.lazy import LazyModule
 from raftlog.utils.staleness import local_reads
 from raftlog.utils.upstream import require
+
+if TYPE_CHECKING:
+    from raftlog.backends.sqlite3 import opening
+else:
+    opening = LazyModule("raftlog.backends.sqlite3.opening")
+forks.imports_first.add(opening.__name__)  # that also sets up the pause of forking.py
 
 APPLY_BUSY_TIMEOUT_MS: Final = 5_000  # how long SQLite waits for a lock before apply reports the database unavailable
 
@@ -74,28 +71,28 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return params
 
     @property
-    def local_transaction(self) -> Transaction:
-        transaction: Transaction = self.connection.transaction
+    def local_transaction(self) -> opening.Transaction:
+        transaction: opening.Transaction = self.connection.transaction
         return transaction
 
     def connect(self) -> None:
         super().connect()
-        wrappers.add(self)
+        opening.wrappers.add(self)
         # Settings made by signal handlers and init_command do not count, because every connection gets them.
         self.connection.has_own_settings = False
 
-    def get_new_connection(self, conn_params: dict[str, Any]) -> Connection:
+    def get_new_connection(self, conn_params: dict[str, Any]) -> opening.Connection:
         if conn_params["factory"] is SideConnection:
             return super().get_new_connection(conn_params)  # type: ignore[no-any-return]
         self._opened_with = (log_for(self.alias), self.settings_dict["NAME"], dict(self.settings_dict["OPTIONS"]))
-        while not self._makes_file and (idle := idle_pool.take(self._opened_with)) is not None:
+        while not self._makes_file and (idle := opening.idle_pool.take(self._opened_with)) is not None:
             transaction = idle.transaction
             # The application may have kept the raw connection, and changed the connection's settings after Django's
             # close().
             if not transaction.has_lost_its_file() and transaction.is_reusable():
                 return idle.connection
             transaction.close()
-        new: Connection = super().get_new_connection(conn_params)
+        new: opening.Connection = super().get_new_connection(conn_params)
         new.function_names.clear()  # Django's own functions read no tables
         return new
 
@@ -107,9 +104,9 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             return
         with self.wrap_database_errors:
             self.local_transaction.prepare_for_reuse()
-        idle_pool.put(self._opened_with, self.connection, self.local_transaction)
+        opening.idle_pool.put(self._opened_with, self.connection, self.local_transaction)
 
-    def _make_connection(self, *args: Any, **kwargs: Any) -> Connection:
+    def _make_connection(self, *args: Any, **kwargs: Any) -> opening.Connection:
         in_memory = self.is_in_memory_db()
         log = log_for(self.alias)
         path = "" if in_memory or str(self.settings_dict["NAME"]).startswith("file:") else self._path
@@ -120,19 +117,18 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         with fork_lock:
             if path:
                 name = self._absolute_name  # so that the connection notices if a link gets another target
-                connection, file = open_existing(name, lambda uri: Connection(*args, **{**kwargs, "database": uri}))
+                connection, file = open_existing(
+                    name, lambda uri: opening.Connection(*args, **{**kwargs, "database": uri})
+                )
             else:
-                connection, file = Connection(*args, **kwargs), DatabaseFile("")
+                connection, file = opening.Connection(*args, **kwargs), DatabaseFile("")
             if not in_memory:
                 connection.cursor(sqlite3.Cursor).execute("PRAGMA journal_mode = WAL")
             if sys.platform == "darwin":  # any connection may checkpoint rows whose entries the log no longer has
                 connection.cursor(sqlite3.Cursor).execute("PRAGMA checkpoint_fullfsync = ON")
             write_lock = self._make_write_lock(f":memory:{id(connection)}")
-            transaction_class = InlineTransaction if log.is_inline else Transaction
-            transaction = transaction_class(connection, write_lock, log, file, max_transaction_bytes())
-            connection.attach(transaction, ProposingInterceptor(transaction, self.alias))
+            transaction = opening.intercept(connection, self.alias, write_lock, log, file)
             transaction.belongs_to_node = self._makes_file
-            transactions.add(transaction)
         return connection
 
     def _provide_file(self, log: TransactionLog, path: str) -> None:
@@ -153,12 +149,12 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         if not is_complete(path):
             log.make_database(path)
 
-    def _make_write_lock(self, unshared: str) -> WriteLock:
+    def _make_write_lock(self, unshared: str) -> opening.WriteLock:
         """`unshared` names the lock if no other connection can see the database."""
         name = str(self.settings_dict["NAME"])
         if self.is_in_memory_db():
-            return WriteLock(unshared if name == ":memory:" else name, in_memory=True)
-        return WriteLock(self._path, in_memory=False)
+            return opening.WriteLock(unshared if name == ":memory:" else name, in_memory=True)
+        return opening.WriteLock(self._path, in_memory=False)
 
     @contextlib.contextmanager
     def host_write_lock(self) -> Iterator[None]:
@@ -174,8 +170,8 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             self.close()  # super() then opens the new file
         return super()._cursor(name)  # type: ignore[misc]
 
-    def create_cursor(self, name: str | None = None) -> Cursor:
-        cursor: Cursor = self.connection.cursor(factory=Cursor)
+    def create_cursor(self, name: str | None = None) -> opening.Cursor:
+        cursor: opening.Cursor = self.connection.cursor(factory=opening.Cursor)
         return cursor
 
     def forked(self) -> None:
@@ -187,14 +183,14 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             super()._close()  # type: ignore[misc]
             self.connection = None
 
-    def open_apply_port(self) -> ApplyPort:
+    def open_apply_port(self) -> opening.ApplyPort:
         self._makes_file = True
         self.ensure_connection()
-        return ApplyPort(self.local_transaction)
+        return opening.ApplyPort(self.local_transaction)
 
-    def begin_group(self, term: int) -> SQLiteGroup:
+    def begin_group(self, term: int) -> opening.SQLiteGroup:
         with self.wrap_database_errors:
-            return SQLiteGroup(self)
+            return opening.SQLiteGroup(self)
 
     def holds_write_lock(self) -> bool:
         return self.connection is not None and self.local_transaction.cluster_lock.has_schema_lock
@@ -260,14 +256,14 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             children = {key.table for name in changed for key in schema.referring_to(name)}
             return sorted((changed | children).intersection(schema.table_names()))
 
-    def table_reader(self) -> TableReader:
-        return TableReader(self.alias, Path(self._path))
+    def table_reader(self) -> opening.TableReader:
+        return opening.TableReader(self.alias, Path(self._path))
 
     def automatic_keys(self, table: str, count: int) -> list[int] | None:
         """Return primary keys for rows that are about to be inserted, or None to let the database assign them."""
         self.ensure_connection()
         with self.wrap_database_errors:
-            return automatic_keys(self.local_transaction, table, count)
+            return opening.automatic_keys(self.local_transaction, table, count)
 
     def rule_out_conflicts(self) -> None:
         """Take the cluster's write lock now if the transaction has written without that lock."""
@@ -287,7 +283,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def replaying(self) -> Iterator[None]:
         """Replicate each statement in this block as SQL rather than as rows (rule: schema entries)."""
         self.ensure_connection()
-        interceptor: StatementInterceptor = self.connection.interceptor
+        interceptor: opening.StatementInterceptor = self.connection.interceptor
         interceptor.replays_next = True
         try:
             yield

@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
-import os
 import re
 import sqlite3
 from collections.abc import Iterator
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from raftlog.backends.sqlite3.db_config import can_switch_triggers_off, why_no_virtual_tables
-from raftlog.backends.sqlite3.schema.table_schema import FILL_OTHERWISE
-from raftlog.backends.sqlite3.schema.virtual_tables import read_virtual_tables
+from raftlog.apply.administration import administration_of
 from raftlog.backends.sqlite3.sql import pragmas
+from raftlog.utils.lazy import LazyModule
+
+if TYPE_CHECKING:
+    from raftlog.backends.sqlite3 import db_config
+    from raftlog.backends.sqlite3.schema import table_schema, virtual_tables
+else:  # few databases have a trigger or a virtual table
+    db_config = LazyModule("raftlog.backends.sqlite3.db_config")
+    table_schema = LazyModule("raftlog.backends.sqlite3.schema.table_schema")
+    virtual_tables = LazyModule("raftlog.backends.sqlite3.schema.virtual_tables")
 
 # The backend needs RETURNING, DROP COLUMN, and generated columns in table_xinfo.
 OLDEST_SQLITE: Final = (3, 35, 0)
@@ -45,19 +51,21 @@ def find_in_options(connection: BaseDatabaseWrapper) -> Iterator[CheckFailure]:
 def find_in_schema(connection: BaseDatabaseWrapper) -> Iterator[CheckFailure]:
     """E019: tables and triggers that cannot be replicated."""
     alias = connection.alias
-    if not os.path.exists(str(connection.settings_dict["NAME"])):  # the node has yet to create it from the log
-        return
-    with connection.cursor() as cursor:
-        cursor.execute(
+    # A replicated connection would load the whole engine, for every management command.
+    with administration_of(connection).querying() as query:
+        found = query(
             "SELECT type, name FROM main.sqlite_master"
-            " WHERE type = 'trigger' OR sql LIKE 'CREATE VIRTUAL TABLE%%' ORDER BY 1, 2"
+            " WHERE type = 'trigger' OR sql LIKE 'CREATE VIRTUAL TABLE%' ORDER BY 1, 2"
         )
-        found = cursor.fetchall()
-        virtual_tables = read_virtual_tables(lambda sql: cursor.execute(sql).fetchall())
+        refused = virtual_tables.read_virtual_tables(query).refused if found else {}
     for kind, name in found:
-        if (reason := why_no_virtual_tables()) and (kind == "table" or not can_switch_triggers_off()):
+        if (reason := db_config.why_no_virtual_tables()) and (
+            kind == "table" or not db_config.can_switch_triggers_off()
+        ):
             described = "virtual table" if kind == "table" else kind
             message = f"DATABASES[{alias!r}] has the {described} {name}, which {reason}."
             yield CheckFailure("E019", message, "Alternatively, drop it and do its work in the application.")
-    for reason in virtual_tables.refused.values():
-        yield CheckFailure("E019", f"In DATABASES[{alias!r}], {reason}. It cannot be replicated.", FILL_OTHERWISE)
+    for reason in refused.values():
+        yield CheckFailure(
+            "E019", f"In DATABASES[{alias!r}], {reason}. It cannot be replicated.", table_schema.FILL_OTHERWISE
+        )

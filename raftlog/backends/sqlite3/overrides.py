@@ -19,7 +19,6 @@ from django.utils.functional import cached_property
 
 from raftlog.backends.creation import InlineTestDatabases
 from raftlog.backends.overrides import LockingSchemaEditor, OwnTablesHidden
-from raftlog.backends.sqlite3.execution.fast_insert import PlainInsert
 from raftlog.client import effects
 from raftlog.django_internals.transactions import open_blocks
 from raftlog.utils.upstream import require
@@ -156,8 +155,8 @@ class SQLInsertCompiler(compiler.SQLInsertCompiler):
         if self._is_simple and self._columns is not None and len(statements) == 1:
             query: Any = self.query
             sql = statements[0][0].replace("%s", "?")
-            insert = PlainInsert(sql, query.get_meta().db_table, self._columns, len(query.objs))
-            self.connection.connection.interceptor.fast_insert.announced = insert
+            fast_insert = self.connection.connection.interceptor.fast_insert
+            fast_insert.announce(sql, query.get_meta().db_table, self._columns, len(query.objs))
         return statements
 
     def _sql_with_keys(self) -> Any:

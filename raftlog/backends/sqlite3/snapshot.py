@@ -46,17 +46,8 @@ from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.log.access import create_private, make_database
 from raftlog.raft.log.large_files import Flusher, flush_file, remove_in_steps
 from raftlog.raft.server.background_flush import flushing_in_background
-from raftlog.snapshots.file import (
-    Contents,
-    Position,
-    Progress,
-    SnapshotHeader,
-    ignore_progress,
-    make_durable_file,
-    part_of,
-    read_position,
-    rename_durably,
-)
+from raftlog.snapshots.file import Contents, Position, SnapshotHeader, make_durable_file, read_position, rename_durably
+from raftlog.snapshots.progress import Progress, ignore_progress, part_of
 from raftlog.snapshots.space import Need, require_space
 from raftlog.snapshots.unreplicated import inspect_database
 

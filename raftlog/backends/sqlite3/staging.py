@@ -23,7 +23,8 @@ from raftlog.raft.log.access import make_database
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.large_files import flush_file, free_in_steps, open_flushed, remove_in_steps, truncate_in_steps
 from raftlog.raft.server.background_flush import flushing_in_background
-from raftlog.snapshots.file import BLOCK_BYTES, Progress, rename_durably
+from raftlog.snapshots.file import BLOCK_BYTES, rename_durably
+from raftlog.snapshots.progress import Progress
 from raftlog.snapshots.space import require_space
 
 

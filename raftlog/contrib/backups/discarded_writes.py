@@ -21,9 +21,9 @@ from raftlog.operations.inspection.read_log import DirectorySource
 from raftlog.operations.recovery.losses import Loss, count_writes_after
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.consensus.log import RaftLog
-from raftlog.raft.log import open_for_reading
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.storage import open_for_reading
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.unreplicated import inspect_database
 

@@ -15,7 +15,8 @@ from raftlog.contrib.backups.plan import RestorePlan
 from raftlog.contrib.backups.store import BackupStore
 from raftlog.operations.inspection.committed_log import LogPosition
 from raftlog.raft.consensus.entries import EntryBatch
-from raftlog.snapshots.file import Progress, read_header
+from raftlog.snapshots.file import read_header
+from raftlog.snapshots.progress import Progress
 
 _LENGTH_BYTES: Final = 8
 

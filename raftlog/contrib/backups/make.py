@@ -30,12 +30,13 @@ from raftlog.operations.ask import ask
 from raftlog.operations.inspection.committed_log import CONTAINS_ENTRY, DESCRIBE_ENTRY, LogPosition
 from raftlog.operations.recovery.cluster_ids import database_origin, own_cluster_id
 from raftlog.raft.consensus.log_base import LogBase
-from raftlog.raft.log import open_for_reading
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.large_files import remove_in_steps
 from raftlog.raft.log.raft_log import load_raft_log, with_stored_time
-from raftlog.snapshots.file import Progress, SnapshotHeader, check_signature, verify_snapshot
+from raftlog.raft.log.storage import open_for_reading
+from raftlog.snapshots.file import SnapshotHeader, check_signature, verify_snapshot
 from raftlog.snapshots.make import Describe, dry_run_snapshot, make_snapshot
+from raftlog.snapshots.progress import Progress
 from raftlog.snapshots.signing import signing_keys
 from raftlog.snapshots.space import require_space
 from raftlog.snapshots.unreplicated import inspect_database

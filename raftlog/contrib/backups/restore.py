@@ -29,8 +29,9 @@ from raftlog.raft.consensus.entries import FEATURE_VERSION, EntryBatch
 from raftlog.raft.log.data_directory import LOCK, METADATA
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.raft_log import load_raft_log
-from raftlog.snapshots.file import Progress, SnapshotHeader, ignore_progress, read_header, verify_snapshot
+from raftlog.snapshots.file import SnapshotHeader, read_header, verify_snapshot
 from raftlog.snapshots.make import check_installable, install_snapshot
+from raftlog.snapshots.progress import Progress, ignore_progress
 from raftlog.snapshots.unreplicated import inspect_database
 
 Entries = Callable[[], Iterator[EntryBatch]]  # reads the entries after a snapshot

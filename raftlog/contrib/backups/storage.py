@@ -27,7 +27,7 @@ from raftlog.contrib.backups.credentials import describe_error
 from raftlog.contrib.backups.errors import BackupError, DamagedFile
 from raftlog.raft.log.access import create_private
 from raftlog.raft.log.large_files import Flusher, flush_file, open_flushed
-from raftlog.snapshots.file import Progress, ignore_progress
+from raftlog.snapshots.progress import Progress, ignore_progress
 from raftlog.snapshots.published import HOW_TO_KEEP_PRIVATE, bucket_of, why_storage_is_published
 
 COPY_BYTES: Final = 1 << 20

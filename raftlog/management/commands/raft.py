@@ -11,16 +11,20 @@ code sets FRESH_READS.
 from __future__ import annotations
 
 import argparse
+import ast
 import pkgutil
 import sys
+import tokenize
 from contextlib import nullcontext
 from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import BaseCommand, CommandError, CommandParser, DjangoHelpFormatter
 from django.db.utils import Error as DatabaseError
 
+import raftlog
 from raftlog import parts
 from raftlog.apply.failures import lacks_schema
 from raftlog.conf import load_settings
@@ -28,7 +32,6 @@ from raftlog.conf.platforms import IS_WINDOWS, USE_WSL, require_unix
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import DirectoryInUse
 from raftlog.management import raft
-from raftlog.management.output import Output
 from raftlog.utils.staleness import local_reads
 
 # Appended to the help of subcommands that do not document their own exit codes.
@@ -39,7 +42,7 @@ exit codes:
 """
 
 
-# The groups of `raft --help`, as in the reference. A part's subcommand names its own group in GROUP.
+# The groups of `raft --help`, as in the reference. parts.py names the group of each part's subcommands.
 GROUPS = {
     "Everyday": ("status", "run", "check-host", "drain", "dashboard-url", "metrics"),
     "Membership": ("members", "add", "remove", "replace", "promote", "demote", "update", "transfer", "time"),
@@ -59,32 +62,35 @@ class Command(BaseCommand):
     help = "Runs and administers this host's raftlog node. Use `raft SUBCOMMAND --help` for details."
     requires_system_checks: list[str] = []  # `run` and `check-host` run them; `status` must work in any state
 
-    _wanted = ""  # the argument after `raft`; if that argument is not a subcommand, all subcommands are loaded
+    # On a command line, only the subcommand that it names is imported. call_command() inspects all their options.
+    _arguments: list[str] | None = None
 
     def run_from_argv(self, argv: list[str]) -> None:
         if IS_WINDOWS:  # Django would print a traceback for the error of add_arguments()
             sys.exit(USE_WSL)
-        self._wanted = "".join(argv[2:3])
+        self._arguments = argv[2:]
         super().run_from_argv(argv)
 
     def add_arguments(self, parser: CommandParser) -> None:
         require_unix()
-        self.subcommands = find_subcommands(self._wanted)
-        parser.description = f"{self.help}\n\n{list_subcommands(self.subcommands)}"
+        modules = find_subcommands()
+        named = [name for name in modules if self._arguments is None or name in self._arguments]
+        self.subcommands = {name: import_module(modules[name]) for name in named}
+        if self._arguments is None or "".join(self._arguments[:1]) not in modules:  # the list may be printed
+            parser.description = f"{self.help}\n\n{list_subcommands()}"
         parser.formatter_class = HelpFormatter
-        subcommands = parser.add_subparsers(dest="subcommand", metavar="SUBCOMMAND", help="one of the above")
-        for name, subcommand in self.subcommands.items():
-            summary, details = help_of(subcommand)
-            subparser = subcommands.add_parser(name, description=summary, epilog=details, formatter_class=HelpFormatter)
-            if json_help := getattr(subcommand, "JSON_HELP", "print the result as a JSON object"):
-                subparser.add_argument("--json", action="store_true", help=json_help)
-            if hasattr(subcommand, "add_arguments"):
-                subcommand.add_arguments(subparser)
+        subparsers = parser.add_subparsers(dest="subcommand", metavar="SUBCOMMAND", help="one of the above")
+        for name in modules:
+            subparser = subparsers.add_parser(name, formatter_class=HelpFormatter)
+            if name in self.subcommands:
+                add_options(self.subcommands[name], subparser)
 
     def handle(self, *args: Any, **options: Any) -> None:
+        from raftlog.management.output import Output  # `--help` does not need rich
+
         output = Output(self.stdout, self.stderr, as_json=options.get("json", False))
         if options["subcommand"] is None:
-            output.line(list_subcommands(self.subcommands))
+            output.line(list_subcommands())
             output.line("\nUse `manage.py raft SUBCOMMAND --help` for details. Start with `manage.py raft check-host`.")
             return
         subcommand = self.subcommands[options["subcommand"]]
@@ -111,29 +117,47 @@ def describe_error(error: Exception) -> str:
     return f"{first_line}. {describe_unapplied(alias, unapplied_migrations(alias))}".rstrip()
 
 
-def find_subcommands(wanted: str = "") -> dict[str, Any]:
-    """Map names to subcommand modules. If `wanted` is one of them, only that module is imported, for a faster start."""
+def add_options(subcommand: Any, parser: argparse.ArgumentParser) -> None:
+    parser.description, parser.epilog = help_of(subcommand.__doc__)
+    if json_help := getattr(subcommand, "JSON_HELP", "print the result as a JSON object"):
+        parser.add_argument("--json", action="store_true", help=json_help)
+    if hasattr(subcommand, "add_arguments"):
+        subcommand.add_arguments(parser)
+
+
+def find_subcommands() -> dict[str, str]:
+    """Map the name of each subcommand to the dotted name of its module, without importing that."""
     own = [f"{raft.__name__}.{module.name}" for module in pkgutil.iter_modules(raft.__path__)]
-    modules = {path.rpartition(".")[2].replace("_", "-"): path for path in [*own, *parts.subcommands()]}
-    names = [wanted] if wanted in modules else sorted(modules)
-    return {name: import_module(modules[name]) for name in names}
-
-
-def list_subcommands(subcommands: dict[str, Any]) -> str:
-    """Return each subcommand with its summary, in groups."""
-    groups = {title: [name for name in names if name in subcommands] for title, names in GROUPS.items()}
-    for name, subcommand in subcommands.items():
-        if hasattr(subcommand, "GROUP"):
-            groups.setdefault(subcommand.GROUP, []).append(name)
-    width = max(map(len, subcommands))
-    return "\n\n".join(
-        "\n".join([f"{title}:", *(f"  {name:{width}}  {help_of(subcommands[name])[0]}" for name in names)])
-        for title, names in groups.items()
-        if names
+    return dict(
+        sorted((module.rpartition(".")[2].replace("_", "-"), module) for module in [*own, *parts.subcommands()])
     )
 
 
-def help_of(subcommand: Any) -> tuple[str, str]:
-    """Split the subcommand's docstring into summary and details. There are no docstrings under `python -OO`."""
-    summary, _, details = (subcommand.__doc__ or "").partition("\n\n")
+def list_subcommands() -> str:
+    """Return each subcommand with its summary, in groups."""
+    modules = find_subcommands()
+    groups = {title: list(names) for title, names in GROUPS.items()}
+    for name, module in modules.items():
+        if part := parts.part_of(module):
+            groups.setdefault(part.help_group, []).append(name)
+    width = max(map(len, modules))
+    return "\n\n".join(
+        "\n".join([f"{title}:", *(f"  {name:{width}}  {read_summary(modules[name])}" for name in names)])
+        for title, names in groups.items()
+    )
+
+
+def read_summary(module: str) -> str:
+    """Read the summary from the module's source, because importing all subcommands would load most of raftlog."""
+    source = Path(raftlog.__file__).parents[1].joinpath(*module.split(".")).with_suffix(".py")
+    if not source.exists():
+        return help_of(import_module(module).__doc__)[0]
+    with tokenize.open(source) as file:
+        docstring = next(tokenize.generate_tokens(file.readline)).string
+    return help_of(ast.literal_eval(docstring))[0]
+
+
+def help_of(docstring: str | None) -> tuple[str, str]:
+    """Split a subcommand's docstring into summary and details. There are no docstrings under `python -OO`."""
+    summary, _, details = (docstring or "").partition("\n\n")
     return " ".join(summary.split()), details if "exit codes:" in details else details + EXIT_CODES

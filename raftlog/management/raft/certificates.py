@@ -21,7 +21,7 @@ from django.core.management.base import CommandError
 
 from raftlog.conf import load_settings
 from raftlog.management.output import Output
-from raftlog.operations.ask import make_own_certificates
+from raftlog.operations.certificates import make_own_certificates
 from raftlog.raft.transport.certificates import Certificates
 
 

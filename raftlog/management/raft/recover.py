@@ -45,7 +45,7 @@ from raftlog.operations.recovery.new_cluster import open_directory
 from raftlog.operations.recovery.recover import Plan, execute_plan, make_plan
 from raftlog.operations.recovery.survivors import Survivor, SurvivorError, encode_report, read, read_directory
 from raftlog.operations.status.conditions import raft_step, steps_for_temporary_learner
-from raftlog.raft.log import open_for_reading
+from raftlog.raft.log.storage import open_for_reading
 from raftlog.raft.transport.connection_failures import failure_of
 from raftlog.snapshots.unreplicated import inspect_database
 

@@ -56,11 +56,11 @@ from raftlog.operations.recovery.replacement import fetch_replacement
 from raftlog.operations.recovery.survivors import other_members, read_directory
 from raftlog.operations.status.report import ACCEPT_ENTRY
 from raftlog.raft.consensus.configuration import Configuration, Server
-from raftlog.raft.log import Storage, open_storage
 from raftlog.raft.log.data_directory import LOCK
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.raft_log import load_raft_log, with_stored_time
 from raftlog.raft.log.repair import REPLACE, RepairPlan, execute_plan, plan_repair
+from raftlog.raft.log.storage import Storage, open_storage
 from raftlog.snapshots.unreplicated import inspect_database
 
 DONE, DAMAGED, IMPOSSIBLE = 0, 1, 2

@@ -58,6 +58,7 @@ from raftlog.conf import load_settings
 from raftlog.management.output import Foldable, Output, render_condition, table
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.status import reach
+from raftlog.operations.status.cells import milliseconds, role_word, snapshot_of
 from raftlog.operations.status.dates import date_sentences
 from raftlog.operations.status.diagnosis import FAR_BEHIND
 from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
@@ -66,12 +67,9 @@ from raftlog.operations.status.status import (
     collect,
     feature_sentence,
     lease_sentence,
-    milliseconds,
     outdated_members_sentence,
     primary_sentence,
-    role_word,
     sentence,
-    snapshot_of,
     temporary_learners_sentence,
     write_lock_sentence,
 )

@@ -26,7 +26,7 @@ from raftlog.conf import load_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table
 from raftlog.operations.membership.members import Cluster
-from raftlog.raft.consensus.clocks import format_duration
+from raftlog.raft.consensus.durations import format_duration
 from raftlog.utils.times import format_log_time
 
 

@@ -16,13 +16,12 @@ from raftlog.conf import Settings
 from raftlog.exceptions import HistoryUnavailable, PermanentError
 from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.exceptions.storage import RecoveryError, StorageError
-from raftlog.exceptions.transport import TransportError
+from raftlog.exceptions.transport import RequestFailed, TransportError
 from raftlog.operations.ask import is_listening
 from raftlog.operations.inspection.kept_entries import KeptEntries
 from raftlog.operations.inspection.read_log import DirectorySource, LogSource, NodeSource
 from raftlog.operations.membership.members import Cluster
 from raftlog.raft.consensus.entries import FIRST_WRITE, FRAGMENT, HEADER_BYTES, WRITE_SET_KINDS
-from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.snapshots.signing import WrongSignature
 
 FRAGMENT_WINDOW: Final = 8  # entries that are read at a time, backwards, to find a transaction's last fragments

@@ -40,7 +40,7 @@ from raftlog.operations.inspection.entries import (
     describe_position,
 )
 from raftlog.raft.consensus.entries import WRITE_SET_KINDS, EntryBatch
-from raftlog.raft.log import open_for_reading
+from raftlog.raft.log.storage import open_for_reading
 from raftlog.utils import clock, staleness
 
 WINDOW: Final = 2_000  # the most entries scanned at a time, working backwards from the end

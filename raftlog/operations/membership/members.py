@@ -10,6 +10,7 @@ from typing import Any, Final
 from raftlog.conf import Settings, parse_address
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import ConfigurationChangeRefused, NodeUnavailable, NotLeader
+from raftlog.exceptions.transport import RequestFailed
 from raftlog.operations.ask import ask, fetch_status
 from raftlog.operations.status.catching_up import CatchingUp, OnProgress
 from raftlog.operations.status.report import MemberStatus, NodeStatus
@@ -17,7 +18,6 @@ from raftlog.operations.status.status import in_directory
 from raftlog.operations.status.without_node import runs_without_node, status_without_node
 from raftlog.raft.consensus.configuration import Configuration, configuration_as_data, configuration_from_data
 from raftlog.raft.consensus.membership import ConcurrentChange
-from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock
 
 POLL_INTERVAL: Final = 0.1  # seconds between polls of a change in progress

@@ -36,9 +36,9 @@ from raftlog.raft.consensus.configuration import Configuration, Server, encode_c
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import HardState
-from raftlog.raft.log import Storage, open_for_reading
 from raftlog.raft.log.data_directory import load_metadata
 from raftlog.raft.log.filesystem import RealFileSystem
+from raftlog.raft.log.storage import Storage, open_for_reading
 from raftlog.snapshots.unreplicated import inspect_database
 from raftlog.utils import clock
 

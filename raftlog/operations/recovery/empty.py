@@ -19,7 +19,7 @@ from raftlog.apply.administration import administration_of
 from raftlog.conf import Settings
 from raftlog.raft.log.data_directory import LOCK
 from raftlog.raft.log.filesystem import RealFileSystem
-from raftlog.snapshots.file import Progress
+from raftlog.snapshots.progress import Progress
 from raftlog.utils import clock
 
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import msgspec
 
 from raftlog.exceptions.storage import StorageFailed
-from raftlog.raft.log import Storage
 from raftlog.raft.log.data_directory import RESTORES, replace_file
+from raftlog.raft.log.storage import Storage
 from raftlog.raft.server.problems import Problem, ProblemCode
 
 

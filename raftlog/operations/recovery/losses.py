@@ -24,8 +24,8 @@ from raftlog.operations.inspection.read_log import DirectorySource, LogSource
 from raftlog.operations.recovery.elsewhere import Member, changed_by_others, count_missing, find_member
 from raftlog.operations.recovery.survivors import SurvivorError, read_directory
 from raftlog.raft.consensus.entries import SCHEMA, TRANSACTION
-from raftlog.raft.log import Storage
 from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.storage import Storage
 from raftlog.snapshots.unreplicated import Found, count_rows, describe_rows, inspect_database
 
 SHOWN: Final = 5  # maximum number of tables to name

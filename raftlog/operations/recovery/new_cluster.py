@@ -23,8 +23,8 @@ from raftlog.operations.recovery.cluster_ids import is_drill, new_cluster_id
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.state import HardState
-from raftlog.raft.log import Storage, open_storage
 from raftlog.raft.log.markers import SEVERAL_VOTERS, unmark
+from raftlog.raft.log.storage import Storage, open_storage
 from raftlog.utils import clock
 
 

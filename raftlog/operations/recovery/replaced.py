@@ -14,7 +14,7 @@ from raftlog.conf import Settings
 from raftlog.operations.ask import PEER_TIMEOUT, ask, in_parallel
 from raftlog.operations.recovery.found_restores import FoundRestore, load_restores, save_restores
 from raftlog.raft.consensus.configuration import Server
-from raftlog.raft.log import Storage
+from raftlog.raft.log.storage import Storage
 from raftlog.raft.server.component import Component, request
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus

@@ -13,9 +13,9 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import RecoveryError, SnapshotError
 from raftlog.operations.ask import connect
-from raftlog.snapshots.file import Progress
 from raftlog.snapshots.incoming import DIRECTORY, About, Incoming
 from raftlog.snapshots.make import dry_run_snapshot
+from raftlog.snapshots.progress import Progress
 from raftlog.snapshots.pull import POLL, TIMEOUT
 from raftlog.snapshots.space import require_space
 from raftlog.utils import clock

@@ -12,11 +12,11 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import StorageError
 from raftlog.raft.consensus.configuration import Configuration
-from raftlog.raft.log import open_for_reading
 from raftlog.raft.log.data_directory import HARD_STATE, load_metadata
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.hard_state import read_hard_state
 from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.storage import open_for_reading
 
 
 class SurvivorError(RaftlogError):

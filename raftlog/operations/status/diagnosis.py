@@ -14,7 +14,7 @@ from raftlog.operations.status.conditions import CONDITIONS, describe_condition,
 from raftlog.operations.status.reach import Errors
 from raftlog.operations.status.report import ClusterReport, HeldEntry, MemberReport
 from raftlog.raft.consensus import extension
-from raftlog.raft.consensus.clocks import describe_clock_error, format_duration
+from raftlog.raft.consensus.durations import describe_clock_error, format_duration
 from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.raft.transport.connection_failures import ConnectionFailure, FailureCause
 

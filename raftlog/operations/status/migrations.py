@@ -6,11 +6,14 @@ models. These functions read this host's copy, and so need no node.
 
 from __future__ import annotations
 
+import importlib.util
+import pkgutil
 from typing import Final
 
 from django.apps import apps
 from django.db import DatabaseError, connections, router
 from django.db.migrations.exceptions import BadMigrationError, CircularDependencyError, NodeNotFoundError
+from django.db.migrations.loader import MigrationLoader
 
 from raftlog.apply.administration import administration_of
 from raftlog.apply.failures import lacks_schema
@@ -36,12 +39,23 @@ def applied_migrations(alias: str) -> Applied | None:
         raise
 
 
+def may_have_unapplied(label: str, applied: Applied) -> bool:
+    """Judge an app by the names of its files, because importing all migrations of a project takes long."""
+    package, _ = MigrationLoader.migrations_module(label)
+    try:
+        spec = importlib.util.find_spec(package) if package else None
+    except ModuleNotFoundError:  # a parent package is missing, which `migrate` reports
+        return False
+    directories = (spec and spec.submodule_search_locations) or []
+    return any((label, module.name) not in applied for module in pkgutil.iter_modules(directories))
+
+
 def unapplied_migrations(alias: str) -> list[str]:
     """Return names such as "shop.0002_flag", first those of the apps that have tables there. Empty if unknown."""
-    from django.db.migrations.loader import MigrationLoader  # this import is slow, and most processes never need it
-
     try:
         applied = applied_migrations(alias) or set()
+        if not any(may_have_unapplied(app.label, applied) for app in apps.get_app_configs()):
+            return []
         migrations = MigrationLoader(None, ignore_no_migrations=True).graph.nodes
     except (*UNREADABLE, *BROKEN_MIGRATIONS):
         return []

@@ -46,7 +46,7 @@ class MemberStatus(Struct, kw_only=True):
     match_index: int | None = None
     next_index: int | None = None
     lag: int | None = None
-    lease: str = ""  # a LeaseState (raft/consensus/read_leases.py), or "" if this node cannot tell
+    lease: str = ""  # a LeaseState (raft/consensus/state.py), or "" if this node cannot tell
     lease_withheld: WithheldLease | None = None
 
 

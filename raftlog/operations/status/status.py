@@ -7,14 +7,13 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
 from functools import partial
 from operator import attrgetter
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.recovery.cluster_ids import is_drill
-from raftlog.operations.recovery.survivors import SurvivorError, read_directory
 from raftlog.operations.status.conditions import (
     HAS_LEADER,
     NO_LEADER,
@@ -35,11 +34,17 @@ from raftlog.operations.status.report import (
 from raftlog.operations.status.without_node import NO_NODE_NEEDED, runs_without_node, status_without_node
 from raftlog.raft.consensus.configuration import configuration_as_data
 from raftlog.raft.consensus.entries import FIRST_WRITE
-from raftlog.raft.consensus.read_leases import LeaseState
+from raftlog.raft.consensus.state import LeaseState
 from raftlog.raft.log.data_directory import read_last_end
 from raftlog.raft.server.threads import in_background
 from raftlog.raft.transport.connection_failures import ConnectionFailure, FailureCause, failure_of
 from raftlog.utils import clock
+from raftlog.utils.lazy import LazyModule
+
+if TYPE_CHECKING:
+    from raftlog.operations.recovery import survivors
+else:  # the log's files are read only if no node answers
+    survivors = LazyModule("raftlog.operations.recovery.survivors")
 
 WAITERS_SHOWN: Final = 5  # for the write lock; --json lists all
 LOCAL_TIMEOUT: Final = 0.5  # seconds to wait for the local node's member list before reading its data directory
@@ -127,7 +132,7 @@ def _describe_from_directory(report: ClusterReport, settings: Settings) -> None:
         return
     try:
         status = status_without_node(settings)
-    except SurvivorError:
+    except survivors.SurvivorError:
         return
     [row] = [row for row in report.members if row.node_id == report.here]
     row.up, row.error, row.role, row.kind, row.address = True, None, status.role, "voter", settings.address
@@ -139,8 +144,8 @@ def _describe_from_directory(report: ClusterReport, settings: Settings) -> None:
 def in_directory(settings: Settings) -> NodeStatus:
     """Return the members recorded in this host's log as a node's status, which is empty if there are none."""
     try:
-        survivor = read_directory(settings.data_dir)
-    except SurvivorError:
+        survivor = survivors.read_directory(settings.data_dir)
+    except survivors.SurvivorError:
         return NodeStatus()
     configuration = survivor.configuration
     members = {
@@ -326,11 +331,6 @@ def _lease_of(node_id: str, status: NodeStatus | None, seen_by_leader: MemberSta
     return seen_by_leader.lease if seen_by_leader.lease_withheld else own or seen_by_leader.lease
 
 
-def milliseconds(seconds: float | None) -> str | None:
-    """Format a duration for display."""
-    return None if seconds is None else f"{seconds * 1e3:.3g} ms" if seconds < 1 else f"{seconds:.1f} s"
-
-
 def kind_of(node_id: str, configuration: dict[str, Any]) -> str:
     """Return "voter", "learner", "joining" (becoming a voter), "leaving" or "waiting" (to be added).
 
@@ -405,11 +405,6 @@ def feature_sentence(report: ClusterReport) -> str:
     return f"Feature version {version}. It rises to {highest} once these run the newer raftlog: {lacking}."
 
 
-def role_word(role: Any) -> str:
-    """Format a role for display."""
-    return str(role).replace("_", "-")
-
-
 def primary_sentence(report: ClusterReport) -> str:
     """Name the member whose PostgreSQL server runs the transactions, or return "" if there is none."""
     if not (primary := report.primary):
@@ -472,15 +467,3 @@ def write_lock_sentence(report: ClusterReport) -> str:
     more = f" and {len(waiting) - WAITERS_SHOWN} more" if len(waiting) > WAITERS_SHOWN else ""
     queue = f" Waiting: {', '.join(waiting[:WAITERS_SHOWN])}{more}." if waiting else ""
     return f"{holder['program']} (node {holder['node']}) {held}{queue}"
-
-
-def snapshot_of(row: MemberReport) -> dict[str, Any] | None:
-    """Return {"text", "percent" (or None)} for the snapshot that a member is fetching or creating, if any."""
-    snapshots = row.snapshots or {}
-    if pulling := snapshots.get("pulling"):
-        text = f"{pulling.get('step', 'pulling a snapshot')} {pulling.get('from', '')}".strip()
-        return {"text": text, "percent": pulling.get("percent")}
-    if making := (snapshots.get("serving") or {}).get("making"):
-        done, total = making.get("bytes", 0), making.get("total", 0)
-        return {"text": "making a snapshot", "percent": round(100 * done / total, 1) if total else None}
-    return None

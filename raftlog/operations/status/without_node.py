@@ -6,15 +6,20 @@ directory has everything instead, because all entries of a single voter are comm
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from raftlog.conf import Settings
 from raftlog.operations.ask import is_listening
-from raftlog.operations.recovery.survivors import read_directory
 from raftlog.operations.status.report import MemberStatus, NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, configuration_as_data
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.markers import ALONE, is_marked
+from raftlog.utils.lazy import LazyModule
+
+if TYPE_CHECKING:
+    from raftlog.operations.recovery import survivors
+else:  # the log's files are read only if no node answers
+    survivors = LazyModule("raftlog.operations.recovery.survivors")
 
 NO_NODE_NEEDED: Final = "No node process runs, and none is needed: each process that writes acts as the node."
 
@@ -31,7 +36,7 @@ def status_without_node(settings: Settings) -> NodeStatus:
     configuration = Configuration("", {here: Server(settings.address)}, (here,))
     status = NodeStatus(node_id=here, role="leader", leader_id=here, configuration_committed=True)
     if (settings.data_dir / METADATA).exists():
-        stored = read_directory(settings.data_dir)
+        stored = survivors.read_directory(settings.data_dir)
         configuration = stored.configuration if stored.configuration.servers else configuration
         status.current_term, status.log_time = stored.current_term, stored.last_log_time
         status.commit_index = status.last_index = stored.last_index

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftlog.raft.consensus.durations import describe_clock_error
 from raftlog.raft.consensus.events import ClockJudged
 from raftlog.raft.consensus.quorum import majority_value
 from raftlog.raft.consensus.server_state import PeerClock, ServerState
@@ -28,8 +29,6 @@ from raftlog.raft.consensus.server_state import PeerClock, ServerState
 SECOND: Final = 1_000_000
 # A clock that is further than this from the median is considered wrong. NTP is a thousand times more accurate.
 MAX_CLOCK_ERROR: Final = 5 * SECOND
-
-_UNITS: Final = ((365.25 * 86_400, "years"), (86_400, "days"), (3_600, "hours"), (60, "minutes"))
 
 
 def set_wall_clock(state: ServerState, wall: int, now: float) -> None:
@@ -105,14 +104,3 @@ def check_clocks(state: ServerState, now: float) -> None:
         reason = describe_clock_error(leadership.clock_errors.get(node_id, 0)) if node_id in wrong else ""
         state.events.append(ClockJudged(state.current_term, node_id, reason))
     leadership.wrong_clocks = wrong
-
-
-def describe_clock_error(error: int) -> str:
-    """Describe a clock that is off by `error` microseconds."""
-    side = "ahead of" if error > 0 else "behind"
-    return f"{format_duration(abs(error) / SECOND)} {side} the median of the voters' clocks"
-
-
-def format_duration(seconds: float) -> str:
-    size, unit = next(((size, unit) for size, unit in _UNITS if seconds >= 2 * size), (1, "seconds"))
-    return f"{seconds / size:.0f} {unit}"

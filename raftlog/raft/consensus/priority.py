@@ -26,7 +26,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from math import inf
 
-from raftlog.raft.consensus.clocks import describe_clock_error
+from raftlog.raft.consensus.durations import describe_clock_error
 from raftlog.raft.consensus.log_time import is_late
 from raftlog.raft.consensus.progress import Progress, ProgressState
 from raftlog.raft.consensus.quorum import VoteResult, vote_result

@@ -24,7 +24,6 @@ commits (slow_followers.py), gets none, and takes read indexes instead (reads.py
 
 from __future__ import annotations
 
-import enum
 from math import inf
 from typing import Final
 
@@ -33,6 +32,7 @@ from raftlog.raft.consensus.leases import CLOCK_DRIFT, lease_end
 from raftlog.raft.consensus.messages import AppendEntriesResponse, LeaseGrant, LeaseRequest
 from raftlog.raft.consensus.progress import Progress, ProgressState
 from raftlog.raft.consensus.server_state import GrantedLease, ServerState
+from raftlog.raft.consensus.state import LeaseState
 
 MAX_LAG: Final = 256  # entries by which a follower may be behind when it gets a lease
 
@@ -202,17 +202,6 @@ def next_expiry(state: ServerState) -> float:
 
 
 # Why a host has no lease, for `raft status`
-
-
-class LeaseState(enum.StrEnum):
-    """Whether a host holds a lease, or why it does not. docs/reference/metrics.md lists the values."""
-
-    HELD = "held"
-    DISABLED = "disabled"  # by the host's own settings, or by the settings of the leader or of a majority
-    IDLE = "idle"  # the host's applications are not reading
-    SLOW = "slow"  # the host has delayed commits
-    BEHIND = "behind"  # the host lacks entries or its database, or has stopped serving
-    SUSPENDED = "suspended"  # all leases are, while the leader or the configuration changes
 
 
 def own_lease_state(state: ServerState, now: float) -> LeaseState | None:

@@ -1,4 +1,4 @@
-"""A server's roles, and the state other than its log that it must persist (Figure 2 of the Raft paper)."""
+"""A server's roles, the states of its read lease, and what it must persist beside its log (Figure 2 of the paper)."""
 
 from __future__ import annotations
 
@@ -14,6 +14,17 @@ class Role(enum.Enum):
     PRE_CANDIDATE = "pre_candidate"
     CANDIDATE = "candidate"
     LEADER = "leader"
+
+
+class LeaseState(enum.StrEnum):
+    """Whether a host holds a lease, or why it does not. docs/reference/metrics.md lists the values."""
+
+    HELD = "held"
+    DISABLED = "disabled"  # by the host's own settings, or by the settings of the leader or of a majority
+    IDLE = "idle"  # the host's applications are not reading
+    SLOW = "slow"  # the host has delayed commits
+    BEHIND = "behind"  # the host lacks entries or its database, or has stopped serving
+    SUSPENDED = "suspended"  # all leases are, while the leader or the configuration changes
 
 
 class HardState(msgspec.Struct, array_like=True, frozen=True):

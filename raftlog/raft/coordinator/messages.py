@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 import msgspec
@@ -11,6 +12,10 @@ from raftlog.raft.consensus.messages import Message
 
 # The callbacks that a method leaves to its caller: each is a function, followed by the function's arguments.
 Callbacks = list[tuple[Any, ...]]
+
+# Called with the confirmed index and "", or with 0 and the reason why there is none.
+# The client adds the remedy to the reason (client/read_rounds.py).
+ReadDone = Callable[[int, str], None]
 
 
 class WriteLockClaim(msgspec.Struct, array_like=True, frozen=True):

@@ -7,18 +7,14 @@ deadline. Until then, the read is retried if the leader was lost or could not co
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from math import inf
 from operator import itemgetter
 from typing import NamedTuple
 
 from raftlog.raft.consensus.raft import Raft
-from raftlog.raft.coordinator.messages import Callbacks
+from raftlog.raft.coordinator.messages import Callbacks, ReadDone
 from raftlog.raft.coordinator.visibility import changes_no_rows
-
-# Called with the confirmed index and "", or with 0 and the reason why there is none.
-# The client adds the remedy to the reason (client/read_rounds.py).
-ReadDone = Callable[[int, str], None]
 
 RETRY_INTERVAL = 0.02  # seconds before a refused read is retried
 

@@ -46,9 +46,9 @@ from raftlog.raft.coordinator.messages import (
     CoordinatorRequest,
     CoordinatorResponse,
     KeyRequest,
+    ReadDone,
     WriteLockClaim,
 )
-from raftlog.raft.coordinator.reads import ReadDone
 from raftlog.raft.log.interface import HardStateStore, LogStore
 from raftlog.raft.server import ports
 from raftlog.raft.server.apply_pace import ApplyPace

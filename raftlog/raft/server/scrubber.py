@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftlog.raft.log import Storage
+from raftlog.raft.log.storage import Storage
 from raftlog.raft.log.verify import Finding, check_directory, still_found, total_bytes
 from raftlog.raft.server.component import Component
 from raftlog.utils import clock

@@ -27,8 +27,7 @@ from raftlog.raft.consensus.entries import CLIENT_KINDS, HEADER_BYTES, KEY
 from raftlog.raft.consensus.events import ConfigurationChanged, Event, MemberLeft
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.state import Role
-from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, KeyRequest, WriteLockClaim
-from raftlog.raft.coordinator.reads import ReadDone
+from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, KeyRequest, ReadDone, WriteLockClaim
 from raftlog.raft.log.interface import HardStateStore, LogStore
 from raftlog.raft.server import ports
 from raftlog.raft.server.apply import StateMachineThread

@@ -31,7 +31,7 @@ import msgspec
 
 from raftlog.exceptions import Overloaded, PayloadTooLarge
 from raftlog.exceptions.proposals import NodeUnavailable
-from raftlog.exceptions.transport import FrameRefused, TransportError
+from raftlog.exceptions.transport import FrameRefused, RequestFailed, TransportError
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.raft.server.lease_page import Lease
@@ -54,7 +54,6 @@ from raftlog.raft.transport.client_messages import (
     Propose,
     Request,
     RequestAnswer,
-    RequestFailed,
     WatchHooks,
 )
 from raftlog.raft.transport.close_codes import BAD_FRAME

@@ -10,7 +10,6 @@ from typing import Any, Final
 
 import msgspec
 
-from raftlog.exceptions import RaftlogError
 from raftlog.raft.server.ports import Outcome
 from raftlog.raft.transport.frames import Codec
 
@@ -60,17 +59,6 @@ class HooksEnded(msgspec.Struct, array_like=True, frozen=True, tag="h"):
 
     request_id: int
     key: bytes
-
-
-class RequestFailed(RaftlogError):
-    """The node could not answer the request `name`. `error` is the class name of the node's exception."""
-
-    def __init__(self, name: str, error: str, text: str) -> None:
-        self.error, self.text = error, text
-        super().__init__(name, error, text)
-
-    def __str__(self) -> str:
-        return f"the node could not answer {self.args[0]!r}: {self.error}: {self.text}"
 
 
 # One union for both directions. The receiver checks that the sender may send such a message.

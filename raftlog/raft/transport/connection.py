@@ -6,13 +6,12 @@ import os
 import socket
 import ssl
 from collections.abc import Callable
-from typing import TypeAlias, TypeVar
+from typing import TYPE_CHECKING, TypeAlias, TypeVar
 
 from raftlog.exceptions.transport import FrameRefused, HandshakeRefused, TlsFailed, TransportError
 from raftlog.raft.server.lease_page import LeasePage
 from raftlog.raft.transport.client_process import open_own_threads
 from raftlog.raft.transport.close_codes import TIMEOUT
-from raftlog.raft.transport.framing import WebSocketClient
 from raftlog.raft.transport.handshake import ClientHandshake, RemoteHello
 from raftlog.raft.transport.message_socket import SEND_TIMEOUT, MessageSocket
 from raftlog.raft.transport.streams import (
@@ -24,6 +23,12 @@ from raftlog.raft.transport.streams import (
     receive_with_descriptors,
 )
 from raftlog.utils import clock
+from raftlog.utils.lazy import LazyModule
+
+if TYPE_CHECKING:
+    from raftlog.raft.transport import websocket
+else:  # an application's process talks only to the node on its own host
+    websocket = LazyModule("raftlog.raft.transport.websocket")
 
 T = TypeVar("T")
 ClientTls: TypeAlias = Callable[[], ssl.SSLContext]
@@ -104,10 +109,10 @@ class Connection(MessageSocket[T]):
         return data
 
     def _upgrade(self, tls: TlsWire | None, deadline: float, timeout_message: str) -> None:
-        self._framing = websocket = WebSocketClient(self._url, tls)
+        self._framing = framing = websocket.WebSocketClient(self._url, tls)
         self._send_frames()  # the HTTP request
         try:
-            while websocket.is_connecting:
+            while framing.is_connecting:
                 self._read_before(deadline, timeout_message)
         except HandshakeRefused:
             raise

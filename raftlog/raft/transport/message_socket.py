@@ -15,7 +15,7 @@ from typing import Final, Generic, TypeVar
 
 from raftlog.exceptions.transport import FrameRefused, HandshakeRefused, TransportError
 from raftlog.raft.transport.close_codes import NORMAL, TIMEOUT, close_reason
-from raftlog.raft.transport.framing import NOT_OPEN, LengthPrefix, WebSocketClient
+from raftlog.raft.transport.framing import NOT_OPEN, Framing, LengthPrefix
 from raftlog.raft.transport.handshake import ClientHandshake, RemoteHello, ServerHandshake, Session
 from raftlog.raft.transport.streams import RECEIVE_BYTES, SLICE, SLICE_ENDED
 from raftlog.utils import clock
@@ -34,7 +34,7 @@ class MessageSocket(Generic[T]):
         self._send_lock = threading.Lock()  # held while frames are encoded and written, which may block
         # Only the thread that opens the connection changes these three.
         self._socket = sock
-        self._framing: LengthPrefix | WebSocketClient = LengthPrefix()
+        self._framing: Framing = LengthPrefix()
         self._session: Session[T] | None = None  # set after the handshake
         self._closed = False
         self._is_connected = sock is not None  # whether a close frame can be sent

@@ -13,7 +13,7 @@ from raftlog.exceptions.apply import ApplyStopped
 from raftlog.node.node import Node
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.consensus.state import Role
-from raftlog.raft.log import Storage
+from raftlog.raft.log.storage import Storage
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.ports import MaintenanceHooks, Outcome
 from raftlog.raft.server.server import RaftServer

@@ -9,6 +9,7 @@ log, a new or removed name in a directory, or the end of a database transaction.
 import contextlib
 import functools
 import gc
+import importlib
 import io
 import itertools
 import json
@@ -68,7 +69,7 @@ from raftlog.operations.recovery.cluster_ids import find_metadata  # noqa: E402
 from raftlog.operations.recovery.survivors import read_directory  # noqa: E402
 from raftlog.raft.consensus.configuration import Server, encode_configuration  # noqa: E402
 from raftlog.raft.consensus.entries import EntryBatch, Run  # noqa: E402
-from raftlog.raft.log import open_storage  # noqa: E402
+from raftlog.raft.log.storage import open_storage  # noqa: E402
 from raftlog.snapshots.unreplicated import inspect_database  # noqa: E402
 from tests.backends.postgresql import connect  # noqa: E402
 
@@ -316,7 +317,8 @@ SCENARIOS = {
 
 
 def main():
-    find_subcommands()  # import everything before the forks
+    for module in find_subcommands().values():  # import everything before the forks
+        importlib.import_module(module)
     load_command_class("django.core", "migrate")
     for module in pkgutil.walk_packages(raftlog.backends.__path__, "raftlog.backends."):
         if "spatialite" not in module.name and "postgis" not in module.name:  # these need GDAL

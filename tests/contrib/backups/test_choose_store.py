@@ -7,7 +7,7 @@ from raftlog.contrib.backups.choose_store import cluster_to_restore
 from raftlog.contrib.backups.errors import BackupError
 from raftlog.contrib.backups.plan import Goal, plan_restore
 from raftlog.contrib.backups.store import BackupStore
-from raftlog.raft.log import open_storage
+from raftlog.raft.log.storage import open_storage
 from tests.contrib.backups.fakes import CLUSTER_ID, SECOND, history_of, store_backup, store_piece
 
 

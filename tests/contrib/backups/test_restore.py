@@ -26,8 +26,8 @@ from raftlog.operations.recovery.losses import Loss
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import Role
-from raftlog.raft.log import open_storage
 from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.storage import open_storage
 from raftlog.snapshots.file import read_header
 from raftlog.snapshots.make import install_snapshot
 from raftlog.utils import clock

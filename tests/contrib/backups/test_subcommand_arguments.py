@@ -16,7 +16,7 @@ from raftlog.management.raft import recover
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
-from raftlog.raft.log import open_storage
+from raftlog.raft.log.storage import open_storage
 from raftlog.raft.transport import close_codes
 
 

@@ -16,7 +16,7 @@ from raftlog.management.raft.log import build_filter, format_entry, parse_time
 from raftlog.operations.inspection import read_log
 from raftlog.operations.inspection.entries import describe_position
 from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run, client_payload
-from raftlog.raft.log import open_storage
+from raftlog.raft.log.storage import open_storage
 from raftlog.raft.server.ports import FAILED
 from raftlog.utils import clock
 from tests.apply.log import group_of

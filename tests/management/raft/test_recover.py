@@ -9,8 +9,8 @@ from django.core.management import CommandError
 from raftlog.operations.recovery.survivors import read_directory
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
-from raftlog.raft.log import open_storage
 from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.storage import open_storage
 from tests.apply.conftest import sqlite_database
 from tests.apply.log import CLUSTER, apply_all, batch
 from tests.apply.machines import new_machine

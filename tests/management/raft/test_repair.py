@@ -18,7 +18,7 @@ from raftlog.operations.recovery import elsewhere
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
-from raftlog.raft.log import open_storage
+from raftlog.raft.log.storage import open_storage
 from raftlog.raft.server.problems import Problem
 
 MEMBERS = {name: f"ws://127.0.0.1:{1001 + number}" for number, name in enumerate("abc")}

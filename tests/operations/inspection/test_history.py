@@ -25,7 +25,7 @@ from raftlog.operations.inspection.committed_log import LogPosition
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.log_base import LogBase
-from raftlog.raft.log import open_storage
+from raftlog.raft.log.storage import open_storage
 from raftlog.raft.server.calls import Call
 from raftlog.snapshots.signing import signing_keys
 from tests.apply.log import CLUSTER, START, batch

@@ -6,11 +6,11 @@ from unittest.mock import Mock
 import pytest
 
 from raftlog.exceptions.proposals import ConfigurationChangeRefused, NodeUnavailable
+from raftlog.exceptions.transport import RequestFailed
 from raftlog.operations.membership import members
 from raftlog.operations.membership.members import ChangeUnconfirmed, Cluster
 from raftlog.operations.status.report import MemberStatus, NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, configuration_as_data
-from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock
 
 

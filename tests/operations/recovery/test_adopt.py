@@ -23,8 +23,8 @@ from raftlog.operations.recovery import adopt as adopting
 from raftlog.operations.recovery.adopt import adopt, earlier_log, leave
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.state import HardState
-from raftlog.raft.log import open_storage
 from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.storage import open_storage
 from raftlog.snapshots.unreplicated import inspect_database, refuse_unreplicated
 from raftlog.utils.staleness import local_reads
 from tests.apply.conftest import default_database, make_tables

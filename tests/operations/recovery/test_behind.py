@@ -18,8 +18,8 @@ from raftlog.operations.recovery.empty import empty_database, move_directory
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, configuration_as_data, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
-from raftlog.raft.log import open_storage
 from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.storage import open_storage
 from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.snapshots.unreplicated import inspect_database
 from tests.apply.log import CLUSTER, apply_all, batch, opened

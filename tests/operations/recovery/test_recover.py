@@ -12,8 +12,8 @@ from raftlog.operations.recovery.survivors import Survivor, SurvivorError
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import COMMAND, EntryBatch, Run
 from raftlog.raft.consensus.state import HardState
-from raftlog.raft.log import open_storage
 from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.raft.log.storage import open_storage
 
 CLUSTER_ID = "c" * 32
 

@@ -12,8 +12,8 @@ from raftlog.operations.recovery import replaced
 from raftlog.operations.recovery.found_restores import FoundRestore, save_restores
 from raftlog.operations.recovery.replaced import RestoreCheck
 from raftlog.raft.consensus.configuration import Configuration, Server
-from raftlog.raft.log import open_storage
 from raftlog.raft.log.data_directory import RESTORES
+from raftlog.raft.log.storage import open_storage
 from raftlog.raft.server.monitor import Monitor
 
 SERVERS = {name: Server(f"ws://{name}", name * 32) for name in "abcd"}

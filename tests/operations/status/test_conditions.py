@@ -27,8 +27,8 @@ from raftlog.operations.status.report import HeldEntry, NodeStatus
 from raftlog.operations.status.status import collect, health, sentence
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import EntryBatch, Run
-from raftlog.raft.log import open_storage
 from raftlog.raft.log.data_directory import LastEnd, forget_last_end, write_last_end
+from raftlog.raft.log.storage import open_storage
 from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.raft.transport import close_codes
 from raftlog.raft.transport.connection_failures import failure_of

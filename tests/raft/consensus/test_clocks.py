@@ -3,7 +3,8 @@
 import pytest
 
 from raftlog.raft.consensus import clocks
-from raftlog.raft.consensus.clocks import MAX_CLOCK_ERROR, describe_clock_error, learn_clock
+from raftlog.raft.consensus.clocks import MAX_CLOCK_ERROR, learn_clock
+from raftlog.raft.consensus.durations import describe_clock_error
 from raftlog.raft.consensus.events import ClockJudged, TransferStarted
 from tests.raft.consensus.clocks import DECADE, HOUR, SECOND, set_clock, true_time, with_clocks
 from tests.raft.consensus.cluster import SETTINGS, ConsensusCluster, with_priorities

@@ -9,7 +9,8 @@ import pytest
 
 from raftlog.raft.consensus.events import LeaseWithheld
 from raftlog.raft.consensus.messages import AppendEntriesResponse
-from raftlog.raft.consensus.read_leases import LeaseState, follower_lease_state, holds_lease
+from raftlog.raft.consensus.read_leases import follower_lease_state, holds_lease
+from raftlog.raft.consensus.state import LeaseState
 from tests.raft.consensus.cluster import SETTINGS, ConsensusCluster
 
 pytestmark = pytest.mark.long("integration")

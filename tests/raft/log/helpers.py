@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftlog.raft.consensus.configuration import Configuration, encode_configuration
 from raftlog.raft.consensus.entries import COMMAND, EntryBatch, Run
 from raftlog.raft.consensus.log_base import LogBase
-from raftlog.raft.log import Storage, open_storage
+from raftlog.raft.log.storage import Storage, open_storage
 from tests.simulation.crash_disk import CrashDisk
 
 INCARNATION = "ab" * 16

@@ -9,8 +9,8 @@ import pytest
 
 from raftlog.exceptions.storage import DirectoryInUse, DiskFull, IdentityMismatch, LogDamaged, StorageFailed
 from raftlog.raft.consensus.state import HardState
-from raftlog.raft.log import open_storage
 from raftlog.raft.log.data_directory import check_identity, encode_metadata, parse_segment_name, segment_name
+from raftlog.raft.log.storage import open_storage
 from tests.raft.log.helpers import INCARNATION, batch, opened
 from tests.simulation.crash_disk import CrashDisk
 

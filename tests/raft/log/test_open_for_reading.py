@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from raftlog.exceptions.storage import StorageFailed
-from raftlog.raft.log import open_for_reading
 from raftlog.raft.log.filesystem import SECTOR_BYTES
+from raftlog.raft.log.storage import open_for_reading
 from tests.raft.log.helpers import all_entries, batch, configuration_batch, opened
 
 

@@ -15,7 +15,7 @@ from raftlog.exceptions.storage import LogCompacted, LogTruncated, StorageFailed
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import TermRun
-from raftlog.raft.log import open_for_reading, open_storage
+from raftlog.raft.log.storage import open_for_reading, open_storage
 from tests.raft.log.helpers import all_entries, base_at, batch, compact, configuration_batch, opened, powered_off
 from tests.raft.log.memory import MemoryLog
 from tests.simulation.crash_disk import CrashDisk

@@ -14,13 +14,13 @@ import pytest
 
 from raftlog.exceptions import Overloaded, PayloadTooLarge
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.exceptions.transport import RequestFailed
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.coordinator.messages import ClaimStatus, WriteLockClaim
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome
 from raftlog.raft.transport import client_messages
 from raftlog.raft.transport.client import NodeClient
 from raftlog.raft.transport.client_calls import Proposal
-from raftlog.raft.transport.client_messages import RequestFailed
 from raftlog.utils import clock
 from tests.raft.transport.conftest import SECRET, WAIT, EchoNode, proposal
 

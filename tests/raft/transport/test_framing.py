@@ -11,7 +11,8 @@ from websockets.server import ServerProtocol
 from raftlog.exceptions.transport import FrameRefused, HandshakeRefused
 from raftlog.raft.transport.close_codes import BAD_FRAME, FRAME_TOO_LARGE, WRONG_SECRET
 from raftlog.raft.transport.frames import MAX_FRAME_BYTES
-from raftlog.raft.transport.framing import LengthPrefix, WebSocketClient
+from raftlog.raft.transport.framing import LengthPrefix
+from raftlog.raft.transport.websocket import WebSocketClient
 
 
 @given(st.lists(st.binary(max_size=20)), st.integers(1, 30))

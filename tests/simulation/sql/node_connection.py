@@ -11,8 +11,14 @@ from raftlog.apply.metadata.sessions import SESSION_TTL
 from raftlog.client.session import NO_ANSWER
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import KEY
-from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
-from raftlog.raft.coordinator.reads import ReadDone
+from raftlog.raft.coordinator.messages import (
+    AllocatedKeys,
+    ClaimAnswer,
+    ClaimStatus,
+    KeyRequest,
+    ReadDone,
+    WriteLockClaim,
+)
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.lease_page import Lease, LeasePage
 from raftlog.raft.server.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, Proposer, not_proposed

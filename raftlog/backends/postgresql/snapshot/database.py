@@ -43,7 +43,8 @@ from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.log.access import create_private
 from raftlog.raft.log.large_files import flush_file
 from raftlog.raft.server.background_flush import flushing_in_background
-from raftlog.snapshots.file import Contents, Position, Progress, SnapshotHeader, ignore_progress, read_position
+from raftlog.snapshots.file import Contents, Position, SnapshotHeader, read_position
+from raftlog.snapshots.progress import Progress, ignore_progress
 from raftlog.snapshots.space import Need, require_space
 from raftlog.sql.files import load_sql
 

@@ -24,7 +24,7 @@ from raftlog.backends.postgresql.apply.materialized_views import populated_views
 from raftlog.backends.postgresql.catalog.computed import SEARCH_EVERY_SCHEMA
 from raftlog.backends.postgresql.own_objects.setup import SET_CANONICAL
 from raftlog.backends.postgresql.snapshot import privileges
-from raftlog.snapshots.file import Progress
+from raftlog.snapshots.progress import Progress
 from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import TokenKind, postgresql_tokens
 

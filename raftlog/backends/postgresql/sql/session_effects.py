@@ -15,14 +15,14 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from raftlog.sql.tokens import TokenKind, Words, postgresql_tokens
+from raftlog.sql.tokens import NON_ASCII, TokenKind, Words, postgresql_tokens
 
 MAX_IDENTIFIER_BYTES: Final = 63  # PostgreSQL truncates a longer one
 _BEFORE_STATEMENT: Final = (";", "BEGIN", "THEN", "ELSE", "LOOP")
 _BEFORE_EXECUTE: Final = (*_BEFORE_STATEMENT, "IN", "QUERY", "FOR")
 # The forms of SET and RESET in which keywords stand for the name of a built-in setting.
 _KEYWORD_FORMS: Final = ("ALL", "AUTHORIZATION", "CHARACTERISTICS", "NAMES", "ROLE", "SCHEMA", "SESSION", "TIME", "XML")
-_PLAIN_NAME: Final = re.compile(r"[\w$.\x80-\U0010ffff]+")  # without an escape sequence or a placeholder
+_PLAIN_NAME: Final = re.compile(rf"(?>(?:[\w$.]++|{NON_ASCII})+)")  # without an escape sequence or a placeholder
 _LOCKS: Final = re.compile(r"pg_(try_)?advisory_lock(_shared)?")
 # With a space before the word, a string is more likely the second part of an UPDATE.
 _QUOTED_SET: Final = re.compile(r"(^|^\s*\n\s*|;\s*)set(\s|$)|set_config|setseed", re.IGNORECASE)

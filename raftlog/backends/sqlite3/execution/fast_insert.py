@@ -99,6 +99,10 @@ class FastInsert:
         self._version = -1
         self._tables: dict[str, PredictableTable | None] = {}
 
+    def announce(self, sql: str, table: str, columns: list[str], row_count: int) -> None:
+        """Note the statement that the compiler is about to execute."""
+        self.announced = PlainInsert(sql, table, columns, row_count)
+
     def add(self, sql: str, parameters: Parameters) -> list[int] | None:
         """Add the rows of the announced statement and return their keys, or None if the statement must run as usual.
 

@@ -74,7 +74,6 @@ from raftlog.operations.recovery.cluster_ids import DRILL_NOTICE, is_drill, own_
 from raftlog.snapshots.file import SnapshotHeader, read_header
 from raftlog.snapshots.published import HOW_TO_KEEP_PRIVATE, why_path_is_published, why_storage_is_published
 
-GROUP = "Data"
 NOT_LEADER: Final = 3
 SHOWN_TABLES: Final = 20  # --json lists them all
 

@@ -77,7 +77,6 @@ from raftlog.snapshots.file import SnapshotHeader, check_signature, read_header
 from raftlog.snapshots.signing import signing_keys
 from raftlog.snapshots.unreplicated import inspect_database
 
-GROUP = "Data"
 INCOMING = "restore-incoming"
 
 

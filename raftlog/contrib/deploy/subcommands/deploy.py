@@ -51,7 +51,6 @@ from raftlog.operations.status.probe_paths import PING
 from raftlog.operations.status.status import in_directory
 from raftlog.raft.log.access import own_as_directory
 
-GROUP = "Everyday"
 GUNICORN: Final = (25, 1)  # the oldest version that has the options in the unit
 CONTAINER_USER: Final = "1000"
 CONTAINER_WORKERS: Final = 4  # this machine's CPUs say nothing about a container's

@@ -46,7 +46,6 @@ from raftlog.management.output import Output
 from raftlog.management.wrapped import wrapping
 from raftlog.utils import clock
 
-GROUP = "Locks"
 JSON_HELP = ""  # no --json option
 PREPARE_TIMEOUT: Final = 60.0  # seconds to create the lock tables
 LONGEST_PAUSE: Final = 1.0  # seconds between attempts

@@ -23,8 +23,6 @@ from raftlog.contrib.locks.requirements import require_app
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table
 
-GROUP = "Locks"
-
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--release", metavar="NAME", help="force this lock to be released, after confirmation")

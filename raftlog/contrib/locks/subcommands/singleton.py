@@ -31,7 +31,6 @@ from raftlog.management.output import Output
 from raftlog.management.wrapped import wrapping
 from raftlog.utils import clock
 
-GROUP = "Locks"
 JSON_HELP = ""  # no --json option
 PAUSE: Final = 1.0  # seconds to wait after the command exits, so that another host can win
 

@@ -7,7 +7,7 @@ import pytest
 from django.db import connection, transaction
 
 from raftlog.backends.postgresql.snapshot import database, table_locks
-from raftlog.snapshots.file import ignore_progress
+from raftlog.snapshots.progress import ignore_progress
 from tests import services
 from tests.backends import postgresql
 from tests.client.one_node import one_node

@@ -1,0 +1,49 @@
+"""What the admin and the system checks use of this package, each imported on first use.
+
+Every process loads those two, even in a project that has no commands.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import TYPE_CHECKING
+
+from django.utils.functional import SimpleLazyObject
+from django.utils.module_loading import import_string
+
+from raftlog.utils.lazy import LazyModule
+
+__all__ = [
+    "codec",
+    "idempotent_result_types",
+    "is_in_use",
+    "loading",
+    "named",
+    "periodic",
+    "registry",
+    "schedule",
+    "schedule_table",
+    "wrapping",
+]
+
+if TYPE_CHECKING:
+    from raftlog.commands import codec, named, periodic, schedule, schedule_table
+    from raftlog.commands.middleware import loading, wrapping
+    from raftlog.commands.registry import idempotent_result_types, registry
+else:
+    codec = LazyModule("raftlog.commands.codec")
+    loading = LazyModule("raftlog.commands.middleware.loading")
+    named = LazyModule("raftlog.commands.named")
+    periodic = LazyModule("raftlog.commands.periodic")
+    schedule = LazyModule("raftlog.commands.schedule")
+    schedule_table = LazyModule("raftlog.commands.schedule_table")
+    wrapping = LazyModule("raftlog.commands.middleware.wrapping")
+    registry = SimpleLazyObject(lambda: import_string("raftlog.commands.registry.registry"))
+    idempotent_result_types = SimpleLazyObject(
+        lambda: import_string("raftlog.commands.registry.idempotent_result_types")
+    )
+
+
+def is_in_use() -> bool:
+    """Return False if the project has certainly declared neither a command nor an idempotent transaction."""
+    return "raftlog.commands.registry" in sys.modules
