@@ -86,6 +86,10 @@ def offer(command, rate, seconds):
                     ends["offered"] += 1
                     tasks.create_task(buy(begin + seconds))
                 await asyncio.sleep(0.02)
+            await asyncio.sleep(2)
+            refused = ends["Overloaded"]
+            await asyncio.gather(*(buy(begin) for _ in range(10)))
+            ends["refused afterwards"] = ends["Overloaded"] - refused
 
     try:
         with lock(f"process {os.getpid()}", ttl=5):
