@@ -39,80 +39,65 @@ markdown_extensions:
           format: !!python/name:pymdownx.superfences.fence_code_format
 plugins:
   - search
-# The groups are those of docs/index.md.
 nav:
   - Home: index.md
-  - Getting started:
-      - Add replicated state to a project: tutorial-state.md
+  - Add replicated state: tutorial-state.md
+  - Inspect it in the admin: howto/admin.md
+  - Change the membership: operations/members.md
+  - Before you begin:
       - Is raftlog for you?: is-it-for-you.md
+      - Limits: limits.md
+      - Compatibility: compatibility.md
       - Raft in a minute: raft.md
-      - A site on three nodes: tutorial.md
-      - A ticket service: tutorial-shop.md
-      - Packaged applications: howto/packaged-applications.md
-      - Compatibility and limits: compatibility.md
-  - Writing your application:
-      - Transactions: howto/transactions.md
-      - Large tables: howto/large-tables.md
-      - Commands:
-          - Writing commands: howto/commands.md
-          - Mail and webhooks: howto/effects.md
-          - Scheduled commands: howto/scheduling.md
-          - Command middleware: howto/command-middleware.md
-          - Actors and history: howto/history.md
-      - Reads: howto/reads.md
+  - Commands:
+      - Writing commands: howto/commands.md
+      - Scheduled and periodic calls: howto/scheduling.md
       - Idempotency: howto/exactly-once.md
-      - Change feed: howto/changes.md
-      - Contrib apps:
-          - Overview and recipes: howto/contrib.md
-          - Locks: howto/locks.md
-          - Singletons: howto/singleton.md
-          - Gapless numbers: howto/sequences.md
-      - Replicating some models: howto/routing.md
-      - Uploaded files: howto/files.md
-      - Wagtail: howto/wagtail.md
+      - Mail and webhooks: howto/effects.md
+      - Actors and history: howto/history.md
+      - Command middleware: howto/command-middleware.md
       - Testing: howto/testing.md
-  - Running in production:
-      - PostgreSQL:
-          - Setup: howto/postgresql.md
-          - Connection pools: howto/pooling.md
-          - pg_partman, pg_repack and pg_cron: howto/postgresql-maintenance.md
+  - Models and queries:
+      - A whole site on three nodes: tutorial.md
+      - Replicating some models: howto/routing.md
+      - Transactions: howto/transactions.md
+      - Reads: howto/reads.md
+      - Large tables: howto/large-tables.md
+      - Uploaded files: howto/files.md
+      - Packaged applications: howto/packaged-applications.md
+      - Recipes for other packages: howto/recipes.md
+  - Operations:
+      - operations/setup.md
+      - operations/nodes.md
+      - operations/upgrades.md
+      - operations/security.md
+      - operations/disk-space.md
+      - Monitoring: howto/monitoring.md
+      - operations/troubleshooting.md
+      - operations/recovery.md
+      - Workers and jobs: howto/temporary-learners.md
+      - Multiple regions: howto/wide-area.md
+  - Optional parts:
+      - PostgreSQL: howto/postgresql.md
+      - operations/backups.md
+      - operations/restore.md
+      - Locks and singletons: howto/locks.md
+      - Change feed: howto/changes.md
       - Deployment: howto/deploy.md
       - Kubernetes and Compose: howto/containers.md
-      - Operations:
-          - operations/index.md
-          - operations/setup.md
-          - operations/nodes.md
-          - operations/members.md
-          - operations/upgrades.md
-          - operations/backups.md
-          - operations/disk-space.md
-          - operations/security.md
-          - operations/troubleshooting.md
-          - operations/recovery.md
-          - operations/restore.md
-          - operations/replicas.md
-      - Workers and jobs: howto/temporary-learners.md
-      - Monitoring: howto/watching.md
-      - Slow requests: howto/slow-requests.md
-      - Load balancers: howto/load-balancer.md
-      - Multiple regions: howto/wide-area.md
   - Reference:
       - Python API: reference/api.md
       - Settings: reference/settings.md
       - Management commands: reference/management.md
       - Exceptions: reference/exceptions.md
       - System checks: reference/checks.md
-      - In detail:
-          - Commands: reference/commands.md
-          - Scheduled commands: reference/scheduling.md
-          - Reads: reference/reads.md
-          - Locks: reference/locks.md
+      - Commands in detail: reference/commands.md
       - Metrics, probes and signals: reference/metrics.md
       - Logs: reference/logs.md
-      - API stability: reference/stability.md
-      - What raftlog patches: reference/patches.md
       - Isolation: reference/isolation.md
       - Tested packages: reference/packages.md
+      - API stability: reference/stability.md
+      - What raftlog patches: reference/patches.md
       - Glossary: glossary.md
   - How it works:
       - Safety: safety.md

@@ -281,7 +281,7 @@ def check_engine(settings: Settings) -> Iterator[CheckMessage]:
 
 @check(raftlog_engine=True)
 def check_options(settings: Settings) -> Iterator[CheckMessage]:
-    """E016, E017, W005: OPTIONS of the replicated alias, and the version of SQLite."""
+    """E016, E017: OPTIONS of the replicated alias, and the version of SQLite."""
     connection = connections[settings.database]
     if connection.vendor == "sqlite":
         yield from (error(*found) for found in sqlite_checks.find_in_options(connection))

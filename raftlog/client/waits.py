@@ -43,7 +43,7 @@ Item = TypeVar("Item")
 
 
 class WaitEvent(enum.StrEnum):
-    """What an application waits for. docs/howto/slow-requests.md describes each."""
+    """What an application waits for. docs/howto/monitoring.md describes each."""
 
     READ_INDEX = "read_index"
     NODE = "node"

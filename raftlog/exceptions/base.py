@@ -25,8 +25,8 @@ class OutcomeUnknown(RaftlogError):
     """The operation may have been committed, or may still commit later. Usually, it has timed out.
 
     Pass this exception's `proposal_id` attribute to `raftlog.outcome()` to find out. It is safe to retry a command with
-    the same ID. `proposal_id` is "" if the outcome cannot be looked up, as for a change to a file, or for a transaction
-    on PostgreSQL that this host could not apply."""
+    the same ID. `proposal_id` is "" if the outcome cannot be looked up, as for a transaction on PostgreSQL that this
+    host could not apply."""
 
     def __init__(self, message: str, proposal_id: str) -> None:
         self.proposal_id = proposal_id
@@ -51,7 +51,7 @@ class NotInLog(RaftlogError):
 
 
 class NotProposed(RetryableError, NotInLog):
-    """The command, transaction or change to a file had no effect, and never will. It is safe to retry.
+    """The command or transaction had no effect, and never will. It is safe to retry.
 
     For example, there is no leader, or this host's node is not running or has stopped serving."""
 

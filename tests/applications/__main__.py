@@ -1,4 +1,4 @@
-"""Runs the chosen applications, and prints the table of docs/compatibility.md."""
+"""Runs the chosen applications, and prints the table of tests/applications/README.md."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def compare(application: Application, directory: Path, rounds: int) -> dict[str,
                 results[kind] = run(hosts, rounds, kill=kind == "killed")
                 summary = page.cell(application, results[kind], killed=kind == "killed")
                 if "**" in summary and not results[kind].unexpected_problems(application, killed=kind == "killed"):
-                    summary += " (an expected failure: see docs/compatibility.md)"
+                    summary += " (an expected failure: see tests/applications/README.md)"
                 print(f"{application.name}, {kind}: {summary}", file=sys.stderr, flush=True)
     return results
 

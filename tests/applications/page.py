@@ -1,4 +1,4 @@
-"""Writes the table of applications in docs/compatibility.md."""
+"""Writes the table of applications in tests/applications/README.md."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from tests.applications.application import Application
 from tests.applications.hosts import ROOT
 from tests.applications.run import Result
 
-PAGE = ROOT / "docs" / "compatibility.md"
+PAGE = ROOT / "tests" / "applications" / "README.md"
 HEAD = "| Application | Stock backend | raftlog | raftlog, leader killed |\n| --- | --- | --- | --- |\n"
 
 

@@ -5,4 +5,4 @@ import os
 from demo_site.settings import *  # noqa: F403
 from tests.recipes import recipe
 
-exec(recipe("docs/howto/watching.md", "channel-layer").replace("6379", os.environ.get("RAFTLOG_TEST_REDIS", "6379")))
+exec(recipe("docs/howto/admin.md", "channel-layer").replace("6379", os.environ.get("RAFTLOG_TEST_REDIS", "6379")))

@@ -91,7 +91,7 @@ def test_pages_of_two_app_processes_are_live_while_redis_is_there(browser, site,
 def test_a_quiet_consumer_outlasts_the_blocking_read_of_the_documented_layer(site, redis):
     """redis-py 8 times out after five seconds by default, just as channels-redis 4.3's read would return."""
     settings = {}
-    exec(recipe("docs/howto/watching.md", "channel-layer").replace("6379", str(redis.port)), settings)
+    exec(recipe("docs/howto/admin.md", "channel-layer").replace("6379", str(redis.port)), settings)
     layer = RedisChannelLayer(**settings["CHANNEL_LAYERS"]["default"]["CONFIG"])
 
     async def receive_late():

@@ -1,4 +1,4 @@
-"""The single-host recipes of docs/howto/contrib.md work as the page shows them, on raftlog's ENGINE."""
+"""The single-host recipes of docs/howto/recipes.md work as the page shows them, on raftlog's ENGINE."""
 
 import re
 from pathlib import Path
@@ -7,7 +7,7 @@ import pytest
 
 from tests.lone_process import run_alone
 
-PAGE = Path(__file__).parents[2] / "docs/howto/contrib.md"
+PAGE = Path(__file__).parents[2] / "docs/howto/recipes.md"
 
 MODELS = """
 from django.db import models

@@ -1,4 +1,4 @@
-"""The recipes of docs/howto/command-middleware.md work as printed, with the real packages and a worker process."""
+"""The recipes for command middleware in docs/howto work as printed, with the real packages and a worker process."""
 
 import contextlib
 import os
@@ -18,8 +18,8 @@ from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.long("scenarios"), pytest.mark.timeout(600)]
 
-PAGE = (ROOT / "docs/howto/command-middleware.md").read_text()
-RECIPES = dict(re.findall(r"<!-- example: (\w+) -->\n```python\n(.*?)```", PAGE, re.DOTALL))
+PAGES = "".join((ROOT / f"docs/howto/{name}.md").read_text() for name in ("command-middleware", "recipes"))
+RECIPES = dict(re.findall(r"<!-- example: ([A-Z]\w+) -->\n```python\n(.*?)```", PAGES, re.DOTALL))
 SITES = ROOT / "tests/packages/middleware_sites"
 BASE_SETTINGS = """
 from raftlog.testing.node_settings import *

@@ -15,8 +15,8 @@ from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long("scenarios")
 
-LOCKS, SINGLETON, CHANGES = (f"docs/howto/{name}.md" for name in ("locks", "singleton", "changes"))
-RECIPES, OPERATIONS = "docs/howto/contrib.md", "docs/operations"
+LOCKS, CHANGES = "docs/howto/locks.md", "docs/howto/changes.md"
+RECIPES, OPERATIONS = "docs/howto/recipes.md", "docs/operations"
 MODELS = """
 class Item(ReplicatedModel):
     name = models.CharField(max_length=40)
@@ -116,7 +116,7 @@ def test_a_batch_commits_together_with_its_fencing_token(cluster):
 
 
 def test_a_cron_job_runs_on_one_host(cluster):
-    script = recipe(SINGLETON, "crontab").partition(" && ")[2].replace("\\%", "%")
+    script = recipe(LOCKS, "crontab").partition(" && ")[2].replace("\\%", "%")
     codes = run_on_all_hosts(cluster, script)
     assert 0 in codes
     assert set(codes) <= {0, 75}, logs(cluster)  # 75: another host has the lock
@@ -124,7 +124,7 @@ def test_a_cron_job_runs_on_one_host(cluster):
 
 
 def test_the_key_of_a_cron_job_does_not_depend_on_the_offset_of_local_time():
-    key = recipe(SINGLETON, "crontab").partition("--once ")[2].partition(" -- ")[0].replace("\\%", "%")
+    key = recipe(LOCKS, "crontab").partition("--once ")[2].partition(" -- ")[0].replace("\\%", "%")
     script = f"for TZ in CET-1 CEST-2 CET-1; do export TZ; echo {key}; done"
     before, summer, after = subprocess.check_output(["sh", "-c", script]).split()
     assert summer in (before, after)  # a minute may end meanwhile

@@ -1,4 +1,4 @@
-"""The recipes for tasks, scheduled jobs and a cache in docs/howto/contrib.md work as printed, on three nodes."""
+"""The recipes for tasks, scheduled jobs and a cache in docs/howto/recipes.md work as printed, on three nodes."""
 
 import contextlib
 import os
@@ -14,7 +14,7 @@ from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long("scenarios")
 
-PAGE = "docs/howto/contrib.md"
+PAGE = "docs/howto/recipes.md"
 BOUND = 120.0  # seconds
 TASKS = 20
 

@@ -126,7 +126,7 @@ def assert_kept_apart(cluster, victim):
 
 
 def heal(cluster, victim):
-    """Heal the node as the error and docs/operations/replicas.md say."""
+    """Heal the node as the error and docs/operations/recovery.md say."""
     node = cluster[victim]
     assert node.stop() == 0
     for suffix in ("", "-wal", "-shm"):

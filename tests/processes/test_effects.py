@@ -15,7 +15,7 @@ from tests.waiting import wait_until
 pytestmark = pytest.mark.long("scenarios")
 
 PAGE = "docs/howto/effects.md"
-QUEUE = "docs/howto/contrib.md"
+QUEUE = "docs/howto/recipes.md"
 TASKS = "django_tasks_database_dbtaskresult"
 MODELS = """
 class Order(ReplicatedModel):

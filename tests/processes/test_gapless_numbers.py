@@ -1,4 +1,4 @@
-"""The recipes of docs/howto/sequences.md issue numbers on three hosts at once, while the leader is killed."""
+"""Two recipes of docs/howto/recipes.md issue numbers on three hosts at once, while the leader is killed."""
 
 import contextlib
 import re
@@ -13,7 +13,7 @@ from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long("scenarios")
 
-PAGE = "docs/howto/sequences.md"
+PAGE = "docs/howto/recipes.md"
 MODELS = """
 class Invoice(ReplicatedModel):
     number = models.PositiveBigIntegerField()
@@ -44,7 +44,8 @@ for attempt in itertools.count():
 @pytest.mark.parametrize("setup", SETUPS)
 def test_numbers_have_no_gap_although_the_leader_is_killed(tmp_path, setup):
     files = {"shop/commands.py": recipe(PAGE, "commands"), "shop/invoices.py": recipe(PAGE, "transaction")}
-    project = recipe_project(tmp_path, setup, settings=recipe(PAGE, "settings"), models=MODELS, files=files)
+    settings = recipe(PAGE, "sequences-settings")
+    project = recipe_project(tmp_path, setup, settings=settings, models=MODELS, files=files)
     with project as cluster, contextlib.ExitStack() as stack:
         begin(cluster)
         script = f"manage.py shell -c {shlex.quote(ISSUER)}"

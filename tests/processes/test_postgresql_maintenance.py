@@ -1,4 +1,4 @@
-"""The recipes of docs/howto/postgresql-maintenance.md, with the code that the page shows."""
+"""The recipes for pg_partman, pg_repack and pg_cron in docs/howto/recipes.md, with the code that the page shows."""
 
 import re
 import shlex
@@ -14,7 +14,7 @@ from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("scenarios"), pytest.mark.postgresql]
 
-PAGE = Path(__file__).parents[2] / "docs" / "howto" / "postgresql-maintenance.md"
+PAGE = Path(__file__).parents[2] / "docs" / "howto" / "recipes.md"
 RECIPES = dict(re.findall(r"<!-- recipe: ([\w-]+) -->\n```\w+\n(.*?)```", PAGE.read_text(), re.DOTALL))
 PARTITIONS = "SELECT inhrelid::regclass::text FROM pg_inherits WHERE inhparent = 'event'::regclass ORDER BY 1"
 
@@ -86,6 +86,6 @@ def test_pg_repack_beside_writes_and_a_migration(cluster, role):
 def test_pg_cron(cluster):
     for host in cluster:
         with host.server.connect() as admin:
-            admin.execute(RECIPES["cron"])
+            admin.execute(RECIPES["pg-cron"])
     analyzed = "SELECT FROM pg_stat_user_tables WHERE relname = 'shop_item' AND analyze_count > 0"
     wait_until(lambda: all(host.query(analyzed) for host in cluster), "the job has run on each server", 150)

@@ -20,7 +20,7 @@ from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("clusters")]
 
-PAGE = recipes.OPERATIONS.parent / "howto" / "slow-requests.md"
+PAGE = recipes.OPERATIONS.parent / "howto" / "monitoring.md"
 # A cause in the page's table -> the words by which the reader recognizes it.
 CAUSES = {
     cause: words for words, cause in re.findall(r"^\| `(.+?)` \| \*\*(.+?)\.\*\*", PAGE.read_text(), re.MULTILINE)

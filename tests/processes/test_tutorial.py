@@ -1,12 +1,9 @@
-"""The tutorials work as they are printed."""
+"""The tutorial of docs/tutorial.md works as it is printed."""
 
-import json
 import urllib.request
 
 import pytest
-from websockets.sync.client import connect
 
-from tests import services
 from tests.processes.tutorial import NODES, Tutorial
 from tests.waiting import wait_until
 
@@ -33,19 +30,3 @@ def test_a_project_with_data_comes_from_startproject_to_three_equal_databases(tm
                 assert b"--primary" in style.read()
         wait_until(tutorial.databases_are_equal, "the databases of all nodes are equal")
         assert "old 300" in tutorial.manage("c", "shell", "-v", "0", "-c", OLD)
-
-
-def test_the_shop_tutorial_works_although_its_leader_is_killed(tmp_path):
-    services.program("curl")
-    with Tutorial(tmp_path, "docs/tutorial-shop.md") as tutorial:
-        kinds = [kind for kind, _, _ in tutorial.blocks]
-        assert (kinds.count("prints"), kinds.count("kill"), kinds.count("create")) == (6, 1, 4)
-        code = [text for kind, _, text in tutorial.blocks if kind in ("append", "write", "create")]
-        assert sum(bool(line.strip()) for text in code for line in text.splitlines()) < 150
-        tutorial.follow()
-        wait_until(tutorial.databases_are_equal, "the databases of all nodes are equal")
-        with connect(f"{tutorial.address('c')}/changes/".replace("http", "ws"), origin=tutorial.address("c")) as page:
-            page.send(json.dumps({"subscribe": ["shop.seat"]}))
-            assert json.loads(page.recv(30))["type"] == "subscribed"
-            tutorial.manage("b", "shell", "-c", "Seat.objects.create()")
-            assert json.loads(page.recv(30))["rows"][0]["model"] == "shop.seat"

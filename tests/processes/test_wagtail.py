@@ -49,7 +49,7 @@ def found(tutorial, node, word) -> int:
 
 
 def test_pages_of_one_host_are_found_on_the_others_though_the_leader_is_killed(tmp_path, wagtail):
-    with Tutorial(tmp_path, "docs/howto/wagtail.md", installed=wagtail) as tutorial:
+    with Tutorial(tmp_path, "docs/howto/recipes.md", installed=wagtail, section="Wagtail") as tutorial:
         tutorial.follow()
         assert "Hot tea" in tutorial.printed[-1]
         tutorial.manage("a", "shell", "-v", "0", "-c", UPLOAD)

@@ -57,6 +57,7 @@ class Tutorial:
         *,
         python: Path | None = None,
         postgresql: dict[str, str] | None = None,
+        section: str = "",
     ) -> None:
         """Read the page.
 
@@ -64,17 +65,19 @@ class Tutorial:
             installed: A directory with packages that the page installs.
             python: An interpreter that has raftlog installed. The default is this one, with the working tree.
             postgresql: libpq's environment variables, to follow the sections on PostgreSQL.
+            section: The title of the only section to follow. The default is the whole page.
         """
         self.directory, self.python = directory, str(python or sys.executable)
         self.ports = dict(zip(PORTS, free_ports(len(PORTS)), strict=True))
         self.nodes: dict[str, subprocess.Popen] = {}  # node id -> its newest process
         self.commands: dict[str, str] = {}  # node id -> the page's line that starts it
         self.printed: list[str] = []  # the output of each block of commands
-        self._looked: str | None = None  # commands that may be run again until they print what the page says
         self.environment = {"PATH": f"{directory}/bin:/usr/bin:/bin", **(postgresql or {})}
         if python is None:
             self.environment["PYTHONPATH"] = os.pathsep.join(map(str, filter(None, (installed, ROOT, STARTUP))))
         text = (ROOT / page).read_text().replace("mysite_", DATABASE_PREFIX)
+        if section:
+            text = text.partition(f"\n## {section}\n")[2].partition("\n## ")[0]
         if postgresql is None:
             text = re.sub(r"^### [^\n]*PostgreSQL.*?(?=^## )", "", text, flags=re.DOTALL | re.MULTILINE)
         assert all(PORTS[node_id] in text for node_id in NODES)
@@ -125,40 +128,19 @@ class Tutorial:
     # The steps of the page
 
     def _run(self, _: str, text: str) -> None:
-        self._looked = None
         self.printed.append(self.bash(text))
-
-    def _look(self, _: str, text: str) -> None:
-        self._looked = text
-        self.printed.append("")
 
     def bash(self, text: str) -> str:
         where = self.project if self.project.exists() else self.directory
         return self._check(["bash", "-euo", "pipefail", "-c", text], where)
 
-    def _look_again(self) -> str:
-        """The command's output now. A node that has just been started may not answer yet."""
-        assert self._looked is not None
-        return self._execute(["bash", "-c", self._looked], self.project, None).stdout
-
     def _prints(self, _: str, text: str) -> None:
         """Every line of it is in what the commands before printed."""
-
-        def printed() -> bool:
-            found = self.printed[-1]
-            if all(line in found for line in text.splitlines()):
-                return True
-            assert self._looked is not None, f"the page says\n{text}and it printed\n{found}"
-            self.printed[-1] += self._look_again()
-            return False
-
-        wait_until(printed, f"it prints\n{text}")
+        found = self.printed[-1]
+        assert all(line in found for line in text.splitlines()), f"the page says\n{text}and it printed\n{found}"
 
     def _kill(self, node_id: str, _: str) -> None:
         self.kill(node_id)  # also for a page that sends SIGQUIT, which a shell's background jobs ignore
-
-    def _start(self, node_id: str, _: str) -> None:
-        self.start(node_id)
 
     def _append(self, path: str, text: str) -> None:
         with (self.project / path).open("a") as file:
