@@ -46,10 +46,10 @@ def propose(command: CommandFunction, arguments: dict[str, Any], proposal_id: st
 
     A retry with a `proposal_id` that cannot be proposed raises OutcomeUnknown again, never NotProposed.
     """
+    captured = _check_and_capture(command)
     seconds = _timeout_of(command, options.get("timeout"))
     if not proposal_id:
         overload.refuse_during_pause(command, seconds)
-    captured = _check_and_capture(command)
     entry = _entry(command, arguments, captured, **options)
     with effects.proposing(), forks.using_node:
         with Wait(WaitEvent.COMMIT, command=command.name):
@@ -68,7 +68,7 @@ async def apropose(command: CommandFunction, arguments: dict[str, Any], proposal
     if inline_proposer() is not None:
         return await sync_to_async(propose)(command, arguments, proposal_id, **options)
     seconds = _timeout_of(command, options.get("timeout"))
-    if not proposal_id:
+    if not proposal_id:  # before the capture, whose change of threads would be most of a refusal's cost
         try:
             overload.refuse_during_pause(command, seconds)
         except Overloaded:

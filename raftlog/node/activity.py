@@ -103,13 +103,15 @@ class ActivityMonitor(Component):
                 self.wake()
             return dict(causes)
 
+    def _overloaded_commands(self) -> dict[str, int]:
+        """Return the lengths of the long queues, unless they are outdated. Requires `_lock`."""
+        return self._long_queues if clock.monotonic() <= self._long_queues_until else {}
+
     def _waits_in_queues(self, waits: list[Activity]) -> Causes:
         """Return the causes of the calls whose commands have long queues. Requires `_lock`."""
-        if clock.monotonic() > self._long_queues_until:
-            return {}
         causes = {
             command: (WaitEvent.QUEUE, f"{command!r} is overloaded: {length:,} calls are waiting for the worker")
-            for command, length in self._long_queues.items()
+            for command, length in self._overloaded_commands().items()
         }
         return {each.id: causes[each.command] for each in waits if each.command in causes}
 
@@ -117,7 +119,7 @@ class ActivityMonitor(Component):
     def long_queues(self, arguments: dict[str, Any]) -> dict[str, int]:
         """Return the lengths of the queues in which a call has a slow wait. Only a leader has any."""
         with self._service.state.monitor:
-            return self._service.state.proposals.calls.long_queues(URGENT)
+            return self._service.state.proposals.calls.long_queues(URGENT, clock.monotonic())
 
     def _refresh_long_queues(self) -> None:
         with self._service.state.monitor:
@@ -129,18 +131,19 @@ class ActivityMonitor(Component):
             lengths = self.long_queues({}) if is_leader else self._ask(leader_id, QUEUES_REQUEST, {}, PEER_TIMEOUT)
         except (RaftlogError, OSError):
             return
+        if not lengths:  # the last calls of an overload still get the previous answer, until it expires
+            return
         with self._lock:
             self._long_queues, self._long_queues_until = lengths, clock.monotonic() + CURRENT_FOR
             for _, activities, causes in self._processes.values():
                 causes |= self._waits_in_queues(activities)
 
     def _unexplained(self) -> list[Activity]:
-        """A call that was in a long queue keeps that cause, although the worker holds the write lock meanwhile."""
-        return [
-            each
-            for each, causes in self._current()
-            if each.event and not each.reason and causes.get(each.id, (None, ""))[0] is not WaitEvent.QUEUE
-        ]
+        """Leave out the calls in long queues, which would otherwise be blamed on the worker's write lock."""
+        waits = [each for each, _ in self._current() if each.event and not each.reason]
+        with self._lock:
+            overloaded = self._overloaded_commands()
+        return [each for each in waits if each.command not in overloaded]
 
     def _recent_waits(self) -> list[Activity]:
         return [each for each in self._recent if each.began_at + each.seconds > _unix_time() - RECENT_FOR]

@@ -6,10 +6,11 @@ from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
+from django.db import transaction
 
 from raftlog.client import waits
 from raftlog.commands import overload
-from raftlog.exceptions import OutcomeUnknown, Overloaded
+from raftlog.exceptions import InsideTransaction, OutcomeUnknown, Overloaded
 from raftlog.node.requests import NodeRequests
 from raftlog.raft.consensus.entries import format_proposal_id
 from raftlog.raft.server import call_queue
@@ -61,6 +62,11 @@ def test_the_refusal_names_a_pause_for_which_the_process_does_not_ask_the_leader
 def test_another_command_and_a_longer_timeout_still_reach_the_leader(paused):
     assert add_item.propose(name="tea") == 1
     assert paused.command.using(timeout=TIMEOUT + 1).propose() == "done"
+
+
+def test_a_pause_does_not_hide_a_call_inside_a_transaction(paused):
+    with transaction.atomic(), pytest.raises(InsideTransaction):
+        paused.command.propose()
 
 
 def test_a_retry_is_never_told_that_nothing_was_done(paused):

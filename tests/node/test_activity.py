@@ -69,12 +69,12 @@ def test_a_queue_for_the_write_lock_is_explained_without_asking_other_hosts(even
     assert ask.call_count == requests
 
 
-def test_a_call_in_a_long_queue_is_not_blamed_on_the_workers_write_lock():
-    service, ask = MagicMock(), MagicMock(side_effect=[{"shop.buy": 1200}, {}])
+def test_a_call_in_a_long_queue_is_blamed_on_a_lock_only_once_that_queue_stands_still():
+    service, ask = MagicMock(), MagicMock(side_effect=[{"shop.buy": 1200}, {}, {}])
     monitor = ActivityMonitor(service, ask, "default")
     monitor._delay = lambda: (None, "")
     monitor._explain = lambda waits: [(WaitEvent.LOCK, HOLDER)] * len(waits)
-    monitor.wait_for_work = MagicMock(side_effect=[True, True, False])  # the queue is short again at the second check
+    monitor.wait_for_work = MagicMock(side_effect=[True, True, False, True, False])
     monitor.stopping.set()
     commands = ["shop.buy", "shop.sell", ""]
     waits = [Activity(WaitEvent.COMMIT, "web", 1.0, id=number, command=name) for number, name in enumerate(commands)]
@@ -86,3 +86,6 @@ def test_a_call_in_a_long_queue_is_not_blamed_on_the_workers_write_lock():
         1: (WaitEvent.LOCK, HOLDER),
         2: (WaitEvent.LOCK, HOLDER),
     }
+    monitor._long_queues_until = 0.0
+    monitor._main(lambda status: None)
+    assert monitor.receive(arguments)[0] == (WaitEvent.LOCK, HOLDER)

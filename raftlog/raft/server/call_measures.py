@@ -35,6 +35,11 @@ class CallMeasures:
         while self._recent[0][0] < now - RECENT:
             self._recent.popleft()
 
+    @property
+    def last_run_at(self) -> float:
+        """When the latest run of a function has ended, or -inf."""
+        return self._recent[-1][0] if self._recent else -inf
+
     def was_congested(self, now: float) -> bool:
         return now < self._congested_at + RECENT
 

@@ -34,6 +34,8 @@ MAX_WAIT_SHARE: Final = 0.5  # of its timeout, for which a call may be expected 
 # Of its timeout, for which a refused call's process refuses that command by itself. The queue has ten times that work.
 PAUSE_SHARE: Final = 0.05
 MAX_PAUSE: Final = 0.5  # seconds
+MIN_LONG_QUEUE: Final = 10  # calls
+STALLED_AFTER: Final = 1.0  # seconds without a finished call
 SUSPECT_FOR: Final = 60.0  # seconds after a failover in which a call that is sent again is suspect
 MAX_UNMEASURED: Final = 8  # waiting calls of a command that has never run
 
@@ -90,13 +92,18 @@ class CallQueue:
         waiting = (each.call for each in self._calls.values() if each is not running and not each.call.blocker)
         return now - min((call.arrived_at for call in waiting), default=now)
 
-    def long_queues(self, seconds: float) -> dict[str, int]:
-        """Return the lengths of those commands' queues that have several calls, and at least `seconds` of work."""
+    def long_queues(self, seconds: float, now: float) -> dict[str, int]:
+        """Return the lengths of those commands' queues that have many calls, and at least `seconds` of work.
+
+        There are none while the worker finishes no calls, because they are then waiting for something else.
+        """
+        if now > self.measures.last_run_at + STALLED_AFTER:
+            return {}
         lanes = {each.command: each.lane for each in self._calls.values() if not each.call.is_scheduled}
         return {
             command: lane.length
             for command, lane in lanes.items()
-            if lane.length > 1 and self._lanes.expected_wait(lane) >= seconds
+            if lane.length >= MIN_LONG_QUEUE and self._lanes.expected_wait(lane) >= seconds
         }
 
     # Arrival

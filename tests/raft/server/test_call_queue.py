@@ -125,6 +125,17 @@ def admits(queue, count, now):
     return True
 
 
+def test_a_queue_is_long_only_if_it_has_many_calls_and_the_worker_finishes_some():
+    queue = CallQueue()
+    for sequence in range(1, 11):
+        queue.add(payload(sequence), 60.0, "", 0.0)
+    queue.update(Report(durations={queue.take(0.0)[0].key: 0.3}), 0.3)
+    assert (queue.long_queues(0.4, now=0.5), queue.long_queues(60, now=0.5)) == ({"": 10}, {})
+    assert queue.long_queues(0.4, now=2.0) == {}
+    queue.answered([queue.take(0.5)[0].key])
+    assert queue.long_queues(0.4, now=0.5) == {}
+
+
 def test_a_command_whose_first_calls_are_blocked_is_not_overloaded(queue):
     for now, waited in enumerate([0.1, 0.498, 0.498]):  # a new worker's first call is slow
         call = replace(queue.take(now)[0], blocker="a migration")
