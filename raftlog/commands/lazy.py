@@ -9,7 +9,6 @@ import sys
 from typing import TYPE_CHECKING
 
 from django.utils.functional import SimpleLazyObject
-from django.utils.module_loading import import_string
 
 from raftlog.utils.lazy import LazyModule
 
@@ -38,10 +37,9 @@ else:
     schedule = LazyModule("raftlog.commands.schedule")
     schedule_table = LazyModule("raftlog.commands.schedule_table")
     wrapping = LazyModule("raftlog.commands.middleware.wrapping")
-    registry = SimpleLazyObject(lambda: import_string("raftlog.commands.registry.registry"))
-    idempotent_result_types = SimpleLazyObject(
-        lambda: import_string("raftlog.commands.registry.idempotent_result_types")
-    )
+    _registry = LazyModule("raftlog.commands.registry")
+    registry = SimpleLazyObject(lambda: _registry.registry)
+    idempotent_result_types = SimpleLazyObject(lambda: _registry.idempotent_result_types)
 
 
 def is_in_use() -> bool:

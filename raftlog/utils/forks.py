@@ -14,7 +14,7 @@ import os
 import sys
 import threading
 from collections.abc import Callable
-from contextlib import ContextDecorator
+from contextlib import ContextDecorator, suppress
 from importlib import import_module
 from typing import Final, NamedTuple
 
@@ -46,7 +46,8 @@ def _before_fork() -> None:
     notice()
     _forking.begun = []
     for name in sorted(imports_first):
-        import_module(name)
+        with suppress(ImportError):  # its next use reports that, and the pauses must begin regardless
+            import_module(name)
     for _, pause in sorted(pauses.items()):
         _forking.begun.append(pause)
         pause.begin()

@@ -5,6 +5,8 @@ from __future__ import annotations
 from importlib import import_module
 from typing import Any
 
+from raftlog.utils import forks
+
 
 class LazyModule:
     """Stands for a module, which is imported when one of its attributes is first read. Thread-safe.
@@ -16,4 +18,5 @@ class LazyModule:
         self.__name__ = name
 
     def __getattr__(self, attribute: str) -> Any:
+        forks.imports_first.add(self.__name__)  # so that a fork waits for this import
         return getattr(import_module(self.__name__), attribute)
