@@ -16,6 +16,7 @@ from raftlog.admin.log_reader import EXPECTED, log_unreadable, open_reader
 from raftlog.admin.log_sentences import OUTCOMES
 from raftlog.admin.pages import TIMEOUT, may, render
 from raftlog.apply.transactions.write_set import decode_outline
+from raftlog.commands import codec, named
 from raftlog.commands.arguments import signature_of
 from raftlog.commands.registry import CommandFunction, registry
 from raftlog.conf import Settings, load_settings
@@ -88,11 +89,19 @@ def signature_text(command: CommandFunction, *, shows_defaults: bool) -> str:
     for name, parameter in command.arguments.parameters.items():
         text = name if parameter.annotation is parameter.empty else f"{name}: {_type_text(parameter.annotation)}"
         if parameter.default is not parameter.empty:
-            default = without_secrets(command.name, {name: parameter.default})[name]
-            text += f" = {shorten(default) if shows_defaults else OMITTED}"
+            text += f" = {_default_text(command, parameter) if shows_defaults else OMITTED}"
         parameters.append(text)
     result = signature_of(command.function).return_annotation
     return f"({', '.join(parameters)})" + ("" if result is inspect.Signature.empty else f" → {_type_text(result)}")
+
+
+def _default_text(command: CommandFunction, parameter: inspect.Parameter) -> str:
+    """Show the value in the form that it would have in the log, where secret fields can be found by their names."""
+    try:
+        value = named.plain(codec.decode(codec.encode(parameter.default)))
+    except codec.CannotEncode:
+        return OMITTED
+    return shorten(without_secrets(command.name, {parameter.name: value})[parameter.name])
 
 
 def _type_text(annotation: Any) -> str:

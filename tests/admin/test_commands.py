@@ -1,6 +1,7 @@
 """The page "Commands" lists the registered commands with their recent outcomes and their usual durations."""
 
 import datetime
+from dataclasses import dataclass
 from types import SimpleNamespace
 
 import pytest
@@ -71,3 +72,16 @@ def test_a_default_is_shown_like_an_argument():
 def test_the_page_requires_the_permission_to_view_the_log(page):
     with pytest.raises(PermissionDenied):
         page.get_with("", ["raftlog.view_cluster"])
+
+
+@dataclass(frozen=True)
+class Gateway:
+    name: str
+    password: str
+
+
+def test_a_secret_field_of_a_default_is_hidden():
+    def pay(gateway: Gateway = Gateway("acme", "s3cret")): ...
+
+    shown = commands.signature_text(CommandFunction(pay, name="shop.pay"), shows_defaults=True)
+    assert ("acme" in shown, "s3cret" in shown) == (True, False)
