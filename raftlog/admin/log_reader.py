@@ -13,7 +13,7 @@ from raftlog.apply.metadata.rejections import Rejections
 from raftlog.conf import Settings
 from raftlog.operations.divergence.secrets import without_secret_literals, without_secrets
 from raftlog.operations.inspection.entries import FAILED, Visibility
-from raftlog.operations.inspection.read_log import Reader, columns_of, open_source, rejections_of
+from raftlog.operations.inspection.read_log import NoLog, Reader, columns_of, open_source, rejections_of
 
 EXPECTED: Final = "expected"  # the admin's outcome of a call that has raised an exception listed in `raises=`
 
@@ -47,6 +47,6 @@ def open_reader(settings: Settings, visible: Visibility) -> Iterator[Reader]:
 
 
 def log_unreadable(error: Exception) -> str:
-    if isinstance(error, FileNotFoundError):
+    if isinstance(error, NoLog):
         return _("This host has no log yet. The first write to the replicated database creates it.")
     return _("This host's log cannot be read (%(error)s).") % {"error": error}

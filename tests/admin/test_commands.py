@@ -8,10 +8,11 @@ import pytest
 from django.core.exceptions import PermissionDenied
 
 from demo_site.bank.commands import NotEnoughMoney
-from raftlog.admin import commands
+from raftlog.admin import commands, log_reader
 from raftlog.apply.failures import read_failure
 from raftlog.commands.failures import encode_failure
 from raftlog.commands.registry import CommandFunction
+from raftlog.operations.inspection import read_log
 from raftlog.operations.status import call_durations
 from raftlog.raft.server.measures import Histogram
 from tests.admin.log_pages import call, text_of
@@ -85,3 +86,12 @@ def test_a_secret_field_of_a_default_is_hidden():
 
     shown = commands.signature_text(CommandFunction(pay, name="shop.pay"), shows_defaults=True)
     assert ("acme" in shown, "s3cret" in shown) == (True, False)
+
+
+@pytest.mark.parametrize("exists", [True, False])
+def test_a_data_directory_that_is_empty_or_missing_is_not_called_damaged(page, settings, tmp_path, monkeypatch, exists):
+    monkeypatch.setattr(log_reader, "open_source", read_log.open_source)
+    settings.RAFTLOG = {"DATA_DIR": str(tmp_path / "data")}
+    if exists:
+        (tmp_path / "data").mkdir()
+    assert "This host has no log yet." in page.markup()

@@ -68,7 +68,7 @@ NOT_IN_VIEWS = {
     "ConfigurationChangeRefused",
     *("ApplyStopped", "InvalidEntry", "ProtocolViolation", "SnapshotError", "StorageError", "TransportError"),
     *("ChangeUnconfirmed", "ProcessTimeout", "RecoveryError", "RequestFailed", "SurvivorError"),
-    *("TableRewritten", "WrongSignature"),
+    *("NoLog", "TableRewritten", "WrongSignature"),
 }
 
 

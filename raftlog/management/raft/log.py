@@ -41,7 +41,7 @@ from django.utils.dateparse import parse_datetime
 from raftlog.conf import load_settings
 from raftlog.management.output import Output
 from raftlog.operations.inspection.entries import ALL_VALUES, KIND_NAMES, NO_VALUES, line_of, plain, time_of
-from raftlog.operations.inspection.read_log import Matches, Reader, columns_of, open_source, rejections_of
+from raftlog.operations.inspection.read_log import Matches, NoLog, Reader, columns_of, open_source, rejections_of
 from raftlog.utils import clock
 
 FOLLOW_INTERVAL: Final = 0.3  # seconds between polls for new entries
@@ -67,14 +67,12 @@ def add_arguments(parser: CommandParser) -> None:
 def run(options: dict[str, Any], output: Output) -> None:
     settings = load_settings()
     matches = build_filter(options)
-    if not (options["node"] or options["data_dir"] or any(settings.data_dir.glob("*"))):
-        output.line("This host has no log yet. The first write to the replicated database creates it.")
+    try:
+        source = open_source(settings, options["node"], options["data_dir"])
+    except NoLog as error:
+        output.line(str(error))
         return
-    with (
-        contextlib.suppress(KeyboardInterrupt),
-        contextlib.closing(open_source(settings, options["node"], options["data_dir"])) as source,
-        columns_of(settings.database) as columns,
-    ):
+    with contextlib.suppress(KeyboardInterrupt), contextlib.closing(source), columns_of(settings.database) as columns:
         visible = NO_VALUES if options["no_arguments"] else ALL_VALUES
         show(Reader(source, columns, visible, rejections_of(settings, source)), matches, options, output)
 

@@ -56,6 +56,10 @@ MayMatch = Callable[[bytes, bool], bool]
 RejectionsOf = Callable[[int, int], Rejections | None]
 
 
+class NoLog(RaftlogError):
+    """This host's data directory is missing or empty, as before the first write."""
+
+
 class DirectorySource:
     """A data directory, which a running node may be using, or a copy of one. Raises StorageError, OSError."""
 
@@ -254,7 +258,9 @@ def open_source(settings: Settings, node_id: str | None, directory: str | None) 
     except RaftlogError:
         if node_id:
             raise
-        return DirectorySource(settings.data_dir)
+    if not any(settings.data_dir.glob("*")):
+        raise NoLog("This host has no log yet. The first write to the replicated database creates it.")
+    return DirectorySource(settings.data_dir)
 
 
 def address_of(settings: Settings, node_id: str | None) -> str | None:
