@@ -8,12 +8,13 @@ import pytest
 
 from raftlog.admin import activity
 from raftlog.admin.live import fragment, poll
+from raftlog.admin.members import NodeForm
 from raftlog.admin.pages import LIVE_PERMISSIONS
 from raftlog.admin.tabs import LIVE
 from raftlog.client.waits import Activity, WaitEvent
 from raftlog.operations.status.activity import ClusterActivity
 from raftlog.operations.status.report import WithheldLease
-from tests.operations.status.reports import report_of, settings, status
+from tests.operations.status.reports import WAITING_NODE, report_of, settings, status
 
 pytestmark = pytest.mark.usefixtures("with_admin")
 
@@ -83,6 +84,17 @@ def test_with_a_dead_voter_only_what_keeps_a_majority_is_offered_and_its_replace
     offered = ["Transfer leadership to a", "Replace a", "Replace b", "Make c a learner", "Replace c", "Remove c"]
     assert buttons(report_with("ab")) == offered
     assert buttons(report_with("ab"), "button") == ["Replace c"]
+
+
+def test_a_waiting_node_is_added_by_its_advised_button():
+    answers = {name: status(name, role="leader" if name == "b" else "follower") for name in "abc"}
+    waiting = status("d", cluster_id="", leader_id="", members={}, configuration={})
+    report = report_of(settings(**WAITING_NODE), **answers, d=waiting)
+    assert buttons(report, "button") == ["Add d"]
+    row = page("members", report).partition('data-node="d"')[2]
+    form = NodeForm(dict(re.findall(r'<input type="hidden" name="(\w+)" value="(.*?)">', row)))
+    assert form.is_valid(), form.errors
+    assert form.cleaned_data == {"node_id": "d", "address": WAITING_NODE["ADDRESS"], "learner": False}
 
 
 @pytest.mark.parametrize("up", ["b", "ac"])
