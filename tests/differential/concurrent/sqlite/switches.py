@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Final
 
-from raftlog.backends.sqlite3 import base
+from raftlog.backends.sqlite3 import opening
 from raftlog.backends.sqlite3.locks.cluster_lock import TransactionWriteLock
 from raftlog.backends.sqlite3.optimistic.dependencies import Dependencies
 from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
@@ -32,7 +32,7 @@ def _keys_in_order() -> AbstractContextManager[None]:
             ((last,),) = transaction.cursor.execute(query, [start]).fetchall()
         return list(range(last + 1, last + 1 + count))
 
-    return patched(base, "automatic_keys", automatic_keys)
+    return patched(opening, "automatic_keys", automatic_keys)
 
 
 def _locks() -> AbstractContextManager[None]:
