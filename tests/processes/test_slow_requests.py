@@ -86,7 +86,8 @@ def test_a_held_lock_names_the_host_process_and_request_of_its_holder(cluster):
             rf"GET /write/<int:seconds>/ in .* \(process \d+\) on \S+ \(node {holder.node_id}\) has held", text
         )
         assert "secret" not in text
-    assert samples(waiter, "raftlog_wait_seconds_sum")["lock",] > 1
+        # Leaving the block kills the process, which may not have reported the end of its wait yet.
+        wait_until(lambda: samples(waiter, "raftlog_wait_seconds_sum")["lock",] > 1, timeout=15)
 
 
 def test_a_lagging_host_is_named_and_logged(cluster):
