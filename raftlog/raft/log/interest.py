@@ -31,7 +31,7 @@ class Interest:
 
     def __exit__(self, *exc_info: object) -> None:
         descriptor, self._descriptor = self._descriptor, -1
-        os.close(descriptor)
+        _unlock_and_close(descriptor)
 
     def is_shown(self) -> bool:
         """Return whether another process (or another Interest in this one) is waiting."""
@@ -41,10 +41,16 @@ class Interest:
         except BlockingIOError:
             return True
         finally:
-            os.close(descriptor)
+            _unlock_and_close(descriptor)
         return False
 
     def _open(self) -> int:
         descriptor = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
         own_as_directory(descriptor, self._path)
         return descriptor
+
+
+def _unlock_and_close(descriptor: int) -> None:
+    """Closing alone would leave the lock to a child that was forked meanwhile."""
+    fcntl.flock(descriptor, fcntl.LOCK_UN)
+    os.close(descriptor)
