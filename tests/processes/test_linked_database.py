@@ -27,6 +27,7 @@ def test_the_links_survive_a_restore_a_rejoin_a_repair_and_leaving(tmp_path):
         a.manage("raft", "restore", str(tmp_path / "backup"), "--replace", "--move-aside", "all")
         b.manage("raft", "recover", "--rejoin", "--move-aside", "all")
         cluster.start()
+        cluster.wait_for(lambda found: all(found.values()), TIMEOUT, "both answer")
         a.shell(WRITE)
         a.manage("raft", "add")
         assert b.shell(WRITE).split()[-1] == "3"
