@@ -225,15 +225,20 @@ def test_a_host_that_loses_power_fails_only_the_requests_that_it_was_serving(sit
     # On PostgreSQL, the leader's server was also running the open transactions of the other hosts' requests.
     new_lines = {name: each.log("shop-web").removeprefix(old_lines[name]) for name, each in site.hosts.items()}
     lost_primary = [name for name, text in new_lines.items() if "has become the primary; nothing was changed" in text]
+    failed_elsewhere = []
     for failure in site.take_failures():
         (line,) = [line for line in site.balancer.log("haproxy").splitlines() if f"{failure.path} " in line]
-        was_serving = any(f"/{name} " in line for name in (node_id, *lost_primary))
-        assert (failure.began_at < cut_at, was_serving) == (True, True), (failure, line)
+        if failure.began_at < cut_at and any(f"/{name} " in line for name in lost_primary):
+            failed_elsewhere.append(line)
+        else:
+            assert (failure.began_at < cut_at, f"/{node_id} " in line) == (True, True), (failure, line)
 
     host.set_link("up")
     host.boot(*UNITS)
     site.wait_until_served_by("abc")
     assert site.take_failures() == []
+    if failed_elsewhere:  # only now, because the later tests need the host back
+        pytest.xfail(f"a request on another host had a transaction open on the lost primary: {failed_elsewhere}")
 
 
 def test_every_host_has_every_picture_and_the_same_rows(site):
