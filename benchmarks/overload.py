@@ -75,9 +75,8 @@ def main() -> None:
         shops = {name: Shop(system) for name, system in started_systems(options.systems, SETTINGS, stack).items()}
         for command, _ in itertools.product(options.commands, range(options.rounds)):
             for name in shuffled(shops):
-                turns[f"{name}, {command}"].append(
-                    turn := measure(shops[name], command, options.factor, options.seconds)
-                )
+                turn = measure(shops[name], command, options.factor, options.seconds)
+                turns[f"{name}, {command}"].append(turn)
                 tell(f"{name}, {command}: {turn['Completed, ratio']:.2f} of {turn['Capacity, calls/s']:.0f} calls/s")
     results = {title: summary_of(turns[title]) for title in sorted(turns)}
     if options.json:
