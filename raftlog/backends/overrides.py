@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 
+from django.db import DEFAULT_DB_ALIAS
 from django.db.backends.base.introspection import BaseDatabaseIntrospection
+from django.db.backends.base.operations import BaseDatabaseOperations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
+from django.db.models.sql.compiler import SQLCompiler
+from django.db.transaction import TransactionManagementError
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES
+from raftlog.client.propose import limits
 
 
 class OwnTablesHidden(BaseDatabaseIntrospection):
@@ -15,6 +21,34 @@ class OwnTablesHidden(BaseDatabaseIntrospection):
 
     def get_table_list(self, cursor: Any) -> list[Any]:
         return [table for table in super().get_table_list(cursor) if table.name not in OWN_TABLES]
+
+
+class LocksNeedTransaction(BaseDatabaseOperations):
+    """Refuses select_for_update() outside a transaction if the replicated database is not `default`.
+
+    A plain atomic() then opens on `default`, so the query would lock nothing, and Django ignores that on SQLite.
+    """
+
+    def compiler(self, compiler_name: str) -> Any:
+        found: Any = super().compiler(compiler_name)
+        return _with_lock_check(found) if compiler_name == "SQLCompiler" else found
+
+
+@cache
+def _with_lock_check(compiler: type) -> type:
+    return type(compiler.__name__, (_LockCheckingCompiler, compiler), {})
+
+
+class _LockCheckingCompiler(SQLCompiler):
+    def as_sql(self, *args: Any, **kwargs: Any) -> Any:
+        if self.query.select_for_update and limits().alias != DEFAULT_DB_ALIAS and self.connection.get_autocommit():
+            alias = self.connection.alias
+            raise TransactionManagementError(
+                f"select_for_update cannot be used outside of a transaction on {alias!r}, and a plain atomic() opens "
+                f"one only on {DEFAULT_DB_ALIAS!r}. Use transaction.atomic(using={alias!r}), or move the code into a "
+                "command."
+            )
+        return super().as_sql(*args, **kwargs)
 
 
 class LockingSchemaEditor(BaseDatabaseSchemaEditor):
