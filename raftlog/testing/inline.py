@@ -36,7 +36,7 @@ from raftlog.commands.registry import decode_result, registry
 from raftlog.commands.runner import context_of, find_command, run_call
 from raftlog.conf.platforms import require_unix
 from raftlog.django_internals.testing import is_testing
-from raftlog.django_internals.transactions import replacing_commits
+from raftlog.django_internals.transactions import replacing_methods
 from raftlog.exceptions import CommandNotSupported, HistoryUnavailable, NotProposed, OutcomeUnknown, SessionExpired
 from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.database import TransactionConflict
@@ -377,7 +377,9 @@ class CommitWatch:
     def __enter__(self) -> CommitWatch:
         self._connection = connection = connections[self.alias]
         self._entered = ExitStack()
-        self._entered.enter_context(replacing_commits(connection, self._commit, self._savepoint_commit))
+        self._entered.enter_context(
+            replacing_methods(connection, commit=self._commit, savepoint_commit=self._savepoint_commit)
+        )
         connection.execute_wrappers.append(self._note)
         return self
 

@@ -33,11 +33,11 @@ def test_a_discarded_hook_does_not_run(transactional_db, connection):
 
 def test_a_replacement_receives_the_hooks_until_its_block_ends(transactional_db, connection):
     received, ran = [], []
-    with internals.replacing_on_commit(connection, lambda hook, robust: received.append(hook)):
-        assert internals.is_on_commit_replaced(connection)
+    with internals.replacing_methods(connection, on_commit=lambda hook, robust: received.append(hook)):
+        assert internals.is_replaced(connection, "on_commit")
         transaction.on_commit(print)
     transaction.on_commit(lambda: ran.append(True))
-    assert (received, ran, internals.is_on_commit_replaced(connection)) == ([print], [True], False)
+    assert (received, ran, internals.is_replaced(connection, "on_commit")) == ([print], [True], False)
 
 
 def test_atomic_ends_its_blocks_with_the_replacements(transactional_db, connection):
@@ -47,7 +47,9 @@ def test_atomic_ends_its_blocks_with_the_replacements(transactional_db, connecti
         ended.append("transaction")
         type(connection).commit(connection)
 
-    replacing = internals.replacing_commits(connection, commit, lambda sid: ended.append("savepoint"))
+    replacing = internals.replacing_methods(
+        connection, commit=commit, savepoint_commit=lambda sid: ended.append("savepoint")
+    )
     with replacing, transaction.atomic(), transaction.atomic():
         pass
     assert ended == ["savepoint", "transaction"]

@@ -6,6 +6,7 @@ from django.utils import translation
 
 from raftlog import CommandContext, command
 from tests.setups.shop.models import Account, Note
+from tests.setups.shop.transactions import USES
 
 
 class InsufficientFunds(Exception):
@@ -45,3 +46,20 @@ def note_afterwards(text: str, delay: float = 0) -> None:
 @command
 def notes() -> list[str]:
     return list(Note.objects.values_list("text", flat=True))
+
+
+@command
+def use_transactions(account: int, use: str) -> None:
+    USES[use](account)
+
+
+@command
+def dry_run(account: int) -> int:
+    remaining = charge(account, 1)
+    transaction.set_rollback(True)
+    return remaining
+
+
+@command
+def note(text: str) -> None:
+    Note.objects.create(text=text)

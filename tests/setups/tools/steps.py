@@ -5,6 +5,7 @@ import threading
 from datetime import timedelta
 
 import pytest
+from django.conf import settings
 from django.utils import timezone
 
 import raftlog
@@ -13,8 +14,9 @@ from raftlog.contrib.locks import lock, singleton
 from raftlog.contrib.locks.models import Claim, LockClock
 from raftlog.models import ScheduledCall
 from tests.setups.callers import propose, schedule
-from tests.setups.shop.commands import charge, note_afterwards, notes
+from tests.setups.shop.commands import charge, note_afterwards, notes, use_transactions
 from tests.setups.shop.models import Account, Note, balance
+from tests.setups.shop.transactions import USES
 
 
 def assert_no_leftovers():
@@ -48,6 +50,10 @@ def use_inline(inline):
     assert inline.travel(timedelta(hours=1)) == timezone.now()
     assert balance(account) == 4998
     assert [call.result for call in raftlog.history(commands=[charge])] == [4999, 4998]
+    for use in USES.keys() - ({"durable_block"} if "cachalot" in settings.SETUP else set()):  # as in guarantees/
+        before = balance(account)
+        propose(use_transactions, account, use)
+        assert balance(account) == before + 1, use
 
 
 def use_cluster(start):
