@@ -30,7 +30,7 @@ class RaftlogConfig(AppConfig):
         from raftlog.backends import former_models
         from raftlog.backends.migration_records import record_with_migrations
         from raftlog.backends.offline import let_checks_read_locally
-        from raftlog.checks import command_middleware, commands, packages  # noqa: F401  (this registers the checks)
+        from raftlog.checks import command_middleware, commands, packages, routing  # noqa: F401  (registers them)
         from raftlog.client import in_flight, propose
         from raftlog.client.data_migrations import track_data_migrations
         from raftlog.commands import discovery
