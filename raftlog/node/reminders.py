@@ -11,26 +11,36 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from raftlog.backends.creation import is_test_database
 from raftlog.conf import SettingsError, load_settings
 from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
+from raftlog.operations.status.unmoved_models import describe_unmoved, unmoved_models
 
 
 def after_migrate(*, using: str, verbosity: int, plan: object = None, **kwargs: Any) -> None:
     """Receiver of post_migrate, which `flush` sends too, but without a plan."""
-    if verbosity and plan is not None:
-        _name_unapplied(kwargs.get("stdout") or sys.stdout, handled_alias=using)
+    if not verbosity or plan is None or (alias := _replicated_alias()) is None:
+        return
+    stream = kwargs.get("stdout") or sys.stdout
+    if alias != using:
+        _notify(stream, describe_unapplied(alias, unapplied_migrations(alias)))
+    _notify(stream, describe_unmoved(alias, unmoved_models(alias)))
 
 
 def before_serving() -> None:
     """Django itself checks the migrations of the default database."""
-    _name_unapplied(sys.stdout, handled_alias=DEFAULT_DB_ALIAS)
+    alias = _replicated_alias()
+    if alias is not None and alias != DEFAULT_DB_ALIAS:
+        _notify(sys.stdout, describe_unapplied(alias, unapplied_migrations(alias)))
 
 
-def _name_unapplied(stream: TextIO, handled_alias: str) -> None:
+def _replicated_alias() -> str | None:
+    """Return None in a test, and if the settings are wrong, which a system check reports."""
     try:
         alias = load_settings().database
     except SettingsError:
-        return  # a system check reports that
-    if alias == handled_alias or alias not in connections.settings or is_test_database(alias):
-        return
-    if text := describe_unapplied(alias, unapplied_migrations(alias)):
+        return None
+    return alias if alias in connections.settings and not is_test_database(alias) else None
+
+
+def _notify(stream: TextIO, text: str) -> None:
+    if text:
         stream.write(color_style().NOTICE(text) + "\n")
         stream.flush()

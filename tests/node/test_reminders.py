@@ -59,3 +59,35 @@ def test_a_data_migration_that_schedules_a_call_works_or_names_its_dependency(tm
         assert done.returncode == 0, done.stderr
     else:
         assert 'Add ("raftlog", "0001_initial") to its dependencies' in done.stderr.splitlines()[-1]
+
+
+BECOMES_REPLICATED = """
+import contextlib, io, django
+from django.core.management import call_command
+django.setup()
+from django.contrib.sessions.models import Session
+from django.db import connections
+from django.utils import timezone
+from raftlog.routers import ReplicatedRouter
+
+def migrate():
+    with contextlib.redirect_stdout(io.StringIO()) as output:
+        call_command("migrate", database="replicated")
+        call_command("migrate")
+    print(output.getvalue().count("no longer read: sessions.Session."))
+
+migrate()
+ReplicatedRouter.app_labels = ["sessions"]
+migrate()
+with connections["replicated"].schema_editor() as editor:
+    editor.create_model(Session)
+migrate()
+for alias in ("default", "replicated"):
+    Session.objects.using(alias).create(pk=alias, expire_date=timezone.now())
+    migrate()
+"""
+
+
+def test_migrate_names_a_replicated_model_whose_table_or_rows_are_still_in_default(tmp_path):
+    done = run_alone(tmp_path, BECOMES_REPLICATED, apps=["django.contrib.sessions"], settings=BESIDE)
+    assert done.stdout.split() == ["0", "2", "0", "2", "2"], done.stderr

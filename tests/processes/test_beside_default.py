@@ -1,6 +1,7 @@
 """The recipes for locks, upgrades and caches work as printed if the replicated alias is beside a stock `default`."""
 
 import contextlib
+import re
 import sqlite3
 import subprocess
 import urllib.request
@@ -167,13 +168,18 @@ def test_an_app_that_was_installed_earlier_moves_to_the_replicated_database(clus
     host.manage("migrate", "sequences", "zero", "--database=replicated")
     router.write_text(recipe(ROUTING, "router").replace('"sequences", ', ""))
     host.manage("migrate", "--database=replicated")
+    host.manage("migrate", "sequences", "zero", "--fake")
+    host.manage("migrate")
+    next_value = ("from sequences import get_next_value", "get_next_value()")
+    assert evaluate(host, *next_value) == 1
     assert "raftlog.W019" in host.manage("check")
     router.write_text(recipe(ROUTING, "router"))
-    assert "No migrations to apply" in host.manage("migrate", "--database=replicated")
-    for line in recipe(ROUTING, "move-app").splitlines():
-        host.manage(*arguments(line))
+    assert "no longer read: sequences.Sequence." in host.manage("migrate", "--database=replicated")
+    host.shell(re.sub(r"labels = .*", 'labels = ["sequences.Sequence"]', recipe(ROUTING, "move")))
+    query_default(host, "DROP TABLE sequences_sequence")
+    assert "no longer read" not in host.manage("migrate")
     assert "raftlog.W019" not in host.manage("check")
-    assert evaluate(cluster["b"], "from sequences import get_next_value", "get_next_value()") == 1
+    assert evaluate(cluster["b"], *next_value) == 2
 
 
 def test_an_upgrade_migrates_both_databases_of_each_host(cluster):

@@ -1,0 +1,51 @@
+"""Beside `default`, `migrate` names a model that has become replicated, and the guide's recipe moves its rows."""
+
+import contextlib
+import sqlite3
+
+import pytest
+
+from tests.hosts import TIMEOUT
+from tests.marks import VENDORS
+from tests.processes.recipe_project import ROUTING, evaluate, recipe_project
+from tests.recipes import recipe
+
+pytestmark = pytest.mark.long("scenarios")
+
+MODELS = """
+class Account(ReplicatedModel):
+    pass
+
+class Tag(models.Model):
+    created = models.DateTimeField(auto_now_add=True)
+
+class Product(models.Model):
+    tags = models.ManyToManyField(Tag)
+"""
+IMPORTS = "from shop.models import Product, Tag\n"
+ROWS = "[[each.pk, tag.pk, str(tag.created)] for each in Product.objects.all() for tag in each.tags.all()]"
+
+
+@pytest.mark.parametrize("has_table", [False, True], ids=["missing", "empty"])
+@pytest.mark.parametrize("vendor", VENDORS)
+def test_a_model_moves_with_its_rows(tmp_path, vendor, has_table):
+    with recipe_project(tmp_path, (vendor, "replicated"), settings="", models=MODELS, files={}) as cluster:
+        host, models = cluster["a"], cluster.project / "shop/models.py"
+        cluster.start()
+        cluster.wait_for_leader(TIMEOUT)
+        if not has_table:
+            host.manage("migrate", "--database=replicated")
+        host.manage("migrate")
+        before = evaluate(host, IMPORTS + "Product.objects.create().tags.add(Tag.objects.create(pk=7))", ROWS)
+
+        models.write_text(models.read_text().replace("(models.Model)", "(ReplicatedModel)"))
+        for options in ([], ["--database=replicated"]):
+            assert "no longer read: shop.Product, shop.Product_tags, shop.Tag." in host.manage("migrate", *options)
+        host.shell(recipe(ROUTING, "move"))
+        with contextlib.closing(sqlite3.connect(host.directory / "local.sqlite3")) as default:
+            default.executescript("DROP TABLE shop_product_tags; DROP TABLE shop_product; DROP TABLE shop_tag")
+
+        assert "no longer read" not in host.manage("migrate")
+        assert evaluate(cluster["b"], IMPORTS, ROWS) == before != []
+        add = IMPORTS + "tag = Tag.objects.create()\nProduct.objects.create().tags.add(tag)"
+        assert evaluate(cluster["b"], add, "tag.pk") > 7
