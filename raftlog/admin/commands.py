@@ -45,11 +45,13 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     outcomes = [each for each in OUTCOMES if each in USUAL_OUTCOMES or each in seen] if "period" in context else []
     durations = median_durations(settings, TIMEOUT)
     commands = [command for name in registry.known() if (command := registry.get(name))]
+    schedules = registry.schedules()
     rows = [
         {
             "name": command.name,
             "is_internal": command.is_internal,
             "signature": signature_text(command, shows_defaults=may(request, "read_arguments")),
+            "cron": schedules.get(command.name),
             "raises": [kind.__name__ for kind in command.raises],
             "counts": [(each, OUTCOMES[each], counts[command.name, each]) for each in outcomes],
             "duration": duration_text(*durations[command.name]) if command.name in durations else "",

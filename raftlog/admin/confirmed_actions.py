@@ -33,7 +33,7 @@ class ConfirmedActionsAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         return False
 
     def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        """A row cannot be edited. The model's change permission allows running it."""
+        """A row cannot be edited. The model's change permission allows running or pausing it."""
         return False
 
     def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:

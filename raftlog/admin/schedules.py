@@ -13,25 +13,27 @@ from django.utils.translation import ngettext
 
 from raftlog.admin.confirmed_actions import ConfirmedActionsAdmin, formatted_time
 from raftlog.apply.metadata.tables import Schedule
-from raftlog.commands.lazy import periodic, registry, schedule
-from raftlog.conf import load_settings
+from raftlog.commands.lazy import periodic, schedule
 from raftlog.utils import clock
 
 NO_NEXT_TIME: Final = {
-    "suspended": _("Suspended, because its call has ended the leader twice. Run it to resume"),
+    "paused": _("Paused by %(user)s at %(paused_at)s"),
+    "suspended": _("Suspended at %(paused_at)s, because its call has ended the leader twice. Fix that, and resume it"),
     "held_back": _("Held back until %(time)s, because the clock was set back. Reset it to resume"),
     "undeclared": _("Not in this release"),
 }
 
 
 class ScheduleAdmin(ConfirmedActionsAdmin):
-    actions = ("run_now", "reset")
+    actions = ("run_now", "pause", "resume", "reset")
     fields = list_display = ("command", "cron", "last_outcome", "next_time")
     list_display_links = None
     ordering = ("command",)
 
     @admin.display(description=_("schedule"))
     def cron(self, record: Schedule) -> str:
+        if not record.expression:
+            return self.get_empty_value_display()
         return format_html("<code>{}</code> {}", record.expression, record.time_zone)
 
     @admin.display(description=_("last outcome"))
@@ -45,13 +47,20 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
 
     @admin.display(description=_("next time"))
     def next_time(self, record: Schedule) -> str:
-        state = periodic.state_of(load_settings().database, record, clock.wall_microseconds())
-        time = formatted_time(record.next_at)
-        return time if state == "active" else NO_NEXT_TIME[state] % {"time": time}
+        state, time = _state_of(record), formatted_time(record.next_at)
+        if state == "active":
+            return time
+        if state == "undeclared" and record.paused_at:
+            return str(_("Not in this release, and paused"))
+        return NO_NEXT_TIME[state] % {
+            "time": time,
+            "user": record.paused_by,
+            "paused_at": formatted_time(record.paused_at),
+        }
 
     @admin.action(description=_("Run selected schedules now"), permissions=["run"])
     def run_now(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> HttpResponse | None:
-        if undeclared := queryset.exclude(pk__in=list(registry.schedules())).first():
+        if undeclared := next((record for record in queryset if _state_of(record) == "undeclared"), None):
             text = _("Nothing was run, because this release has no schedule of %s.") % undeclared.command
             self.message_user(request, text, messages.ERROR)
             return None
@@ -65,6 +74,21 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
         self.message_user(request, ngettext("%d call is now due.", "%d calls are now due.", count) % count)
         return None
 
+    @admin.action(description=_("Pause selected schedules"), permissions=["run"])
+    def pause(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> HttpResponse | None:
+        if not request.POST.get("post"):
+            return self.confirmation(request, queryset, "pause", _("Pause these schedules?"))
+        self.log_each(request, queryset, "Asked to pause it.")
+        count = periodic.pause(queryset, schedule.cluster_time(), str(request.user.get_username() or request.user.pk))
+        self.message_user(request, ngettext("%d schedule was paused.", "%d schedules were paused.", count) % count)
+        return None
+
+    @admin.action(description=_("Resume selected schedules"), permissions=["run"])
+    def resume(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> None:
+        self.log_each(request, queryset, "Asked to resume it.")
+        count = periodic.resume(queryset, schedule.cluster_time())
+        self.message_user(request, ngettext("%d schedule was resumed.", "%d schedules were resumed.", count) % count)
+
     @admin.action(description=_("Reset selected schedules"), permissions=["cancel"])
     def reset(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> HttpResponse | None:
         if not request.POST.get("post"):
@@ -73,3 +97,7 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
         count = periodic.reset(queryset)
         self.message_user(request, ngettext("%d schedule was reset.", "%d schedules were reset.", count) % count)
         return None
+
+
+def _state_of(record: Schedule) -> str:
+    return periodic.states({record.command: record}, clock.wall_microseconds())[record.command]

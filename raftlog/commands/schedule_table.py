@@ -14,12 +14,11 @@ from typing import Final, NamedTuple
 
 import msgspec
 from django.db import connections, transaction
-from django.db.models import Q, QuerySet
+from django.db.models import QuerySet
 
 from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import Schedule, ScheduledCall
 from raftlog.commands import codec
-from raftlog.commands.registry import registry
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, NO_SESSION, TRANSACTION, client_header, client_payload
 from raftlog.raft.server.calls import Call
 
@@ -81,9 +80,13 @@ def run_now(rows: QuerySet[ScheduledCall], now: int) -> int:
         return due.update(run_after=now, failed_at=0, failure=b"", failed_attempts=0)
 
 
-def periodic_calls(alias: str, command: str) -> QuerySet[ScheduledCall]:
-    """Return the waiting and the failed call of the command's schedule, as far as it has them."""
-    return ScheduledCall.objects.using(alias).filter(command=command, due_at__isnull=False)
+def waiting_periodic(alias: str, command: str) -> QuerySet[ScheduledCall]:
+    """Return the waiting call of the command's schedule, if it has one."""
+    return ScheduledCall.objects.using(alias).filter(command=command, due_at__isnull=False, failed_at=0)
+
+
+def delete_waiting_periodic(alias: str, command: str) -> None:
+    _delete(alias, "command = %s AND due_at IS NOT NULL AND failed_at = 0", command)
 
 
 def delete_periodic(alias: str, command: str) -> None:
@@ -92,11 +95,6 @@ def delete_periodic(alias: str, command: str) -> None:
 
 def _delete_failed_periodic(alias: str, command: str) -> None:
     _delete(alias, "command = %s AND due_at IS NOT NULL AND failed_at > 0", command)
-
-
-def runnable(alias: str) -> QuerySet[ScheduledCall]:
-    """Return the calls, apart from those of schedules that this release lacks, which wait for another leader."""
-    return ScheduledCall.objects.using(alias).filter(Q(due_at=None) | Q(command__in=list(registry.schedules())))
 
 
 # The leader's scheduler
@@ -139,7 +137,7 @@ def has_ended_leader(stored_failure: bytes) -> bool:
 
 
 def _waiting(alias: str) -> QuerySet[ScheduledCall]:
-    return runnable(alias).filter(failed_at=0).order_by("run_after", "pk")
+    return ScheduledCall.objects.using(alias).filter(failed_at=0).order_by("run_after", "pk")
 
 
 # The worker, inside its transaction
@@ -178,6 +176,8 @@ def record_failure(alias: str, call: Call, result: bytes, log_time: int) -> byte
     else:
         if call.due_at is not None:  # a schedule keeps only its latest failure
             _delete_failed_periodic(alias, command_of(call))
+            if failure.has_ended_leader:  # the next time would end the next leader
+                Schedule.objects.using(alias).filter(pk=command_of(call), paused_at=0).update(paused_at=log_time)
         row.update(failed_at=log_time, failure=result, failed_attempts=earlier_attempts + 1)
     _record_outcome(alias, call, log_time, failure.name)
     return result

@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 from django.db.models import Q, QuerySet
 
 from raftlog.apply.metadata.tables import ScheduledCall
-from raftlog.commands.lazy import schedule_table
 
 STATES: Final = ("waiting", "retrying", "overdue", "failed")
 OVERDUE_AFTER: Final = 10  # seconds after its time. That is longer than a failover, or another call's default limit
@@ -52,5 +51,5 @@ def state_of(call: ScheduledCall, now: int) -> str:
 
 
 def count_states(alias: str, now: int) -> StateCounts:
-    calls = schedule_table.runnable(alias)
+    calls = ScheduledCall.objects.using(alias)
     return StateCounts(*(in_state(calls, state, now)[:MAX_COUNTED].count() for state in StateCounts._fields))

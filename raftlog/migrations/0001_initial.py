@@ -83,6 +83,8 @@ class Migration(migrations.Migration):
                 ("next_at", models.BigIntegerField()),
                 ("last_run_at", models.BigIntegerField(default=0)),
                 ("last_error", models.TextField(default="")),
+                ("paused_at", models.BigIntegerField(default=0)),
+                ("paused_by", models.TextField(default="")),
             ],
             {"default_permissions": ("change", "delete", "view")},
         ),

@@ -23,6 +23,7 @@ from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.client.node_log import log_for
 from raftlog.client.propose import limits
 from raftlog.commands import periodic, schedule_table
+from raftlog.commands.registry import registry
 from raftlog.django_internals.handlers import stop_logging_queries
 from raftlog.exceptions import RaftlogError
 from raftlog.node.local_proposer import local_proposer
@@ -95,4 +96,5 @@ def _next_time(host: HostProposer) -> float:
         stop_logging_queries(connection)  # with DEBUG, polling would flood that log
         if not has_table(connection, ScheduledCall._meta.db_table):
             return inf
-        return min(schedule_table.next_time(connection.alias), periodic.next_time(connection.alias))
+        advance_at = periodic.next_time(periodic.read_records(connection.alias), registry.schedules())
+        return min(schedule_table.next_time(connection.alias), advance_at)

@@ -268,13 +268,14 @@ class Inline(InlineProposer):
             with self._commits.paused():
                 periodic.reset(Schedule.objects.using(self.alias).filter(advanced_to__gt=self.log_time))
         while True:
-            advance_at, call_at = periodic.next_time(self.alias), schedule_table.next_time(self.alias)
+            advance_at = periodic.next_time(periodic.read_records(self.alias), registry.schedules())
+            call_at = schedule_table.next_time(self.alias)
             if min(advance_at, call_at) > end:
                 return
             self._clock.advance_to(int(min(advance_at, call_at)))
             if advance_at <= self.log_time:
                 with self._commits.paused():
-                    periodic.advance(self.alias, self.log_time)
+                    periodic.advance(self.alias, self.log_time, registry.schedules())
             else:
                 self._run_scheduled(*schedule_table.due_calls(self.alias, self.log_time, limit=1))
 

@@ -10,6 +10,7 @@ from django.core.exceptions import PermissionDenied
 from demo_site.bank.commands import NotEnoughMoney
 from raftlog.admin import commands, log_reader
 from raftlog.apply.failures import read_failure
+from raftlog.commands.cron import Cron
 from raftlog.commands.failures import encode_failure
 from raftlog.commands.registry import CommandFunction
 from raftlog.operations.inspection import read_log
@@ -95,3 +96,8 @@ def test_a_data_directory_that_is_empty_or_missing_is_not_called_damaged(page, s
     if exists:
         (tmp_path / "data").mkdir()
     assert "This host has no log yet." in page.markup()
+
+
+def test_a_periodic_command_is_shown_with_its_expression(page, monkeypatch):
+    monkeypatch.setattr(commands.registry, "schedules", lambda: {"bank.pay_in": Cron("0 3 * * *", "Europe/Berlin")})
+    assert 'amount: int) → None, cron="0 3 * * *" (Europe/Berlin)' in text_of(page.markup())

@@ -12,6 +12,7 @@ from django.utils import timezone
 
 import raftlog
 from raftlog.commands import failures, periodic, schedule_table
+from raftlog.commands.registry import registry
 from raftlog.models import Schedule, ScheduledCall
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import OutOfStock, add_item, take
@@ -139,7 +140,7 @@ def test_a_call_that_is_retried_shows_its_latest_attempt(as_staff, failed, state
 
 def test_schedules_are_listed_and_need_a_permission_and_a_confirmation_to_run(as_staff, declare):
     url, command = "/admin/raftlog/schedule/", declare(lambda: None, cron="0 3 * * *")
-    periodic.advance("default", clock.wall_microseconds())
+    periodic.advance("default", clock.wall_microseconds(), registry.schedules())
     run = {"action": "run_now", "_selected_action": command.name}
     client = as_staff("view_schedule")
     assert "Has not run yet" in client.get(url).text
@@ -156,10 +157,24 @@ def test_schedules_are_listed_and_need_a_permission_and_a_confirmation_to_run(as
 
 def test_a_schedule_that_this_release_lacks_is_not_run(as_staff, declare):
     command = declare(lambda: None, cron="0 3 * * *")
-    periodic.advance("default", clock.wall_microseconds())
+    periodic.advance("default", clock.wall_microseconds(), registry.schedules())
     command.cron = None
     run = {"action": "run_now", "_selected_action": command.name, "post": "yes"}
     response = as_staff("view_schedule", "change_schedule").post("/admin/raftlog/schedule/", run)
     assert not ScheduledCall.objects.exists()
     [message] = get_messages(response.wsgi_request)
     assert "Nothing was run" in str(message)
+
+
+def test_a_schedule_is_paused_and_resumed_with_the_permission_to_change_it(as_staff, declare):
+    url, command = "/admin/raftlog/schedule/", declare(lambda: None, cron="0 3 * * *")
+    periodic.advance("default", clock.wall_microseconds(), registry.schedules())
+    pause = {"action": "pause", "_selected_action": command.name}
+    as_staff("view_schedule").post(url, pause | {"post": "yes"})
+    client = as_staff("view_schedule", "change_schedule")
+    assert "its times are skipped" in client.post(url, pause).text
+    assert not Schedule.objects.get().paused_at
+    user = client.post(url, pause | {"post": "yes"}).wsgi_request.user
+    assert f"Paused by {user.username} at " in client.get(url).text
+    client.post(url, pause | {"action": "resume"})
+    assert not Schedule.objects.get().paused_at

@@ -18,6 +18,7 @@ from raftlog.commands import periodic, schedule_table
 from raftlog.commands.context import EPOCH
 from raftlog.commands.cron import Cron
 from raftlog.commands.failures import report_stopped
+from raftlog.commands.registry import registry
 from raftlog.commands.scheduled_states import count_states
 from raftlog.exceptions.commands import CommandCrashed, NotMigrated
 from raftlog.models import Schedule, ScheduledCall
@@ -65,7 +66,7 @@ class Job:
             raise self.error
 
     def advance(self):
-        self.attempt([periodic.ADVANCE])
+        self.attempt([periodic.advance_request(registry.schedules())])
 
     def due(self):
         return schedule_table.due_calls("default", self.leader.log_time, 10)
@@ -85,7 +86,7 @@ class Job:
         schedule_table.record_failure("default", call, failure, self.leader.log_time)
 
     def state(self):
-        return periodic.states("default", self.leader.log_time)[self.name]
+        return periodic.states(periodic.read_records("default"), self.leader.log_time)[self.name]
 
     def minutes(self, times=None):
         times = Item.objects.order_by("pk").values_list("name", flat=True) if times is None else times
@@ -135,14 +136,26 @@ def test_a_schedule_keeps_its_latest_failure_and_continues(job):
     assert (job.minutes(), job.calls()) == ([3, 2], [])
 
 
-def test_a_newer_time_replaces_a_pending_retry(job):
+def test_a_newer_time_keeps_the_attempts_and_the_next_retry(job):
     job.error = NotMigrated("not yet")
-    for minute in (1, 1.1, 1.2, 1.3, 1.5, 1.9):
+    for minute in (1, 1.1, 1.2, 1.3, 1.5, 1.9, 2):
         job.run_at(minute)
-    assert ScheduledCall.objects.values_list("failed_attempts", "failed_at").get() == (6, 0)
+    assert job.calls(failed_attempts=6, failed_at=0) == [2]
     job.error = None
-    job.run_at(2)
+    job.run_at(2.3)
+    assert job.minutes() == []
+    job.run_at(2.4)
     assert (job.minutes(), job.calls()) == ([2], [])
+
+
+def test_the_retries_of_a_frequent_schedule_end_and_the_next_time_runs_as_usual(job):
+    job.error = NotMigrated("not yet")
+    for attempt in range(len(schedule_table.RETRY_PAUSES) + 1):
+        job.run_at(last := 1 + attempt * 5)
+    assert job.calls() == job.calls(failed_at__gt=0) == [last]
+    job.error = None
+    job.run_at(last + 1)
+    assert job.minutes() == [last + 1]
 
 
 def test_a_failed_call_that_is_run_by_hand_gives_way_to_a_waiting_one(job):
@@ -154,7 +167,7 @@ def test_a_failed_call_that_is_run_by_hand_gives_way_to_a_waiting_one(job):
     assert (job.minutes(), job.calls()) == ([2], [])
 
 
-def test_the_second_death_of_a_leader_suspends_the_schedule_until_it_is_run_by_hand(job):
+def test_the_second_death_of_a_leader_suspends_the_schedule_until_it_is_resumed(job):
     job.leader.log_time += MINUTE
     job.advance()
     job.end_leader()
@@ -166,10 +179,37 @@ def test_the_second_death_of_a_leader_suspends_the_schedule_until_it_is_run_by_h
     job.end_leader()
     job.run_at(60)
     assert (job.minutes(), job.state()) == ([], "suspended")
-    periodic.run_now("default", job.name, job.leader.log_time)
+    assert job.calls(failed_at__gt=0) == [6]  # with its traceback
+    assert periodic.resume(Schedule.objects.all(), job.leader.log_time) == 1
     job.run_at(60)
     job.run_at(61)
-    assert (job.minutes(), job.state()) == ([6, 61], "active")
+    assert (job.minutes(), job.state()) == ([61], "active")
+
+
+def test_a_pause_cancels_the_waiting_call_and_allows_a_run_by_hand(job):
+    job.leader.log_time += MINUTE
+    job.advance()
+    queued = job.due()
+    assert [periodic.pause(Schedule.objects.all(), job.leader.log_time, user) for user in ("ada", "bob")] == [1, 0]
+    assert Schedule.objects.values_list("paused_by", "paused_at").get() == ("ada", job.leader.log_time)
+    job.attempt(queued)
+    job.run_at(10.5)
+    assert (job.minutes(), job.state()) == ([], "paused")
+    periodic.run_now("default", job.name, job.leader.log_time)
+    job.run_at(20.5)
+    assert (job.minutes(), job.state()) == ([10.5], "paused")
+    assert [periodic.resume(Schedule.objects.all(), job.leader.log_time) for _ in range(2)] == [1, 0]
+    job.run_at(20.6)
+    job.run_at(21)
+    assert (job.minutes(), job.state()) == ([10.5, 21], "active")
+
+
+def test_the_worker_advances_the_schedules_that_its_node_has(job):
+    schedules = registry.schedules() | {"shop.unknown": Cron("0 3 * * *", "UTC")}
+    job.leader.log_time += MINUTE
+    job.attempt([periodic.advance_request(schedules)])
+    assert periodic.next_time(periodic.read_records("default"), schedules) > job.leader.log_time
+    assert job.calls() == [1]
 
 
 def test_a_reset_lets_a_suspended_schedule_begin_again(job):
@@ -194,24 +234,27 @@ def test_a_clock_that_is_set_back_repeats_nothing_until_a_reset(job):
     assert (job.minutes(), job.state()) == ([60, 3], "active")
 
 
-def test_a_leader_without_the_schedule_runs_nothing_and_reports_nothing(job):
+def test_a_schedule_that_is_back_again_begins_with_its_next_time(job):
     for minute, job.error in [(1, KeyError()), (2, NotMigrated("not yet"))]:
         job.run_at(minute)
     job.error, job.command.cron, job.command.time_zone = None, None, None
+    job.run_at(5)
     entries = len(job.leader.worker.entries)
     job.run_at(10)
-    assert len(job.leader.worker.entries) == entries
-    assert count_states("default", job.leader.log_time) == (0, 0, 0)
+    assert (len(job.leader.worker.entries), job.state()) == (entries, "undeclared")
+    assert count_states("default", job.leader.log_time) == (1, 0, 0)  # the failed call remains
     job.command.cron, job.command.time_zone = "* * * * *", "UTC"
     job.run_at(10.5)
-    assert job.minutes() == [10]
+    job.run_at(11)
+    assert job.minutes() == [11]
 
 
-def test_a_changed_expression_does_not_begin_with_a_past_time(job):
+@pytest.mark.parametrize("changed_at", [30, 65], ids=["between two times", "after a missed time"])
+def test_a_changed_expression_begins_with_its_next_time(job, changed_at):
     job.command.cron = "0 * * * *"
     job.run_at(0)
     job.command.cron = "10 * * * *"
-    job.run_at(30)
+    job.run_at(changed_at)
     job.run_at(70)
     assert job.minutes() == [70]
 
@@ -264,54 +307,81 @@ def test_the_times_are_those_of_debians_cron(zone, change, expression):
     assert cron.latest_between(start, minutes[-1]) == max(expected, default=None)
 
 
-@pytest.mark.django_db
-@settings(max_examples=40, suppress_health_check=[HealthCheck.function_scoped_fixture])
-@given(
-    st.sampled_from(CHANGES),
-    st.tuples(EXPRESSIONS, EXPRESSIONS),
-    # Each leader begins after an outage of so many seconds, with a release, and may die before it runs a stored call.
-    st.lists(st.tuples(st.integers(-600, 3_000), st.sampled_from([0, 0, 1, None]), st.booleans()), min_size=8),
+class Leadership(NamedTuple):
+    """The term of a leader that advances the schedules once."""
+
+    outage: int  # seconds since the last one. A negative number sets the clock back
+    name: str  # under which its release declares the command
+    expression: int | None  # an index, or None if its release has no schedule
+    action: str | None  # what an operator then does with all schedules
+    dies: bool  # before it runs a stored call
+
+
+NAMES = ("shop.former_name", "shop.new_name")
+LEADERSHIPS = st.builds(
+    Leadership,
+    st.integers(-600, 3_000),
+    st.sampled_from([NAMES[0]] * 5 + [NAMES[1]]),
+    st.sampled_from([0, 0, 0, 0, 1, None]),
+    st.sampled_from([None] * 4 + ["pause", "resume", "resume"]),
+    st.booleans(),
 )
-def test_the_calls_are_those_of_a_simple_model(declare, change, releases, leaders):
-    (zone, moment), command = change, declare(lambda: None)
+
+
+@pytest.mark.django_db
+@settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(st.sampled_from(CHANGES), st.tuples(EXPRESSIONS, EXPRESSIONS), st.lists(LEADERSHIPS, min_size=12))
+def test_the_calls_are_those_of_a_simple_model(change, expressions, leaderships):
+    zone, moment = change
     now = time_of(moment) - 2 * HOUR
-    taken, expected, model = [], [], Model(zone)
+    taken, expected, models = [], [], {}
     with transaction.atomic():
-        for seconds, release, dies in leaders:
-            now += seconds * 1_000_000
-            expression = None if release is None else releases[release]
-            command.cron, command.time_zone = (str(expression), zone) if expression else (None, None)
-            periodic.advance("default", now)
-            model.advance(expression, now)
+        for outage, name, index, action, dies in leaderships:
+            now += outage * 1_000_000
+            release = {} if index is None else {name: expressions[index]}
+            periodic.advance("default", now, {name: Cron(str(each), zone) for name, each in release.items()})
+            if action == "pause":
+                periodic.pause(Schedule.objects.all(), now, "ada")
+            elif action == "resume":
+                periodic.resume(Schedule.objects.all(), now)
             for call in [] if dies else schedule_table.due_calls("default", now, 10):
-                taken.append(schedule_table.lock_if_due("default", call, now).due_at)
+                taken.append((schedule_table.command_of(call), schedule_table.lock_if_due("default", call, now).due_at))
                 schedule_table.remove("default", call, now)
-            expected += [] if dies or not expression else model.run(now)
-        command.cron = command.time_zone = None
+
+            models = {name: Model(zone) for name in release} | models
+            for name, model in models.items():
+                model.advance(release.get(name), now)
+                model.act(action, now)
+                expected += [] if dies else [(name, time) for time in model.run(now)]
         transaction.set_rollback(True)
     assert taken == expected
-    assert all(earlier < later for earlier, later in itertools.pairwise(taken))
+    for name in NAMES:
+        assert all(a < b for a, b in itertools.pairwise(time for command, time in taken if command == name))
 
 
 class Model:
-    """Looks at each minute since the last leader that had the schedule."""
+    """One schedule. It looks at each minute since the last leader that has changed something."""
 
     def __init__(self, zone):
-        self.zone, self.expression, self.seen, self.waiting, self.stored_at = zone, None, 0, [], 0
+        self.zone, self.expression, self.seen, self.is_paused = zone, None, 0, False
+        self.waiting, self.stored_at = [], 0
 
     def advance(self, expression, now):
-        if expression is None:
-            return
-        if self.expression is not None and not self.missed(self.expression, now) and expression == self.expression:
-            return
-        if self.expression and self.missed(self.expression, now) and (times := self.missed(expression, now)):
-            self.stored_at = min(self.stored_at, now) if self.waiting else now
-            self.waiting = times[-1:]
-        self.expression, self.seen = expression, max(self.seen, now)
+        if str(expression) != str(self.expression):
+            self.expression, self.seen, self.waiting = expression, max(self.seen, now), []
+        elif expression and not self.is_paused and (times := self.missed(now)):
+            self.stored_at = self.stored_at if self.waiting else now
+            self.seen, self.waiting = now, times[-1:]
 
-    def missed(self, expression, now):
+    def act(self, action, now):
+        if action == "pause":
+            self.is_paused, self.waiting = True, []
+        elif action == "resume" and self.is_paused:
+            self.is_paused, self.seen = False, max(self.seen, now)
+
+    def missed(self, now):
         minutes = range((self.seen // MINUTE + 1) * MINUTE, now + 1, MINUTE)
-        return [time for time in minutes if expression.is_due(time, self.zone)]
+        return [time for time in minutes if self.expression.is_due(time, self.zone)]
 
     def run(self, now):
         if now < self.stored_at:  # the clock was set back
@@ -346,7 +416,7 @@ def test_a_command_that_could_never_run_fails_a_check(declare, function, options
     command = declare(function, **options)
     [message] = check_schedules()
     assert (message.id, command.name in message.msg, reason in message.msg) == ("raftlog.E031", True, True)
-    assert periodic.next_time("default") == float("inf")
+    assert registry.schedules() == {}
 
 
 @pytest.mark.django_db
@@ -390,6 +460,21 @@ class TestInProject:
     def test_the_subcommand_refuses_to_run_a_schedule_that_this_release_lacks(self, raft_inline, times):
         raft_inline.travel(0)
         self.command.cron = None
-        with pytest.raises(CommandError, match="This release has no schedule"):
+        with pytest.raises(CommandError, match="has no schedule in this host's release"):
             raft("scheduled", "--run", "--schedule", self.command.name, "--noinput")
         assert not ScheduledCall.objects.exists()
+
+    def test_the_subcommand_pauses_and_resumes_a_schedule(self, raft_inline, times, monkeypatch):
+        def change(action):
+            text = raft("scheduled", action, "--schedule", self.command.name, "--noinput", "--json")[1]
+            [shown] = json.loads(text)["schedules"]
+            return shown["state"], shown["paused_by"] and shown["paused_by"].split()[0], bool(shown["next_at"])
+
+        monkeypatch.setenv("SUDO_USER", "ada")
+        raft_inline.travel(0)
+        assert change("--pause") == ("paused", "ada", False)
+        assert "paused by ada" in raft("scheduled")[1]
+        raft_inline.travel(datetime.timedelta(days=3))
+        assert change("--resume") == ("active", None, True)
+        raft_inline.travel(datetime.timedelta(days=1))
+        assert len(times) == 1

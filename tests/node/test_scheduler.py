@@ -10,8 +10,9 @@ from django.db.models import F
 
 import raftlog
 from raftlog.client.node_log import log_for
-from raftlog.commands import codec, schedule_table, scheduled_states
+from raftlog.commands import codec, periodic, schedule_table, scheduled_states
 from raftlog.commands.registry import registry
+from raftlog.commands.schedule import cluster_time
 from raftlog.exceptions.database import TransactionNotProposed
 from raftlog.models import Schedule, ScheduledCall
 from raftlog.node.worker import scheduler
@@ -197,3 +198,14 @@ def test_the_leader_runs_a_schedule_by_its_corrected_clock_and_says_if_it_is_hel
         Schedule.objects.update(advanced_to=F("advanced_to") + 3_600_000_000)
         wait_until(lambda: WarningTopic.SCHEDULES in leader.status().warning_topics.values())
         assert f"--reset --schedule {command.name}" in str(leader.status().warnings)
+
+
+def test_a_pause_lasts_through_a_failover_and_is_in_the_status(raft_cluster, declare):
+    command = declare(lambda: None, cron="0 3 * * *")
+    cluster = raft_cluster(nodes=3)
+    add_item.using(run_after=LATER).schedule(name="wakes the scheduler")
+    wait_until(Schedule.objects.exists)
+    periodic.pause(Schedule.objects.all(), cluster_time(), "ada")
+    cluster.kill(cluster.leader())
+    wait_until(lambda: node_of(cluster, cluster.leader()).status().paused_schedules == [command.name])
+    assert not node_of(cluster, cluster.leader()).status().warnings

@@ -144,7 +144,7 @@ class Schedule(models.Model):
     """How far the schedule of a periodic command has come (commands/periodic.py). An ordinary table."""
 
     command: models.TextField[str, str] = models.TextField(primary_key=True)
-    # As declared by the last leader that had the schedule.
+    # As declared by the latest leader. Both are empty if its release lacks the schedule.
     expression: models.TextField[str, str] = models.TextField()
     time_zone: models.TextField[str, str] = models.TextField()
     # Log times, in microseconds since the epoch. No time up to `advanced_to` gets a call any more.
@@ -153,6 +153,9 @@ class Schedule(models.Model):
     # The log time of the latest attempt at a call, or 0, and the name of its exception, or "".
     last_run_at: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
     last_error: models.TextField[str, str] = models.TextField(default="")
+    # The log time of the pause, or 0, and who has made it. Without a name, raftlog has suspended the schedule.
+    paused_at: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
+    paused_by: models.TextField[str, str] = models.TextField(default="")
 
     class Meta:
         app_label = "raftlog"

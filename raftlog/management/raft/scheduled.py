@@ -1,4 +1,4 @@
-"""List schedules and scheduled calls, or run or cancel some of them.
+"""List schedules and scheduled calls, or run, cancel or pause some of them.
 
 The list is read from this host's database. It has the failed calls first, and then the waiting ones as they are due.
 A waiting call is `retrying` after a crash, a timeout or a leader that could not run it, and `overdue` from ten seconds
@@ -7,8 +7,9 @@ after its time. Pass IDs to see the arguments and tracebacks of those calls too.
 --run and --cancel apply to the calls that are listed, and require IDs, --state or --command.
 
 The schedules of periodic commands come first, with their last outcomes and next times. With --schedule, --run makes an
-additional call, or resumes a suspended schedule. --reset lets a schedule begin again with its next time, after the
-cluster's time was set back, or removes the record of one that no release has any more.
+additional call. --pause stops a schedule and cancels its waiting call, and after --resume it begins with its next time.
+--reset lets a schedule begin again after the cluster's time was set back, or removes the record of one that no release
+has any more.
 
 examples:
   manage.py raft scheduled --state failed
@@ -16,10 +17,13 @@ examples:
   manage.py raft scheduled --cancel 17 18
   manage.py raft scheduled --run --state failed --command shop.expire
   manage.py raft scheduled --run --schedule shop.reset_quotas
+  manage.py raft scheduled --pause --schedule shop.reset_quotas
 """
 
 from __future__ import annotations
 
+import getpass
+import os
 from typing import Any
 
 import msgspec
@@ -49,6 +53,8 @@ def add_arguments(parser: CommandParser) -> None:
     actions = parser.add_mutually_exclusive_group()
     actions.add_argument("--run", action="store_true", help="make the calls due now, after confirmation")
     actions.add_argument("--cancel", action="store_true", help="delete the calls, after confirmation")
+    actions.add_argument("--pause", action="store_true", help="pause the schedule, after confirmation")
+    actions.add_argument("--resume", action="store_true", help="resume the schedule with its next time")
     actions.add_argument("--reset", action="store_true", help="restart the schedule, after confirmation")
     add_noinput_argument(parser)
 
@@ -56,7 +62,7 @@ def add_arguments(parser: CommandParser) -> None:
 def run(options: dict[str, Any], output: Output) -> None:
     if options["schedule"]:
         _handle_schedule(options, output)
-    elif options["reset"]:
+    elif options["pause"] or options["resume"] or options["reset"]:
         raise CommandError("No schedule is selected. Pass its command's name with --schedule.")
     else:
         _handle_calls(options, output)
@@ -67,7 +73,7 @@ def run(options: dict[str, Any], output: Output) -> None:
 
 def _handle_schedule(options: dict[str, Any], output: Output) -> None:
     if options["ids"] or options["state"] or options["command"] or options["cancel"]:
-        raise CommandError("--schedule can only be combined with --run or --reset.")
+        raise CommandError("--schedule can only be combined with --run, --pause, --resume or --reset.")
     name = options["schedule"]
     records = Schedule.objects.using(load_settings().database).filter(pk=name)
     schedules = _list_schedules(records, output)
@@ -75,33 +81,59 @@ def _handle_schedule(options: dict[str, Any], output: Output) -> None:
         raise CommandError(f"No leader has had a schedule of {name!r}. Run `manage.py raft scheduled` to list them.")
     if options["run"]:
         if schedules[0]["state"] == "undeclared":
-            raise CommandError(f"This release has no schedule of {name!r}. Run it from a host whose release has one.")
+            raise CommandError(f"{name!r} has no schedule in this host's release or the leader's. Nothing was run.")
         confirm(output, f"Run {name} now? That cannot be undone.", options)
         periodic.run_now(records.db, name, cluster_time())
         output.line(f"a call of {name} is now due", style="green")
+    elif options["pause"]:
+        confirm(output, f"Pause {name}? Its waiting call, and its times until it is resumed, will never run.", options)
+        is_changed = periodic.pause(records, cluster_time(), _operator())
+        output.line(f"the schedule of {name} {'is now' if is_changed else 'was already'} paused", style="green")
+    elif options["resume"]:
+        is_changed = periodic.resume(records, cluster_time())
+        output.line(f"the schedule of {name} was {'resumed' if is_changed else 'not paused'}", style="green")
     elif options["reset"]:
-        question = f"Reset {name} and delete its calls? If the clock was set back, a time that has run may run again."
+        question = (
+            f"Reset {name}, which deletes its calls and ends any pause? If the clock was set back, a time that has run "
+            "may run again."
+        )
         confirm(output, question, options)
         periodic.reset(records)
         output.line(f"the schedule of {name} was reset", style="green")
-    output.result({"schedules": schedules})
+    output.result({"schedules": _describe_schedules(records)})
+
+
+def _operator() -> str:
+    """Return who runs this command, as in "ada on host a"."""
+    try:
+        user = os.environ.get("SUDO_USER") or getpass.getuser()
+    except (KeyError, OSError):  # a container's user may have no name
+        user = f"user {os.getuid()}"
+    return f"{user} on host {load_settings().node_id}"
 
 
 def _list_schedules(records: QuerySet[Schedule], output: Output) -> list[dict[str, Any]]:
-    schedules = [_describe_schedule(records.db, record) for record in records.order_by("pk")]
+    schedules = _describe_schedules(records)
     if schedules:
         headings = ("schedule", "cron", "state", "last outcome", "next time")
         output.show(table(headings, [_row_of_schedule(schedule) for schedule in schedules]))
     return schedules
 
 
-def _describe_schedule(alias: str, record: Schedule) -> dict[str, Any]:
-    state = periodic.state_of(alias, record, clock.wall_microseconds())
+def _describe_schedules(selected: QuerySet[Schedule]) -> list[dict[str, Any]]:
+    records = selected.in_bulk()
+    states = periodic.states(records, clock.wall_microseconds())
+    return [_describe_schedule(records[name], states[name]) for name in sorted(records)]
+
+
+def _describe_schedule(record: Schedule, state: periodic.State) -> dict[str, Any]:
     return {
         "command": record.command,
-        "cron": record.expression,
-        "time_zone": record.time_zone,
+        "cron": record.expression or None,
+        "time_zone": record.time_zone or None,
         "state": state,
+        "paused_at": utc(record.paused_at) if record.paused_at else None,
+        "paused_by": record.paused_by or None,
         "last_run_at": utc(record.last_run_at) if record.last_run_at else None,
         "last_error": record.last_error or None,
         "next_at": utc(record.next_at) if state in ("active", "held_back") else None,
@@ -110,7 +142,11 @@ def _describe_schedule(alias: str, record: Schedule) -> dict[str, Any]:
 
 def _row_of_schedule(schedule: dict[str, Any]) -> tuple[Any, ...]:
     outcome = schedule["last_run_at"] and f"{schedule['last_error'] or 'succeeded'} at {schedule['last_run_at']}"
-    cron, state = f"{schedule['cron']} ({schedule['time_zone']})", schedule["state"].replace("_", " ")
+    cron = schedule["cron"] and f"{schedule['cron']} ({schedule['time_zone']})"
+    state = schedule["state"].replace("_", " ")
+    if schedule["paused_at"]:
+        pause = "undeclared, paused" if state == "undeclared" else state
+        state = f"{pause} by {schedule['paused_by'] or 'raftlog'} at {schedule['paused_at']}"
     return schedule["command"], cron, state, outcome, schedule["next_at"]
 
 

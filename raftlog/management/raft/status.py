@@ -68,6 +68,7 @@ from raftlog.operations.status.status import (
     feature_sentence,
     lease_sentence,
     outdated_members_sentence,
+    paused_schedules_sentence,
     primary_sentence,
     sentence,
     temporary_learners_sentence,
@@ -127,6 +128,7 @@ def rendered(report: ClusterReport) -> RenderableType:
         lease_sentence,
         feature_sentence,
         outdated_members_sentence,
+        paused_schedules_sentence,
     )
     sentences = [*(describe(report) for describe in subjects), *dates]
     facts = [*links(report), *releases(report), *map(Text, filter(None, sentences))]

@@ -114,6 +114,7 @@ class NodeStatus(Struct, kw_only=True):
     problems: list[Problem] = []
     warnings: list[str] = []
     warning_topics: dict[str, str] = {}  # a warning -> its WarningTopic, if it has one
+    paused_schedules: list[str] = []  # the names of their commands, on a leader
     database: str = ""  # the release of SQLite or PostgreSQL
     threads: dict[str, Section] = {}
     # The process.
@@ -242,6 +243,7 @@ class ClusterReport(Struct, kw_only=True):
     last_backup: Section | None = None
     first_expiry: Section | None = None
     outdated_members: list[str] = []  # in this host's MEMBERS, although the cluster does not have them any more
+    paused_schedules: list[str] = []  # the names of their commands
     unapplied_migrations: list[str] = []  # of this host's code. Only `raft status` looks for them
     conditions: list[Section] = []  # as describe_condition() returns them
     majority: bool = False

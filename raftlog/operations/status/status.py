@@ -246,6 +246,7 @@ def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, se
         configuration=newest.configuration or None,
         members=rows,
         outdated_members=outdated,
+        paused_schedules=leader.paused_schedules if leader else [],
         temporary_learners=newest.temporary_learners,
         feature_version=max(filter(None, (row.feature_version for row in rows)), default=None),
         **dates_of(rows),
@@ -391,6 +392,12 @@ def outdated_members_sentence(report: ClusterReport) -> str:
         return ""
     names = " and ".join(report.outdated_members)
     return f"RAFTLOG['MEMBERS'] still lists {names}, which the cluster does not have. That does no harm."
+
+
+def paused_schedules_sentence(report: ClusterReport) -> str:
+    if not report.paused_schedules:
+        return ""
+    return f"Paused schedules: {', '.join(report.paused_schedules)}. See by whom with `manage.py raft scheduled`."
 
 
 def feature_sentence(report: ClusterReport) -> str:
