@@ -13,6 +13,7 @@ from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections
 
 from raftlog.conf import load_settings
 from raftlog.conf.aliases import is_second_alias
+from raftlog.django_internals.handlers import wrapping_queries
 from raftlog.exceptions.commands import NotMigrated
 
 _ALIAS: Final = "_raftlog_alias"  # the attribute of an exception that names the database
@@ -24,7 +25,7 @@ def marking_errors_of_other_databases(alias: str) -> Iterator[None]:
     with contextlib.ExitStack() as stack:
         for name in connections:
             if name != alias:
-                stack.enter_context(connections[name].execute_wrapper(_mark_error))
+                stack.enter_context(wrapping_queries(connections[name], _mark_error))
         yield
 
 

@@ -34,6 +34,17 @@ def stop_logging_queries(connection: Any) -> None:
 
 
 @contextmanager
+def wrapping_queries(connection: Any, wrapper: Callable[..., Any]) -> Iterator[None]:
+    """Like execute_wrapper(), which ends by removing the last wrapper, even one that a signal handler has added."""
+    wrappers = connection.execute_wrappers
+    wrappers.append(wrapper)
+    try:
+        yield
+    finally:
+        wrappers.remove(wrapper)
+
+
+@contextmanager
 def replacing_connections(alias: str, create: Callable[[], BaseDatabaseWrapper]) -> Iterator[None]:
     """Give each thread a new connection for `alias`, which `create` makes, and its old one again afterwards."""
     handler: Any = connections

@@ -5,6 +5,7 @@ from contextlib import ExitStack, closing
 import pytest
 from django import test
 from django.db import IntegrityError, connections, transaction
+from django.db.backends.signals import connection_created
 from psycopg.sql import SQL
 
 from raftlog.client.effects import Effects
@@ -131,3 +132,25 @@ def test_a_statement_for_another_database_need_not_be_a_str(node, declare, form,
     finally:
         node.settle()
         del connections["other"]
+
+
+def test_a_call_leaves_the_execute_wrapper_that_was_added_when_another_database_connected(other, declare):
+    def trace(execute, *arguments):
+        return execute(*arguments)
+
+    def add_trace(connection, **kwargs):
+        if connection.alias == "other":
+            connection.execute_wrappers.append(trace)
+
+    @declare
+    def read():
+        count()
+
+    connections["other"].close()
+    connection_created.connect(add_trace)
+    try:
+        read()
+    finally:
+        connection_created.disconnect(add_trace)
+    write()
+    assert connections["other"].execute_wrappers == [trace]
