@@ -9,6 +9,7 @@ from django.contrib.messages import get_messages
 from django.db import connection
 from django.urls import path
 from django.utils import timezone
+from django.utils.html import escape
 
 import raftlog
 from raftlog.commands import failures, periodic, schedule_table
@@ -175,6 +176,6 @@ def test_a_schedule_is_paused_and_resumed_with_the_permission_to_change_it(as_st
     assert "its times are skipped" in client.post(url, pause).text
     assert not Schedule.objects.get().paused_at
     user = client.post(url, pause | {"post": "yes"}).wsgi_request.user
-    assert f"Paused by {user.username} at " in client.get(url).text
+    assert f"Paused by {escape(user.username)} at " in client.get(url).text
     client.post(url, pause | {"action": "resume"})
     assert not Schedule.objects.get().paused_at
