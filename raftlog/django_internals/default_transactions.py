@@ -9,8 +9,9 @@ there would mark the other database's transaction for rollback, and code that ca
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Any, Final
 
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
@@ -25,8 +26,6 @@ _TARGET: Final = "raftlog_transaction_alias"
 
 require(transaction, "get_connection")
 require(transaction.Atomic, "using", "savepoint")
-
-_stock_get_connection: Final = transaction.get_connection
 
 
 @contextmanager
@@ -49,19 +48,19 @@ def redirecting_default_transactions(alias: str) -> Iterator[None]:
 
 
 def _install() -> None:
-    if transaction.get_connection is _stock_get_connection:
+    if not hasattr(transaction.Atomic, "using"):
+        transaction.get_connection = partial(_get_connection, transaction.get_connection)
         transaction.Atomic.using = property(_alias_of_block, _set_alias_of_block)  # type: ignore[assignment]
-        transaction.get_connection = _get_connection
 
 
 def _target_alias() -> str | None:
     return getattr(connections[DEFAULT_DB_ALIAS], _TARGET, None)
 
 
-def _get_connection(using: str | None = None) -> Any:
+def _get_connection(original: Callable[[str | None], Any], using: str | None = None) -> Any:
     if using is None and (alias := _target_alias()) is not None:
         return _RedirectedConnection(connections, alias)
-    return _stock_get_connection(using)
+    return original(using)
 
 
 class _RedirectedConnection(ConnectionProxy):  # type: ignore[type-arg]  # only the stubs make it generic
@@ -69,6 +68,9 @@ class _RedirectedConnection(ConnectionProxy):  # type: ignore[type-arg]  # only 
 
     def on_commit(self, *args: Any, **kwargs: Any) -> None:
         connections[DEFAULT_DB_ALIAS].on_commit(*args, **kwargs)
+
+    def __hash__(self) -> int:
+        return hash(connections[self.alias])
 
 
 def _alias_of_block(block: Any) -> Any:

@@ -1,10 +1,10 @@
 """A command can read the project's other databases, and only its hooks can write to them."""
 
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 
 import pytest
 from django import test
-from django.db import IntegrityError, connections, transaction
+from django.db import DataError, IntegrityError, connections, transaction
 from django.db.backends.signals import connection_created
 from psycopg.sql import SQL
 
@@ -154,3 +154,22 @@ def test_a_call_leaves_the_execute_wrapper_that_was_added_when_another_database_
         connection_created.disconnect(add_trace)
     write()
     assert connections["other"].execute_wrappers == [trace]
+
+
+@pytest.mark.postgresql
+def test_a_direct_call_fails_if_it_has_aborted_its_callers_transaction(node, declare, monkeypatch):
+    options = services.postgresql("public")
+    monkeypatch.setitem(connections.settings, "other", connections.configure_settings({"default": options})["default"])
+
+    @declare
+    def read():
+        with suppress(DataError), transaction.atomic():
+            connections["other"].cursor().execute("SELECT 1 / 0")
+
+    try:
+        read()
+        with pytest.raises(transaction.TransactionManagementError, match="on 'other'"), transaction.atomic("other"):
+            read()
+    finally:
+        connections["other"].close()
+        del connections["other"]
