@@ -44,18 +44,22 @@ def use():
 }
 
 
-def assert_like_stock(engine, directory, requirements, apps, settings, sources=None):
-    """Install the packages and an app for each of `sources`. Call each app's use(), and generated functions."""
+def make_project(directory, requirements, apps, settings, sources):
+    """Install the packages and an app for each of `sources`, and write the settings module `project`."""
     command = [sys.executable, "-m", "pip", "install", "-q", "--no-deps", "--target", directory, *requirements]
     if subprocess.run(command, check=False).returncode:
         services.missing(f"could not fetch {requirements}")
-    sources = sources or {}
     for app, source in sources.items():
         (directory / app).mkdir()
         (directory / app / "__init__.py").touch()
         (directory / app / "models.py").write_text(source)
     (directory / "project.py").write_text(SETTINGS.format(apps=[*apps, *sources]) + settings)
 
+
+def assert_like_stock(engine, directory, requirements, apps, settings, sources=None):
+    """Call the use() of each app of `sources`, and generated functions."""
+    sources = sources or {}
+    make_project(directory, requirements, apps, settings, sources)
     functions = {app: [["use", app]] for app in sources} | {"orm": [["save", 5], ["read"], ["sell"], ["count"]]}
     rounds = [
         make_round(name, together=[(1, [*steps, ["refuse"]]), (1, steps), (1, [*steps, ["refuse"]]), (1, [["read"]])])
@@ -88,6 +92,54 @@ def test_packages_that_extend_models(engine, tmp_path):
             apps += package.apps
             settings += f"globals().update({package.settings!r})\n"
     assert_like_stock(engine, tmp_path, requirements, apps, settings, sources)
+
+
+TREES = """
+from django.db import IntegrityError, models
+from treebeard.mp_tree import MP_Node
+from treebeard.ns_tree import NS_Node
+
+from raftlog.models import ReplicatedModel
+
+class Folder(MP_Node, ReplicatedModel):
+    name = models.CharField(max_length=50, unique=True)
+
+class Chapter(NS_Node, ReplicatedModel):
+    name = models.CharField(max_length=50, unique=True)
+
+def build():
+    duplicates = []
+    for model in (Folder, Chapter):
+        model.objects.add_root({"name": "root"})
+        for parent, name in [("root", "a"), ("root", "b"), ("a", "b"), ("root", "a"), ("b", "c")]:
+            try:
+                model.objects.add_child(model.objects.get(name=parent), {"name": name})
+            except IntegrityError:  # treebeard's own atomic() undoes what it has changed in the other nodes
+                duplicates.append(name)
+    return duplicates
+
+def rows():
+    folders = Folder.objects.values_list("name", "path", "numchild")
+    chapters = Chapter.objects.values_list("name", "lft", "rgt")
+    return [list(row) for row in [*folders, *chapters]]
+"""
+
+
+@pytest.mark.parametrize("is_beside_default", [False, True], ids=["whole database", "beside default"])
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_tree_is_intact_after_a_caught_duplicate(engine, is_beside_default, tmp_path):
+    """treebeard's methods have `@transaction.atomic` without an alias."""
+    (treebeard,) = (package for package in PACKAGES if package.name == "django-treebeard")
+    settings = "INSTALLED_APPS.remove('django.contrib.contenttypes')"  # its rows would stay in `default`
+    make_project(tmp_path, [treebeard.requirement], treebeard.apps, settings, {"trees": TREES})
+    calls = [(1, [["use", "trees", "build"]]), (1, [["use", "trees", "rows"]])]
+    project = Project(engine, tmp_path, 1, "project", ["trees"], is_beside_default)
+    differences, ours = compare(project, [make_round("tree", alone=calls)])
+    assert not differences, "\n".join(differences)
+    folders = [["root", "0001", 2], ["a", "00010001", 0], ["b", "00010002", 1], ["c", "000100020001", 0]]
+    chapters = [["root", 1, 8], ["a", 2, 3], ["b", 4, 7], ["c", 5, 6]]
+    assert ours.found["tree, single call 0"] == [["use", ["b", "a", "b", "a"]]]
+    assert ours.found["tree, single call 1"] == [["use", folders + chapters]]
 
 
 @pytest.mark.parametrize("engine", ENGINES)

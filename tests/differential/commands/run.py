@@ -19,6 +19,10 @@ class Project:
     hosts: int = 3
     settings_module: str = "tests.differential.commands.settings"
     new_apps: list[str] = field(default_factory=list)  # whose migrations have yet to be made
+    is_beside_default: bool = False  # whether raftlog's side replicates a second alias
+
+    def alias(self, is_replicated):
+        return "replicated" if is_replicated and self.is_beside_default else "default"
 
 
 @dataclass
@@ -39,7 +43,7 @@ def compare(project, rounds):
     stock = play(project, ordered, is_replicated=False)
     steps = {name: steps for each in rounds for name, _, steps in each["alone"] + each["together"]}
     differences = [
-        f"{name}: {steps.get(name.removesuffix(', hooks'), '')}\n"
+        f"{name}: {steps.get(name.removesuffix(', hooks').removesuffix(', result'), '')}\n"
         f"  stock:   {stock.found.get(name)}\n  raftlog: {ours.found.get(name)}"
         for name in stock.found | ours.found
         if stock.found.get(name) != ours.found.get(name)
@@ -57,7 +61,7 @@ def play(project, rounds, *, is_replicated):
         if is_replicated:
             if project.new_apps:
                 host.manage("makemigrations", *project.new_apps)
-            cluster.begin("--run-syncdb")
+            cluster.begin("--run-syncdb", f"--database={project.alias(is_replicated)}")
             host = (cluster.followers or [host])[0]
         else:
             host.manage("migrate", "--run-syncdb")
@@ -72,6 +76,7 @@ def play(project, rounds, *, is_replicated):
 def _prepare_hosts(project, directory, stack, is_replicated):
     environment = {
         "TEST_ENGINE": f"{'raftlog' if is_replicated else 'django.db'}.backends.{project.engine}",
+        "TEST_ALIAS": project.alias(is_replicated),
         "TEST_JOURNAL": str(directory / "journal"),
     }
     if project.engine == "postgresql":
@@ -95,7 +100,10 @@ def _read(directory):
     for kind, name, value in map(json.loads, (directory / "journal").read_text().splitlines()):
         if kind == "hook":
             played.found.setdefault(f"{name}, hooks", []).append(value)
+        elif kind == "return":
+            played.found[f"{name}, result"] = value
         else:
+            played.found.pop(f"{name}, result", None)  # of an earlier attempt
             played.transactions.pop(name, None)
             played.transactions[name] = value
     return played

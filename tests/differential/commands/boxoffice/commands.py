@@ -3,12 +3,11 @@
 import json
 import time
 import uuid
-from contextlib import nullcontext
 from importlib import import_module
 from pathlib import Path
 
 from django.conf import settings
-from django.db import DatabaseError, connection, transaction
+from django.db import DatabaseError, connections, transaction
 from django.db.models import F
 
 from raftlog import command
@@ -17,6 +16,7 @@ from tests.differential.commands.boxoffice.models import Event, Ticket
 
 group.GROUP_TIME = 2.0  # so that calls share a transaction on a busy machine too
 PAUSED = Path(settings.JOURNAL).with_name("paused")
+savepoint_create = getattr(transaction, "savepoint_create", None) or transaction.savepoint  # before Django 6.1
 
 
 class Refused(Exception):
@@ -39,16 +39,35 @@ def pause() -> None:
 
 @command(raises=[Refused], time_limit=30)
 def perform(name: str, event: int, steps: list) -> list:
-    transaction_id = vars(connection.atomic_blocks[0]).setdefault("transaction_id", uuid.uuid4().hex)
+    transaction_id = vars(connections[settings.ALIAS].atomic_blocks[0]).setdefault("transaction_id", uuid.uuid4().hex)
     note("start", name, transaction_id)
-    return Steps(name, event).run(steps)
+    seen = Steps(name, event).run(steps)
+    note("return", name, seen)  # nobody receives the result of a scheduled call
+    return seen
+
+
+def run_steps(function, steps):
+    function.run(steps)
+
+
+# These are decorated at import, like the functions of a package, and so before any command runs.
+HELPERS = {
+    "@atomic": transaction.atomic(run_steps),
+    "@atomic()": transaction.atomic()(run_steps),
+    "@atomic(savepoint=False)": transaction.atomic(savepoint=False)(run_steps),
+    "@atomic(durable=True)": transaction.atomic(durable=True)(run_steps),
+}
+BLOCK_OPTIONS = {"savepoint": {}, "no savepoint": {"savepoint": False}, "durable": {"durable": True}}
 
 
 class Steps:
-    """The steps of one function, which uses only the rows of one event."""
+    """The steps of one function, which uses only the rows of one event.
 
-    def __init__(self, name, event):
-        self.name, self.event = name, event
+    A command names no alias. An ordinary transaction passes `using`, as it must beside `default`.
+    """
+
+    def __init__(self, name, event, using=None):
+        self.name, self.event, self.using = name, event, using
         self.events = Event.objects.filter(pk=event)
         self.tickets = Ticket.objects.filter(event=event)
         self.seen = []
@@ -59,7 +78,7 @@ class Steps:
         return self.seen
 
     def sql(self, statement):
-        with connection.cursor() as cursor:
+        with connections[settings.ALIAS].cursor() as cursor:
             cursor.execute(statement)
 
     # Locks
@@ -113,13 +132,13 @@ class Steps:
     def delete_orphans(self):
         return Ticket.objects.filter(event=-self.event).delete()[0]
 
-    def use(self, app):
-        return import_module(f"{app}.models").use()
+    def use(self, app, function="use"):
+        return getattr(import_module(f"{app}.models"), function)()
 
     # Control
 
     def hook(self, number):
-        transaction.on_commit(lambda: note("hook", self.name, number))
+        transaction.on_commit(lambda: note("hook", self.name, number), self.using)
 
     def refuse(self):
         raise Refused(json.dumps(self.seen))
@@ -128,16 +147,37 @@ class Steps:
         raise KeyError(self.name)
 
     def set_rollback(self):
-        transaction.set_rollback(True)
+        transaction.set_rollback(True, self.using)
 
-    def atomic(self, steps):
-        with transaction.atomic():
-            self.run(steps)
+    def get_rollback(self):
+        return transaction.get_rollback(self.using)
+
+    def atomic(self, steps, block="savepoint"):
+        """Run the steps in one of HELPERS or BLOCK_OPTIONS."""
+        if block in HELPERS:
+            HELPERS[block](self, steps)
+        else:
+            with transaction.atomic(self.using, **BLOCK_OPTIONS[block]):
+                self.run(steps)
 
     def catch(self, block, steps):
         try:
-            with nullcontext() if block == "bare" else transaction.atomic(savepoint=block == "savepoint"):
+            if block == "bare":
                 self.run(steps)
-        except (DatabaseError, Refused) as error:
+            else:
+                self.atomic(steps, block)
+        except (DatabaseError, Refused, RuntimeError) as error:  # a nested durable block raises RuntimeError
             return type(error).__name__
         return None
+
+    def savepoint(self, ending, steps):
+        """Run the steps after a savepoint, and end with "commit" or "rollback". An error is always rolled back."""
+        savepoint = savepoint_create(self.using)
+        error = self.catch("bare", steps)
+        if error:
+            transaction.set_rollback(False, self.using)
+        if error or ending == "rollback":
+            transaction.savepoint_rollback(savepoint, self.using)
+        else:
+            transaction.savepoint_commit(savepoint, self.using)
+        return error

@@ -1,11 +1,13 @@
 from django.db import models
 
+from raftlog.models import ReplicatedModel
 
-class Event(models.Model):  # noqa: DJ008
+
+class Event(ReplicatedModel):
     stock = models.PositiveIntegerField()
 
 
-class Ticket(models.Model):  # noqa: DJ008
+class Ticket(ReplicatedModel):
     event = models.ForeignKey(Event, models.CASCADE)
     seat = models.IntegerField()
 
