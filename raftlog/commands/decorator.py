@@ -7,6 +7,8 @@ from datetime import datetime, timedelta
 from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, cast, overload
 
 from asgiref.sync import sync_to_async
+from django.apps import apps
+from django.core.exceptions import ImproperlyConfigured
 
 from raftlog.client.propose import limits
 from raftlog.commands import propose as proposing
@@ -209,7 +211,7 @@ def command(function: Function | None = None, /, **options: Any) -> Any:
         max_bytes (int | None): The size limit of the encoded arguments, instead of `RAFTLOG["MAX_COMMAND_BYTES"]`.
         cron (str | None): A cron expression of five fields, such as `"0 3 * * *"`. The leader calls the function at
             those times, without arguments, and once in the whole cluster. A system check reports an invalid one.
-        time_zone (str | None): The name of the time zone of `cron`, by default `TIME_ZONE`.
+        time_zone (str | None): The name of the time zone of `cron` and its calls, by default `TIME_ZONE`.
 
     Returns:
         (Command): The command, whose `propose()` has the parameters and return type of the function.
@@ -217,11 +219,17 @@ def command(function: Function | None = None, /, **options: Any) -> Any:
     Raises:
         TypeError: The function is a coroutine or generator function, or takes `*args` or `**kwargs`; an annotation is
             not supported; an option is invalid; or another command has the same name.
+        ImproperlyConfigured: `cron` is given after Django has been set up. Declare it in an app's `commands.py`.
     """
 
     def declare(function: Function) -> Command[..., Any]:
         kind = ContextCommand if options.get("takes_context") else Command
         declared: Command[..., Any] = kind(function, **options)
+        if declared.cron is not None and apps.ready:
+            raise ImproperlyConfigured(
+                f"@command {declared.__module__}.{function.__qualname__}: cron= is declared after Django has been set "
+                "up, so the leader would not know the schedule. Move the command to an installed app's commands.py"
+            )
         registry.add(declared)
         return declared
 

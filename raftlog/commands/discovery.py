@@ -15,6 +15,7 @@ import sys
 import warnings
 from collections.abc import Iterator
 from importlib.machinery import ModuleSpec
+from pathlib import Path
 
 from django.apps import apps
 
@@ -22,15 +23,20 @@ from raftlog.conf.locations import is_installed
 
 
 def autodiscover() -> None:
-    """Import each app's `commands` module that may declare a command. Raises whatever such a module raises."""
+    """Import each app's `commands` module and its submodules, if they may declare a command. Raises what they raise."""
     for app in apps.get_app_configs():
-        name = f"{app.name}.commands"
-        if _may_use_raftlog(name):
-            importlib.import_module(name)
+        if app.name == "raftlog":  # its package of that name declares none, and is loaded on demand
+            continue
+        modules = list(_with_submodules(f"{app.name}.commands"))
+        if not _may_use_raftlog(*modules):  # this reads each module of an unrelated package only once
+            continue
+        for name in modules:
+            if name not in sys.modules and _may_use_raftlog(name):
+                importlib.import_module(name)
 
 
-def _may_use_raftlog(module: str) -> bool:
-    pending, seen = list(_with_submodules(module)), set()
+def _may_use_raftlog(*modules: str) -> bool:
+    pending, seen = list(modules), set()
     while pending:
         name = pending.pop()
         if name in seen or not _belongs_to_project(name) or (spec := _find(name)) is None:
@@ -47,11 +53,16 @@ def _may_use_raftlog(module: str) -> bool:
 
 
 def _with_submodules(name: str) -> Iterator[str]:
-    """Yield the name if the module exists, and those of its submodules, which a package may import in a loop."""
-    if (spec := _find(name)) is not None:
-        yield name
-        for submodule in pkgutil.iter_modules(spec.submodule_search_locations or []):
-            yield from _with_submodules(f"{name}.{submodule.name}")
+    """Yield the name if the module exists, and those of its submodules."""
+    if (spec := _find(name)) is None:
+        return
+    yield name
+    locations = spec.submodule_search_locations or []
+    children = {module.name for module in pkgutil.iter_modules(locations)}
+    # pkgutil omits a directory without __init__.py, which can be imported nevertheless.
+    children |= {path.name for location in locations for path in Path(location).glob("*/") if path.name.isidentifier()}
+    for child in sorted(children - {"__main__", "__pycache__"}):
+        yield from _with_submodules(f"{name}.{child}")
 
 
 def _belongs_to_project(name: str) -> bool:

@@ -47,8 +47,9 @@ def declare():
     """A replacement for `@command`, whose commands exist until the end of the test."""
     declared, numbers = [], itertools.count()
 
-    def declaring(function, **options):
+    def declaring(function, cron=None, **options):
         declared.append(raftlog.command(**{"name": f"test.{next(numbers)}"} | options)(function))
+        declared[-1].cron = cron  # `@command` refuses it once Django has been set up
         return declared[-1]
 
     yield declaring

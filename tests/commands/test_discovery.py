@@ -63,6 +63,15 @@ def test_a_module_that_uses_raftlog_is_imported(install, files):
         autodiscover()
 
 
+@pytest.mark.parametrize("name", ["nightly", "billing/nightly", "billing/__init__"])
+@pytest.mark.parametrize("package", [{}, {"kiosk/commands/__init__.py": ""}], ids=["namespace", "regular"])
+def test_only_those_modules_of_a_package_that_use_raftlog_are_imported(install, package, name):
+    others = {"kiosk/commands/cli.py": FAIL, "kiosk/commands/__main__.py": FAIL + DECORATOR}
+    install({**package, **others, f"kiosk/commands/{name}.py": DECORATOR})
+    autodiscover()
+    assert f"kiosk.commands.{name.removesuffix('/__init__').replace('/', '.')}" in sys.modules
+
+
 @pytest.mark.parametrize(("line", "error"), [("import misspelled", ImportError), ("def buy(:", SyntaxError)])
 @pytest.mark.parametrize("directory", ["project", "site-packages"])
 def test_an_error_in_a_module_of_commands_is_raised(install, line, error, directory):
