@@ -7,7 +7,6 @@ By default it runs as a single node. Multiple nodes share these settings and dif
 - RAFTLOG_DATA_DIR: this node's data directory (default: demo-data/<node id> next to manage.py)
 - RAFTLOG_SQLITE_FILE: this node's SQLite file (default: db.sqlite3 in that directory)
 - RAFTLOG_OPTIONS: additional RAFTLOG settings, as a JSON object
-- BANK_CLEANUP_CRON: when the bank deletes old notes (default: every night at three), or empty for never
 """
 
 import json
@@ -76,8 +75,6 @@ DATABASES = {
 
 # In-process caches are not replicated (raftlog.W002), and the demo needs none.
 CACHES = {"default": {"BACKEND": "django.core.cache.backends.dummy.DummyCache"}}
-
-BANK_CLEANUP_CRON = os.environ.get("BANK_CLEANUP_CRON", "0 3 * * *") or None
 
 STATIC_URL = "static/"
 USE_TZ = True

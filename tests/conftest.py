@@ -50,7 +50,6 @@ LONGEST = (
 
 def pytest_configure(config):
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(STARTUP)]))
-    os.environ["BANK_CLEANUP_CRON"] = ""  # many tests count the entries of the demo's bank, at any time of day
     hypothesis.settings.register_profile("raftlog", derandomize=not FIRST_SEED, database=None, deadline=None)
     hypothesis.settings.load_profile("raftlog")
     # pytest finds raftlog's plugin only if this checkout is installed, with its present entry points.
@@ -98,6 +97,14 @@ def django_counts_as_tested():
     """These tests are what tries a new Django, so W023 must not fail those that expect no warning."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("raftlog.checks.NEWEST_DJANGO", django.VERSION[:2])
+        yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def only_declared_schedules():
+    """Tests of the scheduler and the checks read the registry directly, and expect only what they have declared."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("demo_site.bank.commands.delete_old_notes.cron", None)
         yield
 
 

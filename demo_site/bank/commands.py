@@ -2,7 +2,6 @@
 
 from datetime import timedelta
 
-from django.conf import settings
 from django.db.models import F
 from django.utils import timezone
 
@@ -48,7 +47,7 @@ def transfer(*, source: str, target: str, amount: int, reference: str = "") -> i
     return Transfer.objects.create(reference=reference, source=payer, target=payee, amount=amount).number
 
 
-@command(cron=getattr(settings, "BANK_CLEANUP_CRON", None))
+@command(cron="0 3 * * *")
 def delete_old_notes(*, days: int = 30) -> int:
     """Delete the notes that are older than `days`, and return their number. It runs once in the whole cluster."""
     count, _by_model = Note.objects.filter(made_at__lt=timezone.now() - timedelta(days=days)).delete()

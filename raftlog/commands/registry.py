@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import functools
 import threading
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from django.apps import apps
@@ -143,10 +143,11 @@ class Registry:
     """All commands of a process, by name. Thread-safe."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()  # held to change either field, but not to read them
+        self._lock = threading.Lock()  # held to change the next two fields, but not to read them
         self._commands: dict[str, CommandFunction] = {}
         # Commands declared before the app registry was ready, whose default names are not known yet.
         self._unnamed: list[CommandFunction] = []
+        self._only_schedules: list[CommandFunction] | None = None  # set by only_schedules()
 
     def add(self, command: CommandFunction) -> None:
         """Raises TypeError if another function has the same name."""
@@ -175,11 +176,25 @@ class Registry:
         """Return the schedules by the names of their commands, apart from invalid ones, which a check reports."""
         self._name_all()
         schedules = {}
-        for name, command in list(self._commands.items()):
+        asked_for = self._only_schedules
+        for command in list(self._commands.values()) if asked_for is None else asked_for:
             with suppress(ValueError):
                 if cron := command.parse_schedule():
-                    schedules[name] = cron
+                    schedules[command.name] = cron
         return schedules
+
+    @contextmanager
+    def only_schedules(self, commands: Iterable[CommandFunction]) -> Iterator[None]:
+        """Hide all other schedules from every thread, for a test. Raises ValueError unless each has a valid one."""
+        commands = list(commands)
+        for command in commands:
+            if not isinstance(command, CommandFunction) or command.parse_schedule() is None:
+                raise ValueError(f"schedules contains {command!r}, which is not a function with @command(cron=…)")
+        before, self._only_schedules = self._only_schedules, commands
+        try:
+            yield
+        finally:
+            self._only_schedules = before
 
     def has_project_commands(self) -> bool:
         self._name_all()

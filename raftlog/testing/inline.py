@@ -29,6 +29,7 @@ from raftlog.client.propose import InlineProposer, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
 from raftlog.commands import periodic, schedule_table
 from raftlog.commands.context import datetime_of
+from raftlog.commands.decorator import Command
 from raftlog.commands.failures import decode_failure, encode_failure
 from raftlog.commands.hooks import Hook, run_hooks
 from raftlog.commands.named import plain
@@ -129,15 +130,20 @@ class Inline(InlineProposer):
         """The `context.now` of the next command."""
         return datetime_of(self.log_time)
 
-    def travel(self, seconds: float | datetime.timedelta) -> datetime.datetime:
+    def travel(
+        self, seconds: float | datetime.timedelta, *, schedules: Iterable[Command[..., Any]] = ()
+    ) -> datetime.datetime:
         """Move `context.now` and `timezone.now()` forward, and return the new value of `now`.
 
         Each scheduled call that becomes due on the way runs at its own time, and is added to `entries`. That includes
-        the calls that those schedule, and each time of a periodic command. `travel(0)` runs the calls that are due
-        already.
+        the calls that those schedule. `travel(0)` runs the calls that are due already.
+
+        Args:
+            seconds: How far to move.
+            schedules: The periodic commands to run at each of their times on the way. No others run.
 
         Raises:
-            ValueError: `seconds` is negative.
+            ValueError: `seconds` is negative, or one of `schedules` has no valid schedule.
             RuntimeError: A library other than time-machine has replaced the clock.
         """
         if isinstance(seconds, datetime.timedelta):
@@ -145,8 +151,9 @@ class Inline(InlineProposer):
         if seconds < 0:
             raise ValueError(f"cannot advance log time by {seconds} s, because it never goes back. Pass 0 or more")
         end = self.log_time + round(seconds * 1_000_000)
-        if self._has_scheduled_calls():
-            self._run_calls_until(end)
+        with registry.only_schedules(schedules):
+            if self._has_scheduled_calls():
+                self._run_calls_until(end)
         self._clock.advance_to(end)
         return self.now
 

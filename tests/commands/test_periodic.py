@@ -435,7 +435,7 @@ class TestInProject:
         assert not Schedule.objects.exists()
         for _ in range(2):
             times.clear()
-            raft_inline.travel(datetime.timedelta(days=3))
+            raft_inline.travel(datetime.timedelta(days=3), schedules=[self.command])
             assert [(each.due_at, each.due_at.time()) for each in times] == [
                 (each.now, datetime.time(22)) for each in times
             ]
@@ -443,11 +443,11 @@ class TestInProject:
             raft_inline.reset()
 
     def test_the_subcommand_shows_runs_and_resets_a_schedule(self, raft_inline, times):
-        raft_inline.travel(0)
+        raft_inline.travel(0, schedules=[self.command])
         assert "a call of" in raft("scheduled", "--run", "--schedule", self.command.name, "--noinput")[1]
         raft("scheduled", "--run", "--schedule", self.command.name, "--noinput")
         assert not check_waiting_calls()
-        raft_inline.travel(0)
+        raft_inline.travel(0, schedules=[self.command])
         assert len(times) == 1
         [shown] = json.loads(raft("scheduled", "--json")[1])["schedules"]
         assert (shown["cron"], shown["state"], shown["last_error"]) == ("30 3 * * *", "active", None)
@@ -458,7 +458,7 @@ class TestInProject:
             raft("scheduled", "--run", "--schedule", self.command.name, "--noinput")
 
     def test_the_subcommand_refuses_to_run_a_schedule_that_this_release_lacks(self, raft_inline, times):
-        raft_inline.travel(0)
+        raft_inline.travel(0, schedules=[self.command])
         self.command.cron = None
         with pytest.raises(CommandError, match="has no schedule in this host's release"):
             raft("scheduled", "--run", "--schedule", self.command.name, "--noinput")
@@ -471,10 +471,10 @@ class TestInProject:
             return shown["state"], shown["paused_by"] and shown["paused_by"].split()[0], bool(shown["next_at"])
 
         monkeypatch.setenv("SUDO_USER", "ada")
-        raft_inline.travel(0)
+        raft_inline.travel(0, schedules=[self.command])
         assert change("--pause") == ("paused", "ada", False)
         assert "paused by ada" in raft("scheduled")[1]
-        raft_inline.travel(datetime.timedelta(days=3))
+        raft_inline.travel(datetime.timedelta(days=3), schedules=[self.command])
         assert change("--resume") == ("active", None, True)
-        raft_inline.travel(datetime.timedelta(days=1))
+        raft_inline.travel(datetime.timedelta(days=1), schedules=[self.command])
         assert len(times) == 1

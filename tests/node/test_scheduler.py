@@ -189,7 +189,7 @@ def test_the_worker_overtakes_the_writers_that_wait_for_the_write_lock(raft_clus
 
 def test_the_leader_runs_a_schedule_by_its_corrected_clock_and_says_if_it_is_held_back(raft_cluster, declare):
     command = declare(lambda: add_item(name=str(Item.objects.count())), cron="0 * * * *")
-    leader = node_of(raft_cluster(nodes=1), "a")
+    leader = node_of(raft_cluster(nodes=1, schedules=[command]), "a")
     add_item.using(run_after=10 * LATER).schedule(name="wakes the scheduler")
     wait_until(Schedule.objects.exists)
     with time_machine.travel(LATER):

@@ -15,7 +15,7 @@ the transaction of a TestCase, because threads of the leader run the commands an
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, ExitStack
 from itertools import combinations, product
 from pathlib import Path
@@ -28,7 +28,9 @@ from django.test.utils import override_settings
 from raftlog.backends.sqlite3.inspection.contents import MAX_SHOWN, differences, read_contents
 from raftlog.client.node_log import NodeLog, log_replaced
 from raftlog.client.propose import limits, proposing_to
+from raftlog.commands.decorator import Command
 from raftlog.commands.hooks import hook_threads
+from raftlog.commands.registry import registry
 from raftlog.conf import Settings, absorb_environment, load_settings
 from raftlog.conf.platforms import require_unix
 from raftlog.django_internals.testing import is_testing
@@ -56,19 +58,26 @@ class Cluster:
         alias: The alias of the replicated database. Defaults to RAFTLOG["DATABASE"].
         timeout: Seconds to wait for a proposal or a commit. Overrides RAFTLOG["PROPOSAL_TIMEOUT"].
         election_timeout: The election timeout in seconds. Replacing a killed leader takes two to three times as long.
+        schedules: The periodic commands that the leader runs, by the wall clock. No others run.
 
     Attributes:
         names (list[str]): The names of all nodes.
 
     Raises:
-        ValueError: `nodes` is invalid.
+        ValueError: `nodes` is invalid or, on entering, one of `schedules` has no valid schedule.
         ImproperlyConfigured: On entering, a timeout is outside the limits of the corresponding RAFTLOG key, or the
             test's other databases are real ones or inside a TestCase's transaction.
         AssertionError: On leaving, a thread of one of the nodes has failed, or a command's hook does not end.
     """
 
     def __init__(
-        self, nodes: int = 3, *, alias: str = "", timeout: float = 5.0, election_timeout: float = 0.25
+        self,
+        nodes: int = 3,
+        *,
+        alias: str = "",
+        timeout: float = 5.0,
+        election_timeout: float = 0.25,
+        schedules: Iterable[Command[..., Any]] = (),
     ) -> None:
         if not 1 <= nodes <= 9:
             raise ValueError(f"nodes is {nodes}; a cluster in one process has 1 to 9")
@@ -77,6 +86,7 @@ class Cluster:
         self.network = MemoryNetwork()
         self._timeout = timeout
         self._election_timeout = election_timeout
+        self._schedules = list(schedules)
         self._databases = NodeDatabases(self.alias, self.names)
         self._nodes: dict[str, ClusterNode] = {}  # filled by __enter__
         self._cut: list[tuple[str, str]] = []  # pairs of nodes that partition() has separated, until heal()
@@ -87,6 +97,7 @@ class Cluster:
         self._check_other_databases()
         stop_background_work()
         with ExitStack() as entering:
+            entering.enter_context(registry.only_schedules(self._schedules))
             directory = entering.enter_context(temporary_directory())
             own = {**absorb_environment(), "DATABASE": self.alias, "PROPOSAL_TIMEOUT": self._timeout}
             entering.enter_context(override_settings(RAFTLOG=own))
