@@ -171,7 +171,8 @@ def test_a_task_that_did_not_finish_runs_again_only_with_retries(cluster):
         return [(*tasks_of(cluster, address), len(mails(cluster, address))) for address in addresses]
 
     assert [work(host) for _ in range(3)] == [False, False, True]
-    host.manage(*arguments(recipe(PAGE, "retry")))  # the tasks are too recent for it
+    wait_until(lambda: "shop.retry_receipts" in host.manage("raft", "scheduled"), "the leader has the schedule")
+    assert evaluate(host, BUY, "retry_receipts.propose()") == 0  # the tasks are too recent for it
     assert outcomes() == [("FAILED", 0), ("RUNNING", 0), ("RUNNING", 1)]
     assert retry(host) == 3
     assert work(host)
