@@ -20,7 +20,7 @@ from raftlog.client.transaction_log import InlineLog
 from raftlog.commands.registry import registry
 from raftlog.exceptions.database import UniqueConflict
 from raftlog.exceptions.proposals import NoLeader
-from raftlog.models import ScheduledCall
+from raftlog.models import Schedule, ScheduledCall
 from raftlog.testing.django import RaftInlineMixin, RaftInlineTestCase
 from raftlog.testing.inline import Inline
 from tests.apply.conftest import default_database, make_tables, project_database  # noqa: F401
@@ -422,6 +422,7 @@ def test_travel_runs_each_scheduled_call_at_its_own_time(vendor, replicated_sqli
     ticks = new_command(tick, takes_context=True)
     with django_db_blocker.unblock(), (replicated_sqlite if vendor == "sqlite" else replicated_postgresql)():
         with connection.schema_editor() as editor:
+            editor.create_model(Schedule)
             editor.create_model(ScheduledCall)
         with inline_in_a_test() as inline:
             start = inline.now
