@@ -54,6 +54,7 @@ TESTS = {
             "test_a_user_without_permission_for_a_model_is_refused",
             "test_an_anonymous_visitor_follows_only_the_models_that_the_project_opens",
             "test_an_anonymous_visitor_does_not_learn_which_models_exist",
+            "test_a_model_whose_keys_are_secret_is_refused_by_default",
             "test_a_refused_connection_cannot_subscribe_again",
             "test_a_connection_that_does_not_subscribe_is_closed",
         ],

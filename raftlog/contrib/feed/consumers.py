@@ -31,11 +31,12 @@ from channels.db import database_sync_to_async
 from channels.generic.websocket import AsyncWebsocketConsumer
 from django.apps import apps
 from django.contrib.auth import get_permission_codename
-from django.db.models import Model
+from django.db.models import ForeignKey, Model
 
 from raftlog.apply.metadata.table_names import names_in_feed
 from raftlog.contrib.feed.reader import RETRY, Change, ChangeFeed, FeedProgress, FeedReset, changes
 from raftlog.exceptions.apply import ChangeFeedOff
+from raftlog.operations.divergence.secrets import is_hidden, without_secrets
 from raftlog.utils.log_fields import log_fields
 
 __all__ = ["ChangesConsumer"]
@@ -145,8 +146,11 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         """Return whether the connection with this ASGI `scope` may follow changes to `model`.
 
         Called once per model when a browser subscribes, also if the visitor is anonymous. The default requires an
-        active staff user with the model's view permission. An override may query the database.
+        active staff user with the model's view permission, and refuses a model whose keys look like secrets, such as
+        those of sessions and tokens. An override may query the database.
         """
+        if _has_secret_keys(model):
+            return False
         user, options = scope.get("user"), model._meta
         permission = f"{options.app_label}.{get_permission_codename('view', options)}"
         return bool(user is not None and user.is_active and user.is_staff and user.has_perm(permission))
@@ -273,6 +277,16 @@ def _for_browser(key: Any) -> Any:
     if key is None or (isinstance(key, int | float) and abs(key) <= MAX_SAFE_INTEGER):
         return key
     return str(key)
+
+
+def _has_secret_keys(model: type[Model]) -> bool:
+    """Return whether the Log page would hide the primary key, or the key that it refers to."""
+    for field in model._meta.pk_fields:
+        if is_hidden(*without_secrets(model._meta.db_table, {str(field.column): ""}).values()):
+            return True
+        if isinstance(field, ForeignKey) and _has_secret_keys(field.target_field.model):
+            return True
+    return False
 
 
 def _parse(text: str | None) -> tuple[dict[str, type[Model]], int | None]:

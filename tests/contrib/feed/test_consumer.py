@@ -10,7 +10,8 @@ import pytest
 from asgiref.sync import async_to_sync, sync_to_async
 from channels.testing import WebsocketCommunicator
 from django.contrib.auth.models import AnonymousUser
-from django.db import OperationalError
+from django.db import OperationalError, models
+from django.test.utils import isolate_apps
 
 from raftlog.contrib.feed import consumers as channels
 from raftlog.contrib.feed import reader as reading
@@ -152,6 +153,19 @@ def test_a_user_without_permission_for_a_model_is_refused(node, user, code):
         assert await code_of(browser) == code
 
     async_to_sync(main)()
+
+
+def test_a_model_whose_keys_are_secret_is_refused_by_default():
+    def model(name, **fields):
+        meta = type("Meta", (), {"app_label": "tests"})
+        return type(name, (models.Model,), {"__module__": __name__, "Meta": meta, **fields})
+
+    with isolate_apps("tests"):
+        token = model("Token", key=models.TextField(primary_key=True))
+        device = model("Device", login=models.OneToOneField(token, models.CASCADE, primary_key=True))
+        member = model("Member", password=models.TextField())
+    scope = {"user": User("tests.view_token", "tests.view_device", "tests.view_member")}
+    assert [ChangesConsumer().can_subscribe(scope, each) for each in (token, device, member)] == [False, False, True]
 
 
 def test_a_project_can_decide_who_may_subscribe(node):
