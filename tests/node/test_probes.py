@@ -66,17 +66,10 @@ def test_a_drained_node_is_healthy_but_not_ready():
 @pytest.mark.parametrize(
     ("token", "sender", "is_trusted"),
     [
-        ("", {"client": "127.0.0.1"}, True),
-        ("", {"client": "::1"}, True),
-        ("", {"client": "10.0.0.1"}, True),  # the address on which the node listens
-        ("", {"client": "10.0.0.1", "x_forwarded_for": "10.0.0.9"}, False),
+        ("", {"client": "127.0.0.1"}, False),  # it may be a proxy
+        ("", {"client": "10.0.0.1"}, False),  # the address on which the node listens
         ("", {}, False),
-        ("", {"client": None}, False),
         ("", {"authorization": "Bearer "}, False),
-        ("", {"client": "127.0.0.1", "x_forwarded_for": "10.0.0.9"}, False),
-        ("", {"client": "127.0.0.1", "x_real_ip": "10.0.0.9"}, False),
-        ("", {"client": "127.0.0.1", "forwarded": "for=10.0.0.9"}, False),
-        ("", {"client": "127.0.0.1", "via": "1.1 proxy"}, False),
         ("a token", {"authorization": "Bearer a token"}, True),
         ("a token", {"authorization": "Bearer another"}, False),
         ("a token", {"client": "127.0.0.1"}, False),

@@ -29,6 +29,7 @@ from pathlib import Path
 from typing import Any
 
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError, CommandParser
 from django.db import DatabaseError
 
@@ -37,6 +38,7 @@ from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
 from raftlog.checks import TAG
 from raftlog.checks.commands import check_waiting_calls
 from raftlog.conf import Settings, load_settings
+from raftlog.conf.weak_keys import check_keys
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.management.output import Output, table
@@ -60,6 +62,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     missing: MissingLines = {}
     if not any(row[1] == FAILED for row in rows):
         settings = load_settings()
+        rows += key_rows(settings)
         rows += [directory_row(settings), database_row(settings), port_row(settings)]
         rows += [("not replicated", WARNING, each) for each in find_local_state(settings)]
         rows += migration_rows(settings)
@@ -90,6 +93,13 @@ def message_rows(messages: list[checks.CheckMessage]) -> list[Row]:
         for message in messages
         if not message.is_silenced()
     ]
+
+
+def key_rows(settings: Settings) -> list[Row]:
+    try:
+        return [("secret key", WARNING, str(problem)) for problem in check_keys(settings)]
+    except ImproperlyConfigured as error:
+        return [("secret key", FAILED, str(error))]
 
 
 def directory_row(settings: Settings) -> Row:

@@ -1,6 +1,6 @@
 """Print the metrics of this host's node in the Prometheus text format.
 
-The node serves the same text at /raft/metrics.
+The node serves the same text at /raft/metrics, to clients that send METRICS_TOKEN.
 
 examples:
   manage.py raft metrics

@@ -53,6 +53,7 @@ from raftlog.admin.links import LinkedPages
 from raftlog.apply.failures import is_damage
 from raftlog.client.this_process import current_node
 from raftlog.conf import load_settings
+from raftlog.conf.weak_keys import check_keys
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.exceptions.storage import DatabaseExchanged, DirectoryInUse, IdentityMismatch, LogDamaged, LogLost
@@ -118,6 +119,7 @@ def checked_settings(options: dict[str, Any]) -> conf.Settings:
     # Skip the database checks, because the node creates the database or waits until it is available.
     BaseCommand().check(databases=[])
     settings = load_settings()
+    check_keys(settings)
     if settings.is_temporary and not options["temporary"]:
         raise CommandError(
             f"{settings.data_dir} is the data directory of the temporary learner {settings.node_id}. Pass --temporary "
@@ -146,9 +148,8 @@ def serve(settings: conf.Settings, output: Output, on_listening: Callable[[Node]
         output.line(f"raftlog {raftlog.__version__}: node {settings.node_id} of cluster {settings.cluster}")
         output.line(f"listening on {host}:{port}, reached at {settings.address}; local socket {settings.socket_path}")
         output.line(f"log in {settings.data_dir}; see the members with: manage.py raft members")
-        if settings.secret_keys == conf.derived_secret_keys(settings.cluster):
-            for problem in conf.short_django_secrets():  # with several hosts, load_settings() has refused them
-                output.line(str(problem), style="yellow")
+        for problem in check_keys(settings):
+            output.line(str(problem), style="yellow")
         node = current_node()
         if node is None:
             return

@@ -38,6 +38,7 @@ from django.utils.module_loading import import_string
 
 from raftlog.backends.postgresql.server_checks import configuration, connection_limits, survey
 from raftlog.conf import Settings, load_settings, parse_address
+from raftlog.conf.weak_keys import check_keys
 from raftlog.contrib.deploy import containers
 from raftlog.contrib.deploy.containers import ContainerChoices
 from raftlog.contrib.deploy.environment import service_environment
@@ -131,7 +132,10 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     prepare = _for_kubernetes if options["kubernetes"] else _for_compose if options["compose"] else _for_systemd
-    files, steps, notes = prepare(load_settings(), options)
+    settings = load_settings()
+    weak_keys = check_keys(settings)
+    files, steps, notes = prepare(settings, options)
+    notes = [*notes, *map(str, weak_keys)]
     directory = Path(options["output"]).absolute()
     paths = {directory / name: text for name, text in files.items()}
     if changed := [path.name for path, text in paths.items() if path.exists() and path.read_text() != text]:
@@ -293,7 +297,7 @@ def _notes(settings: Settings, choices: Choices) -> Iterator[str]:
     if django_settings.DEBUG:
         yield "DEBUG is on. Turn it off before the site is public."
     if not settings.metrics_token:
-        yield "Prometheus cannot scrape other hosts until you set RAFTLOG['METRICS_TOKEN'] or RAFTLOG_METRICS_TOKEN."
+        yield "Prometheus cannot scrape the nodes until you set RAFTLOG['METRICS_TOKEN'] or RAFTLOG_METRICS_TOKEN."
     if not settings.backup_storage:
         yield "No backups are configured. Set raftlog's BACKUP_STORAGE and BACKUP_INTERVAL."
 
