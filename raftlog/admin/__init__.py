@@ -4,17 +4,35 @@ The pages query this host's node and the other nodes directly, so they work in a
 any node that does not respond. JavaScript is only needed for live updates (live.py).
 """
 
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
 from django.apps import apps
 
-if apps.is_installed("django.contrib.admin"):  # otherwise only the standalone dashboard is available (links.py)
-    from django.contrib import admin
+if TYPE_CHECKING:
+    from django.contrib.admin import AdminSite
 
+__all__ = ["register"]
+
+
+def register(site: AdminSite) -> None:
+    """Add raftlog's pages to a custom admin site, whose `has_permission()` then guards them.
+
+    The default site has them already, so calling this for it changes nothing.
+    """
     from raftlog.admin.scheduled import ScheduledCallAdmin
     from raftlog.admin.schedules import ScheduleAdmin
     from raftlog.admin.site import ClusterAdmin
     from raftlog.apply.metadata.tables import Schedule, ScheduledCall
     from raftlog.models import Cluster
 
-    admin.site.register(Cluster, ClusterAdmin)
-    admin.site.register(Schedule, ScheduleAdmin)
-    admin.site.register(ScheduledCall, ScheduledCallAdmin)
+    for model, model_admin in [(Cluster, ClusterAdmin), (Schedule, ScheduleAdmin), (ScheduledCall, ScheduledCallAdmin)]:
+        if not site.is_registered(model):
+            site.register(model, model_admin)
+
+
+if apps.is_installed("django.contrib.admin"):  # otherwise only the standalone dashboard is available (links.py)
+    from django.contrib import admin
+
+    register(admin.site)

@@ -27,7 +27,7 @@ LONG_HELD: Final = 1.0  # seconds, from which the holder of the write lock is na
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
-    context["rights"] = rights_of(request.user)
+    context["rights"] = rights_of(request)
     return render(request, "cluster", context | fragment_context(report_of_cluster()))
 
 

@@ -12,13 +12,16 @@ from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
 from django.utils import formats, timezone
 
+from raftlog.admin.base import ReadOnlyAdmin
 from raftlog.commands.context import EPOCH
 from raftlog.conf import load_settings
 
 CONFIRMED_ROWS: Final = 20  # that the confirmation page names
 
 
-class ConfirmedActionsAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
+class ConfirmedActionsAdmin(ReadOnlyAdmin):
+    """Django's own page for deleting would report success even if a call has run meanwhile."""
+
     sortable_by = ()
     show_full_result_count = False
     show_facets = admin.ShowFacets.NEVER
@@ -29,22 +32,17 @@ class ConfirmedActionsAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         return super().get_queryset(request).using(load_settings().database)
 
-    def has_add_permission(self, request: HttpRequest) -> bool:
-        return False
-
-    def has_change_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        """A row cannot be edited. The model's change permission allows running or pausing it."""
-        return False
-
-    def has_delete_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        """Django's own pages would report success even if a call has run meanwhile."""
-        return False
+    def get_actions(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+        """Leave out the site's global actions, because an export would show the values that the pages hide."""
+        actions = super().get_actions(request, *args, **kwargs)
+        return {name: action for name, action in actions.items() if name in (self.actions or ())}
 
     def has_cancel_permission(self, request: HttpRequest) -> bool:
-        return super().has_delete_permission(request)
+        return self.has_view_permission(request) and admin.ModelAdmin.has_delete_permission(self, request)
 
     def has_run_permission(self, request: HttpRequest) -> bool:
-        return super().has_change_permission(request)
+        """The model's change permission allows running or pausing."""
+        return self.has_view_permission(request) and admin.ModelAdmin.has_change_permission(self, request)
 
     def log_each(self, request: HttpRequest, queryset: QuerySet[Any], text: str) -> None:
         for row in queryset.only("command")[:CONFIRMED_ROWS]:

@@ -2,6 +2,8 @@
 
 The node sends reports over the channel layer. This module renders them with the page's templates and sends the HTML to
 the page's script. While none arrive, as under a WSGI server, the script polls for the same message instead.
+
+The WebSocket has no authority of its own. Each of the browser's messages is a ticket from the page's view (tickets.py).
 """
 
 from __future__ import annotations
@@ -10,23 +12,20 @@ import asyncio
 import contextlib
 import json
 import logging
-from importlib import import_module
 from typing import Any, Final
 
 import msgspec
 from asgiref.sync import sync_to_async
-from channels.auth import AuthMiddlewareStack, get_user
 from channels.consumer import AsyncConsumer
-from channels.db import database_sync_to_async
 from channels.security.websocket import AllowedHostsOriginValidator
-from django.conf import settings as django_settings
 from django.http import HttpRequest, JsonResponse
 from django.template.loader import render_to_string
 from django.utils.translation import gettext as _
 
+from raftlog.admin import tickets
 from raftlog.admin.pages import TIMEOUT, node_not_responding, path_of, report_of_cluster, rights_of
-from raftlog.admin.tabs import LIVE, module_of
-from raftlog.client.reads import catch_up_if_possible
+from raftlog.admin.tabs import module_of
+from raftlog.admin.tickets import Ticket
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.node.live import LIVE_PATH, group, layer
@@ -34,7 +33,6 @@ from raftlog.operations.ask import ask
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.without_node import runs_without_node
 from raftlog.utils.log_fields import log_fields
-from raftlog.utils.staleness import local_reads
 
 __all__ = ["with_live"]
 
@@ -43,41 +41,38 @@ logger = logging.getLogger("raftlog.live")
 SILENCE: Final = 3.0  # seconds without a report, after which the page is told why
 WATCH_INTERVAL: Final = 4.0  # seconds between two requests that keep the reports coming
 RETRY: Final = 1.0  # seconds until a channel layer that failed is tried again
-CHECK_INTERVAL: Final = 4.0  # seconds between two checks whether the user may still see the page
 REFUSED: Final = 4403  # WebSocket close code, modeled on HTTP 403
 
 
 class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
-    """One open page, on the event loop's thread. The browser's first message names it: {"page": "cluster"}."""
+    """One open page, on the event loop's thread. It is closed as soon as a valid ticket fails to arrive in time."""
 
     async def __call__(self, scope: dict[str, Any], receive: Any, send: Any) -> None:
         self._send = send
         await receive()  # websocket.connect
-        # Permissions of the user. _until_refused() reads them again every CHECK_INTERVAL.
-        self._rights = await database_sync_to_async(rights_of)(scope["user"])
-        page = None
-        if "view_cluster" in self._rights:
-            await send({"type": "websocket.accept"})
-            page = page_of(await receive())
-        if page is None:
-            await send({"type": "websocket.close", "code": REFUSED})
+        await send({"type": "websocket.accept"})
+        if (ticket := await self._next_ticket(receive)) is None:
             return
-        ends = [asyncio.ensure_future(until_gone(receive)), asyncio.ensure_future(self._until_refused(scope))]
-        tasks = [*ends, asyncio.ensure_future(self._follow(page)), asyncio.ensure_future(self._watch())]
+        self._ticket = ticket
+        tasks = [asyncio.ensure_future(self._follow()), asyncio.ensure_future(self._watch())]
         try:
-            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
-            if not ends[0].done():
-                await send({"type": "websocket.close", "code": REFUSED})
+            while ticket := await self._next_ticket(receive):
+                self._ticket = ticket
         finally:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _until_refused(self, scope: dict[str, Any]) -> None:
-        """Return once the user has logged out, or may no longer see the cluster. Raises if the database fails."""
-        while "view_cluster" in self._rights:
-            await asyncio.sleep(CHECK_INTERVAL)
-            self._rights = await rights_now(scope)
+    async def _next_ticket(self, receive: Any) -> Ticket | None:
+        """Return None if the browser has left, or else after closing the WebSocket."""
+        with contextlib.suppress(TimeoutError):
+            message = await asyncio.wait_for(receive(), tickets.LIFETIME)
+            if message["type"] == "websocket.disconnect":
+                return None
+            if ticket := tickets.verify(message.get("text") or ""):
+                return ticket
+        await self._send({"type": "websocket.close", "code": REFUSED})
+        return None
 
     async def _watch(self) -> None:
         """Keep asking the node to send reports. Its first response contains the samples of the last few minutes."""
@@ -93,7 +88,7 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
                 await self._send_json(off=node_not_responding(error))
             await asyncio.sleep(WATCH_INTERVAL)
 
-    async def _follow(self, page: str) -> None:
+    async def _follow(self) -> None:
         settings = load_settings()
         while True:
             await until_node_is_expected()
@@ -103,7 +98,7 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
                 followed = group(settings.cluster, settings.node_id)
                 await channels.group_add(followed, channel)
                 try:
-                    await self._forward(channels, channel, page)
+                    await self._forward(channels, channel)
                 finally:
                     with contextlib.suppress(Exception):  # otherwise the layer would fill a channel that nobody reads
                         await channels.group_discard(followed, channel)
@@ -114,7 +109,7 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
                 await self._send_json(off=text % {"error": type(error).__name__})
                 await asyncio.sleep(RETRY)
 
-    async def _forward(self, channels: Any, channel: str, page: str) -> None:
+    async def _forward(self, channels: Any, channel: str) -> None:
         """Forward reports until they stop. The caller then rejoins the group, because membership expires in a day."""
         while True:
             try:
@@ -124,7 +119,7 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
                 await self._send_json(off=_("No reports are arriving over the channel layer. Check CHANNEL_LAYERS."))
                 return
             report = msgspec.convert(message["report"], ClusterReport)
-            html = await sync_to_async(fragment, thread_sensitive=False)(page, report, self._rights)
+            html = await sync_to_async(fragment, thread_sensitive=False)(self._ticket.page, report, self._ticket.rights)
             await self._send_json(html=html, samples=[message["sample"]] if message["sample"] else [])
 
     async def _send_json(self, **what: Any) -> None:
@@ -135,27 +130,6 @@ async def until_node_is_expected() -> None:
     """Wait while this host is the only member and has no node. Nothing sends reports then, so the page polls."""
     while await asyncio.to_thread(runs_without_node, load_settings()):
         await asyncio.sleep(WATCH_INTERVAL)
-
-
-async def rights_now(scope: dict[str, Any]) -> set[str]:
-    """Like rights_of(), for the user who is currently logged in to the page's Django session."""
-    store = import_module(django_settings.SESSION_ENGINE).SessionStore
-    user = await get_user({"session": store(scope["session"].session_key)})
-    rights: set[str] = await database_sync_to_async(rights_of)(user)
-    return rights
-
-
-async def until_gone(receive: Any) -> None:
-    while (await receive())["type"] != "websocket.disconnect":
-        pass
-
-
-def page_of(message: dict[str, Any]) -> str | None:
-    try:
-        page = json.loads(message.get("text") or "")["page"]
-    except (ValueError, KeyError, TypeError):
-        return None
-    return page if page in LIVE else None
 
 
 def fragment(page: str, report: ClusterReport, rights: set[str]) -> str:
@@ -172,7 +146,7 @@ def poll(request: HttpRequest, page: str) -> JsonResponse:
     except ValueError:
         since = 0.0
     report = report_of_cluster()
-    message: dict[str, Any] = {"html": fragment(page, report, rights_of(request.user))}
+    message: dict[str, Any] = {"html": fragment(page, report, rights_of(request))}
     if report.runs_in_clients:  # only a node takes samples
         return JsonResponse(message)
     try:
@@ -182,9 +156,14 @@ def poll(request: HttpRequest, page: str) -> JsonResponse:
     return JsonResponse(message)
 
 
+def issue_ticket(request: HttpRequest, page: str) -> JsonResponse:
+    """Answer a request for ?ticket. The caller checks permissions."""
+    return JsonResponse({"ticket": tickets.sign(Ticket(page, rights_of(request)))})
+
+
 def live_application() -> Any:
-    """Return the ASGI application for LIVE_PATH, which requires a session and an origin in ALLOWED_HOSTS."""
-    return AllowedHostsOriginValidator(AuthMiddlewareStack(LiveConsumer.as_asgi()))
+    """Return the ASGI application for LIVE_PATH, which requires a ticket and an origin in ALLOWED_HOSTS."""
+    return AllowedHostsOriginValidator(LiveConsumer.as_asgi())
 
 
 def with_live(application: Any) -> Any:
@@ -197,11 +176,6 @@ def with_live(application: Any) -> Any:
 
     async def serve(scope: dict[str, Any], receive: Any, send: Any) -> None:
         is_live = scope["type"] == "websocket" and path_of(scope) == LIVE_PATH
-        if not is_live:
-            await application(scope, receive, send)
-            return
-        await asyncio.to_thread(catch_up_if_possible)
-        with local_reads():  # the pages must keep working without a leader
-            await live(scope, receive, send)
+        await (live if is_live else application)(scope, receive, send)
 
     return serve

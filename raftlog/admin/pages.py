@@ -10,6 +10,7 @@ from django.http import HttpRequest
 from django.template.response import TemplateResponse
 from django.utils.translation import gettext as _
 
+from raftlog.admin.tenants import is_for_tenant
 from raftlog.conf import Settings, load_settings
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.status.report import ClusterReport
@@ -28,14 +29,13 @@ LIVE_PERMISSIONS: Final = (
 
 
 def may(request: HttpRequest, permission: str) -> bool:
-    return bool(getattr(request.user, "has_perm", lambda name: False)(f"raftlog.{permission}"))
+    has_permission = getattr(request.user, "has_perm", lambda name: False)
+    return not is_for_tenant(request) and bool(has_permission(f"raftlog.{permission}"))
 
 
-def rights_of(user: Any) -> set[str]:
-    """Return those of LIVE_PERMISSIONS that an admin user has."""
-    if not (user.is_authenticated and user.is_active and user.is_staff):
-        return set()
-    return {name for name in LIVE_PERMISSIONS if user.has_perm(f"raftlog.{name}")}
+def rights_of(request: HttpRequest) -> set[str]:
+    """Return those of LIVE_PERMISSIONS that the user has."""
+    return {name for name in LIVE_PERMISSIONS if may(request, name)}
 
 
 def refuse_unless(request: HttpRequest, permission: str) -> None:

@@ -6,12 +6,12 @@ from collections.abc import Callable
 from functools import partial, wraps
 from typing import Any
 
-from django.contrib import admin
 from django.db import connections, transaction
 from django.http import HttpRequest, HttpResponseBase
 from django.template.response import SimpleTemplateResponse
 from django.urls import URLPattern, get_script_prefix, path
 
+from raftlog.admin.base import ReadOnlyAdmin
 from raftlog.admin.tabs import PAGES, Page, module_of
 from raftlog.utils.staleness import local_reads
 
@@ -31,7 +31,7 @@ def despite_outage(view: Callable[..., HttpResponseBase]) -> Callable[..., HttpR
     return wrapper
 
 
-class ClusterAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
+class ClusterAdmin(ReadOnlyAdmin):
     """Shows the cluster's pages instead of a change list."""
 
     def get_urls(self) -> list[URLPattern]:
@@ -65,6 +65,10 @@ class ClusterAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
             from raftlog.admin.live import poll
 
             return poll(request, page.name)
+        if page.live and request.method == "GET" and "ticket" in request.GET:
+            from raftlog.admin.live import issue_ticket
+
+            return issue_ticket(request, page.name)
         request.current_app = self.admin_site.name
         tabs = [tab for tab in PAGES if not tab.permission or may(request, tab.permission)]
         context = self.admin_site.each_context(request) | {
@@ -76,8 +80,3 @@ class ClusterAdmin(admin.ModelAdmin):  # type: ignore[type-arg]
         }
         response: HttpResponseBase = module_of(module or page.name).view(request, context, **parameters)
         return response
-
-    def has_add_permission(self, request: HttpRequest, obj: Any = None) -> bool:
-        return False
-
-    has_change_permission = has_delete_permission = has_add_permission

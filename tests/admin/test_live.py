@@ -1,30 +1,18 @@
-"""A page follows the cluster over a WebSocket. Only permitted users get one, and it ends with their rights."""
+"""A page follows the cluster over a WebSocket. It needs a ticket from the page's view, and ends with the last one."""
 
 import asyncio
+import time
 
 import pytest
+import time_machine
 from channels.layers import InMemoryChannelLayer
-from django.contrib.auth import BACKEND_SESSION_KEY, SESSION_KEY
-from django.contrib.auth.models import AnonymousUser
-from django.contrib.sessions.backends.cache import SessionStore
 
+from raftlog.admin import tickets
 from tests.operations.status.reports import ADDRESSES
 
 
-class Backend:
-    def get_user(self, user_id):
-        return Staff()
-
-
-class Staff:
-    is_authenticated = is_active = is_staff = True
-
-    def has_perm(self, name):
-        return True
-
-
 @pytest.fixture
-def live(settings, monkeypatch, tmp_path, django_db_blocker):
+def live(settings, monkeypatch, tmp_path):
     settings.INSTALLED_APPS = [
         *settings.INSTALLED_APPS,
         "django.contrib.sessions",
@@ -36,28 +24,32 @@ def live(settings, monkeypatch, tmp_path, django_db_blocker):
 
     channels = InMemoryChannelLayer()
     monkeypatch.setattr(live, "layer", lambda: channels)
-    monkeypatch.setattr(live, "CHECK_INTERVAL", 0.05)
     monkeypatch.setattr(live, "ask", lambda *args, **kwargs: [])
     monkeypatch.setattr(live, "fragment", lambda page, report, rights: f"<p>{page}</p>")
     live.channels = channels
-    # Channels closes old connections in the thread that reads the rights. An earlier test may have left one open.
-    with django_db_blocker.unblock():
-        yield live
+    return live
+
+
+def ticket():
+    return tickets.sign(tickets.Ticket("cluster", {"view_cluster"}))
 
 
 class Page:
     """A browser's side of the socket."""
 
-    def __init__(self, live):
+    def __init__(self, live, text=None):
         self.to = asyncio.Queue()  # messages of the browser, which the test adds
         self.sent = []  # messages of the server
-        for message in ({"type": "websocket.connect"}, {"type": "websocket.receive", "text": '{"page": "cluster"}'}):
-            self.to.put_nowait(message)
+        self.to.put_nowait({"type": "websocket.connect"})
+        self.say(ticket() if text is None else text)
 
         async def send(message):
             self.sent.append(message)
 
-        self.task = asyncio.ensure_future(live.LiveConsumer()({"user": Staff()}, self.to.get, send))
+        self.task = asyncio.ensure_future(live.LiveConsumer()({}, self.to.get, send))
+
+    def say(self, text):
+        self.to.put_nowait({"type": "websocket.receive", "text": text})
 
     @property
     def closed(self):
@@ -71,23 +63,36 @@ async def members_of(channels, page):
     return [name for group in channels.groups.values() for name in group]
 
 
-def test_a_page_is_closed_when_its_user_loses_the_permission(live, monkeypatch):
-    user = Staff()
-
-    async def rights_now(scope):
-        return live.rights_of(user)
-
-    monkeypatch.setattr(live, "rights_now", rights_now)
+def test_a_page_is_closed_when_its_tickets_stop(live, monkeypatch):
+    monkeypatch.setattr(
+        tickets, "verify", lambda text: tickets.Ticket("cluster", set())
+    )  # it counts whole seconds
+    monkeypatch.setattr(tickets, "LIFETIME", 0.5)
 
     async def main():
-        nonlocal user
         page = Page(live)
         await members_of(live.channels, page)
-        await asyncio.sleep(0.2)
+        for _ in range(15):
+            await asyncio.sleep(0.05)
+            page.say(ticket())
         assert not page.closed
-        user = AnonymousUser()
         await asyncio.wait_for(page.task, 5)
         assert page.closed == [live.REFUSED]
+
+    asyncio.run(main())
+
+
+def expired_ticket():
+    with time_machine.travel(time.time() - tickets.LIFETIME - 2):
+        return ticket()
+
+
+@pytest.mark.parametrize("text", [str, lambda: '{"page": "cluster"}', lambda: ticket() + "x", expired_ticket])
+def test_a_page_without_a_valid_ticket_gets_nothing(live, text):
+    async def main():
+        page = Page(live, text())
+        await asyncio.wait_for(page.task, 5)
+        assert page.sent == [{"type": "websocket.accept"}, {"type": "websocket.close", "code": live.REFUSED}]
 
     asyncio.run(main())
 
@@ -99,7 +104,6 @@ def test_a_single_member_without_a_node_is_sent_no_error(live, settings, monkeyp
     settings.RAFTLOG = {"DATA_DIR": str(tmp_path)}
     monkeypatch.setattr(live, "ask", ask)
     monkeypatch.setattr(live, "SILENCE", 0.05)
-    monkeypatch.setattr(live, "CHECK_INTERVAL", 60)
 
     async def main():
         page = Page(live)
@@ -111,25 +115,7 @@ def test_a_single_member_without_a_node_is_sent_no_error(live, settings, monkeyp
     asyncio.run(main())
 
 
-def test_a_page_whose_rights_cannot_be_asked_is_closed(live, monkeypatch):
-    async def rights_now(scope):
-        raise OSError("no database")
-
-    monkeypatch.setattr(live, "rights_now", rights_now)
-
-    async def main():
-        page = Page(live)
-        await asyncio.wait_for(page.task, 5)
-        assert page.closed == [live.REFUSED]
-
-    asyncio.run(main())
-
-
-def test_a_page_that_is_left_leaves_no_channel_behind(live, monkeypatch):
-    async def rights_now(scope):
-        return {"view_cluster"}
-
-    monkeypatch.setattr(live, "rights_now", rights_now)
+def test_a_page_that_is_left_leaves_no_channel_behind(live):
 
     async def main():
         page = Page(live)
@@ -143,10 +129,6 @@ def test_a_page_that_is_left_leaves_no_channel_behind(live, monkeypatch):
 
 
 def test_a_page_whose_group_has_expired_joins_it_again(live, monkeypatch):
-    async def rights_now(scope):
-        return {"view_cluster"}
-
-    monkeypatch.setattr(live, "rights_now", rights_now)
     monkeypatch.setattr(live, "SILENCE", 0.05)
 
     async def main():
@@ -185,16 +167,3 @@ def test_the_socket_is_found_under_a_path_prefix(live, settings, monkeypatch, fo
     asyncio.run(live.with_live(application("site"))({"type": "websocket"} | scope, None, None))
     asyncio.run(live.with_live(application("site"))({"type": "websocket", "path": "/elsewhere/raft/live/"}, None, None))
     assert served == ["live", "site"]
-
-
-def test_the_session_is_read_again(live, settings):
-    settings.SESSION_ENGINE = "django.contrib.sessions.backends.cache"
-    settings.CACHES = {"default": {"BACKEND": "django.core.cache.backends.locmem.LocMemCache"}}
-    settings.AUTHENTICATION_BACKENDS = [f"{__name__}.Backend"]
-    session = SessionStore()
-    session[SESSION_KEY], session[BACKEND_SESSION_KEY] = "1", f"{__name__}.Backend"
-    session.save()
-    scope = {"session": session}
-    assert "view_cluster" in asyncio.run(live.rights_now(scope))
-    SessionStore(session.session_key).delete()  # the user has logged out in another tab
-    assert asyncio.run(live.rights_now(scope)) == set()

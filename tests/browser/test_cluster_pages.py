@@ -9,7 +9,7 @@ import sys
 import time
 
 import pytest
-from websockets.exceptions import InvalidStatus
+from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.sync.client import connect
 
 from tests.browser.pages import PAGES, TOO_WIDE, Tab, browser, running_site
@@ -215,26 +215,24 @@ def test_staff_without_the_permission_see_and_cannot_act(browser, all_up):
     unprivileged.page.context.close()
 
 
-def test_only_a_user_who_may_see_the_cluster_opens_the_live_socket_and_only_from_the_own_site(browser, all_up):
+def test_the_live_socket_needs_a_ticket_and_the_own_site(browser, all_up):
     node = all_up.followers[0]
+    tab = open_tab(browser, node, "viewer")
+    cookie = "; ".join(f"{cookie['name']}={cookie['value']}" for cookie in tab.page.context.cookies())
+    ticket = tab.page.request.get(f"{tab.address}/admin/raftlog/cluster/?ticket").json()["ticket"]
+    tab.page.context.close()
 
-    def try_to_connect(user, origin):
-        headers = {}
-        if user:
-            context = open_tab(browser, node, user).page.context
-            headers["Cookie"] = "; ".join(f"{cookie['name']}={cookie['value']}" for cookie in context.cookies())
-            context.close()
-        with connect(f"{node.address}/raft/live/", origin=origin, additional_headers=headers, proxy=None):
-            pass
+    def first_message(text, origin):
+        headers = {"Cookie": cookie}
+        with connect(f"{node.address}/raft/live/", origin=origin, additional_headers=headers, proxy=None) as live:
+            live.send(text)
+            return live.recv(30)
 
-    try_to_connect("viewer", node.http_address)
-    for user, origin in (
-        ("", node.http_address),  # no session
-        ("unprivileged", node.http_address),  # no permission
-        ("viewer", "http://elsewhere.example"),  # a page of another site, in the browser of somebody with permission
-    ):
-        with pytest.raises(InvalidStatus, match="403"):
-            try_to_connect(user, origin)
+    assert first_message(ticket, node.http_address)
+    with pytest.raises(ConnectionClosed, match="4403"):
+        first_message("only a cookie", node.http_address)
+    with pytest.raises(InvalidStatus, match="403"):
+        first_message(ticket, "http://elsewhere.example")
 
 
 @pytest.fixture

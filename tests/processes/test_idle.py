@@ -5,7 +5,8 @@ A new release of a dependency can bring a timeout of its own, so the stage `vers
 
 import json
 import time
-from concurrent.futures import ThreadPoolExecutor
+import urllib.request
+from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
 
 import pytest
@@ -93,11 +94,15 @@ def test_every_connection_works_after_an_idle_minute(cluster, tmp_path):
         browser = stack.enter_context(connect(f"{host.address}/changes/", open_timeout=TIMEOUT))
         browser.send(json.dumps({"subscribe": ["bank.account"], "since": host.status(TIMEOUT)["last_applied"]}))
         assert json.loads(browser.recv(TIMEOUT))["type"] == "subscribed"
-        options = {"origin": host.http_address, "additional_headers": cookie, "open_timeout": TIMEOUT}
+        options = {"origin": host.http_address, "open_timeout": TIMEOUT}
         page = stack.enter_context(connect(f"{host.address}{LIVE_PATH}", max_queue=1000, **options))
-        page.send(json.dumps({"page": "cluster"}))
         lost_before = lost_connections(cluster)
 
+        renewal = urllib.request.Request(f"{host.http_address}/admin/raftlog/cluster/?ticket", headers=cookie)
+        while not application.done():  # the page's script does this
+            with urllib.request.urlopen(renewal, timeout=TIMEOUT) as response:
+                page.send(json.load(response)["ticket"])
+            wait([application], 3)
         assert application.result() == "2 insert"
 
         assert json.loads(browser.recv(TIMEOUT))["rows"][0]["operation"] == "insert"

@@ -4,7 +4,7 @@
     const status = document.getElementById("rl-live");
     const fragment = document.getElementById("rl-fragment");
     if (!status || !fragment) return;
-    const KEPT = 300, RETRY = 2000, SILENCE = 3000;
+    const KEPT = 300, RETRY = 2000, SILENCE = 3000, RENEWAL = 3000;
     let samples = [];
 
     const setStatus = (text, on) => {
@@ -187,13 +187,25 @@
         setTimeout(poll, RETRY);
     };
 
+    // The server closes the WebSocket unless the page's view keeps issuing tickets for it.
+    const renew = async (socket) => {
+        if (socket.readyState !== WebSocket.OPEN) return;
+        try {
+            const answer = await fetch(location.pathname + "?ticket", {cache: "no-store", signal: AbortSignal.timeout(30000)});
+            socket.send((await answer.json()).ticket);
+        } catch {
+            // The next poll shows the reason.
+        }
+        setTimeout(renew, RENEWAL, socket);
+    };
+
     let hasOpened = false;
     const connect = () => {
         const address = (location.protocol === "https:" ? "wss://" : "ws://") + location.host + status.dataset.path;
         const socket = new WebSocket(address);
         socket.onopen = () => {
             hasOpened = true;
-            socket.send(JSON.stringify({page: status.dataset.page}));
+            renew(socket);
         };
         socket.onmessage = (event) => {
             const message = JSON.parse(event.data);
