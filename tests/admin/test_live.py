@@ -64,9 +64,7 @@ async def members_of(channels, page):
 
 
 def test_a_page_is_closed_when_its_tickets_stop(live, monkeypatch):
-    monkeypatch.setattr(
-        tickets, "verify", lambda text: tickets.Ticket("cluster", set())
-    )  # it counts whole seconds
+    monkeypatch.setattr(tickets, "verify", lambda text: tickets.Ticket("cluster", set()))  # it counts whole seconds
     monkeypatch.setattr(tickets, "LIFETIME", 0.5)
 
     async def main():

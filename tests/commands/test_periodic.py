@@ -470,7 +470,7 @@ class TestInProject:
             [shown] = json.loads(text)["schedules"]
             return shown["state"], shown["paused_by"] and shown["paused_by"].split()[0], bool(shown["next_at"])
 
-        monkeypatch.setenv("SUDO_USER", "ada")
+        monkeypatch.setenv("LOGNAME", "ada")
         raft_inline.travel(0, schedules=[self.command])
         assert change("--pause") == ("paused", "ada", False)
         assert "paused by ada" in raft("scheduled")[1]

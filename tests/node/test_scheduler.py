@@ -202,7 +202,7 @@ def test_the_leader_runs_a_schedule_by_its_corrected_clock_and_says_if_it_is_hel
 
 def test_a_pause_lasts_through_a_failover_and_is_in_the_status(raft_cluster, declare):
     command = declare(lambda: None, cron="0 3 * * *")
-    cluster = raft_cluster(nodes=3)
+    cluster = raft_cluster(nodes=3, schedules=[command])
     add_item.using(run_after=LATER).schedule(name="wakes the scheduler")
     wait_until(Schedule.objects.exists)
     periodic.pause(Schedule.objects.all(), cluster_time(), "ada")

@@ -22,8 +22,6 @@ examples:
 
 from __future__ import annotations
 
-import getpass
-import os
 from typing import Any
 
 import msgspec
@@ -38,6 +36,7 @@ from raftlog.commands.scheduled_states import ORDERING, STATES, in_state, state_
 from raftlog.conf import load_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table, utc
+from raftlog.management.raft.transfer import user_name
 from raftlog.operations.inspection.entries import plain
 from raftlog.utils import clock
 
@@ -87,7 +86,7 @@ def _handle_schedule(options: dict[str, Any], output: Output) -> None:
         output.line(f"a call of {name} is now due", style="green")
     elif options["pause"]:
         confirm(output, f"Pause {name}? Its waiting call, and its times until it is resumed, will never run.", options)
-        is_changed = periodic.pause(records, cluster_time(), _operator())
+        is_changed = periodic.pause(records, cluster_time(), f"{user_name()} on {load_settings().node_id}")
         output.line(f"the schedule of {name} {'is now' if is_changed else 'was already'} paused", style="green")
     elif options["resume"]:
         is_changed = periodic.resume(records, cluster_time())
@@ -101,15 +100,6 @@ def _handle_schedule(options: dict[str, Any], output: Output) -> None:
         periodic.reset(records)
         output.line(f"the schedule of {name} was reset", style="green")
     output.result({"schedules": _describe_schedules(records)})
-
-
-def _operator() -> str:
-    """Return who runs this command, as in "ada on host a"."""
-    try:
-        user = os.environ.get("SUDO_USER") or getpass.getuser()
-    except (KeyError, OSError):  # a container's user may have no name
-        user = f"user {os.getuid()}"
-    return f"{user} on host {load_settings().node_id}"
 
 
 def _list_schedules(records: QuerySet[Schedule], output: Output) -> list[dict[str, Any]]:
