@@ -35,6 +35,7 @@ from raftlog.operations.ask import ask
 from raftlog.operations.inspection.entries import SUCCEEDED, Visibility, change_line
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import APPLIED, FAILED
+from raftlog.utils.redaction import error_without_values
 
 MAX_CHANGES: Final = 200  # that the page lists
 MAX_VALUE: Final = 2_000  # characters of an argument or a result
@@ -118,8 +119,9 @@ def explanation_of(result: ApplyResult | None, visible: Visibility) -> str:
     """The database's own message may quote a value. raftlog words all other reasons itself."""
     if result is None:
         return ""
-    is_visible = visible.statements or result.kind is not ApplyStatus.REFUSED
-    return result.reason if is_visible else result.reason.partition(":")[0]
+    if result.kind is not ApplyStatus.REFUSED:
+        return result.reason
+    return error_without_values(result.reason) if visible.statements else result.reason.partition(":")[0]
 
 
 def add_assigned_keys(changes: list[dict[str, Any]], first_key: int) -> None:

@@ -11,31 +11,21 @@ from django.utils.translation import gettext as _
 from raftlog.apply.batch import Entry
 from raftlog.apply.metadata.rejections import Rejections
 from raftlog.conf import Settings
-from raftlog.operations.divergence.secrets import without_secret_literals, without_secrets
 from raftlog.operations.inspection.entries import FAILED, Visibility
 from raftlog.operations.inspection.read_log import NoLog, Reader, columns_of, open_source, rejections_of
+from raftlog.operations.inspection.redacting_reader import RedactingReader
 
 EXPECTED: Final = "expected"  # the admin's outcome of a call that has raised an exception listed in `raises=`
 
 
-class PublicReader(Reader):
-    """Also hides visible values that have the name of a secret. It does so before a search, which could reveal them."""
+class PublicReader(RedactingReader):
+    """Also gives an expected exception an outcome of its own."""
 
     def describe(self, entry: Entry, known: Rejections | None) -> list[dict[str, Any]]:
         items = super().describe(entry, known)
         for item in items:
             if item.get("outcome") == FAILED and item["expected"]:
                 item["outcome"] = EXPECTED
-            if item.get("arguments"):
-                item["arguments"] = without_secrets(item["command"], item["arguments"])
-            if item.get("result") is not None:
-                item |= without_secrets(item["command"], {"result": item["result"]})
-            for change in item.get("changes", ()):
-                for part in ("key", "values"):
-                    if change.get(part):
-                        change[part] = without_secrets(change["table"], change[part], change.get("former_columns", ()))
-                if "sql" in change:
-                    change["sql"] = without_secret_literals(change["sql"])
         return items
 
 

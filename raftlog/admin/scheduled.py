@@ -137,8 +137,14 @@ class ScheduledCallAdmin(ConfirmedActionsAdmin):
 
     @admin.display(description=_("traceback"))
     def traceback(self, call: ScheduledCall) -> str:
-        failure = read_failure(bytes(call.failure))
-        text = failure.traceback if failure.text in failure.traceback else f"{failure.traceback}\n{failure.text}"
+        from raftlog.operations.divergence.secrets import failure_without_secrets  # late, as in _shown()
+
+        failure, body = read_failure(bytes(call.failure)), _body_of(call)
+        arguments = named.plain(body.arguments) if body else {}
+        message, traceback = failure_without_secrets(
+            call.command, arguments, failure.name, failure.text, failure.traceback
+        )
+        text = traceback if message in traceback else f"{traceback}\n{message}"
         return format_html("<pre>{}</pre>", text.strip())
 
     # Actions

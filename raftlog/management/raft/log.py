@@ -9,6 +9,9 @@ still replace. Row values are labeled with the names that their columns had at t
 host's database does not know those names.
 Calls that have committed together have the same index.
 
+Values whose names suggest a secret, and the rows that a database error quotes, are hidden unless you pass
+--show-secrets. --grep does not find them either.
+
 Times are in UTC, with an offset, so you can pass one to --since, --until or `raft restore --to-time`, each of which
 then includes that entry. A time without an offset is interpreted in TIME_ZONE.
 
@@ -42,6 +45,7 @@ from raftlog.conf import load_settings
 from raftlog.management.output import Output
 from raftlog.operations.inspection.entries import ALL_VALUES, KIND_NAMES, NO_VALUES, line_of, plain, time_of
 from raftlog.operations.inspection.read_log import Matches, NoLog, Reader, columns_of, open_source, rejections_of
+from raftlog.operations.inspection.redacting_reader import RedactingReader
 from raftlog.utils import clock
 
 FOLLOW_INTERVAL: Final = 0.3  # seconds between polls for new entries
@@ -58,7 +62,9 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--since", metavar="TIME", help="earliest log time, such as 2026-03-01T12:00:00")
     parser.add_argument("--until", metavar="TIME", help="latest log time")
     parser.add_argument("--grep", metavar="REGEX", help="only entries whose output line matches")
-    parser.add_argument("--no-arguments", action="store_true", help="hide arguments, actors, row values and SQL text")
+    values = parser.add_mutually_exclusive_group()
+    values.add_argument("--no-arguments", action="store_true", help="hide arguments, actors, row values and SQL text")
+    values.add_argument("--show-secrets", action="store_true", help="also show session keys, passwords and tokens")
     parser.add_argument("--follow", action="store_true", help="keep printing new entries")
     parser.add_argument("--node", metavar="ID", help="read from this member")
     parser.add_argument("--data-dir", metavar="PATH", help="read from this data directory")
@@ -74,7 +80,8 @@ def run(options: dict[str, Any], output: Output) -> None:
         return
     with contextlib.suppress(KeyboardInterrupt), contextlib.closing(source), columns_of(settings.database) as columns:
         visible = NO_VALUES if options["no_arguments"] else ALL_VALUES
-        show(Reader(source, columns, visible, rejections_of(settings, source)), matches, options, output)
+        reader_class = Reader if options["show_secrets"] else RedactingReader
+        show(reader_class(source, columns, visible, rejections_of(settings, source)), matches, options, output)
 
 
 def show(reader: Reader, matches: Matches, options: dict[str, Any], output: Output) -> None:

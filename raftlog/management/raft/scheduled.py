@@ -2,7 +2,8 @@
 
 The list is read from this host's database. It has the failed calls first, and then the waiting ones as they are due.
 A waiting call is `retrying` after a crash, a timeout or a leader that could not run it, and `overdue` from ten seconds
-after its time. Pass IDs to see the arguments and tracebacks of those calls too.
+after its time. Pass IDs to see the arguments and tracebacks of those calls too. Secrets in them are hidden unless you
+pass --show-secrets.
 
 --run and --cancel apply to the calls that are listed, and require IDs, --state or --command.
 
@@ -37,6 +38,7 @@ from raftlog.conf import load_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table, utc
 from raftlog.management.raft.transfer import user_name
+from raftlog.operations.divergence.secrets import failure_without_secrets, without_secrets
 from raftlog.operations.inspection.entries import plain
 from raftlog.utils import clock
 
@@ -49,6 +51,7 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--command", metavar="NAME", help="only the calls of this command")
     parser.add_argument("--schedule", metavar="NAME", help="only the schedule of this periodic command")
     parser.add_argument("--limit", type=int, default=100, metavar="N", help="at most N calls (default: 100)")
+    parser.add_argument("--show-secrets", action="store_true", help="also show passwords and tokens")
     actions = parser.add_mutually_exclusive_group()
     actions.add_argument("--run", action="store_true", help="make the calls due now, after confirmation")
     actions.add_argument("--cancel", action="store_true", help="delete the calls, after confirmation")
@@ -151,7 +154,8 @@ def _handle_calls(options: dict[str, Any], output: Output) -> None:
         raise CommandError(f"--limit is {limit}. Pass a number from 1 to {MAX_LIMIT}.")
     now = clock.wall_microseconds()  # only to mark overdue calls, which must work without a leader
     selected = _select(options, now)
-    calls = [_describe(call, now) for call in selected.order_by(*ORDERING)[: limit + 1]]
+    found = selected.order_by(*ORDERING)[: limit + 1]
+    calls = [_describe(call, now, shows_secrets=options["show_secrets"]) for call in found]
     calls, has_more = calls[:limit], len(calls) > limit
 
     records = Schedule.objects.using(selected.db)
@@ -180,25 +184,32 @@ def _select(options: dict[str, Any], now: int) -> QuerySet[ScheduledCall]:
     return in_state(calls, options["state"], now) if options["state"] else calls
 
 
-def _describe(call: ScheduledCall, now: int) -> dict[str, Any]:
+def _describe(call: ScheduledCall, now: int, *, shows_secrets: bool) -> dict[str, Any]:
     failure = read_failure(bytes(call.failure)) if call.failure else None
     try:
-        arguments = plain(named.plain(codec.decode_command(call.body).arguments))
+        arguments = named.plain(codec.decode_command(call.body).arguments)
     except msgspec.DecodeError:  # a newer release has stored the call
         arguments = None
+    message, traceback = (failure.text, failure.traceback) if failure else (None, None)
+    if failure and not shows_secrets:
+        message, traceback = failure_without_secrets(
+            call.command, arguments or {}, failure.name, failure.text, failure.traceback
+        )
+    if arguments and not shows_secrets:
+        arguments = without_secrets(call.command, arguments)
     return {
         "id": call.pk,
         "command": call.command,
         "key": call.key,
-        "arguments": arguments,
+        "arguments": plain(arguments),
         "state": state_of(call, now),
         "run_after": utc(call.run_after),
         "due_at": None if call.due_at is None else utc(call.due_at),
         "failed_attempts": call.failed_attempts,
         "failed_at": utc(call.failed_at) if call.failed_at else None,
         "error": failure.name if failure else None,
-        "message": failure.text if failure else None,
-        "traceback": failure.traceback if failure else None,
+        "message": message,
+        "traceback": traceback,
     }
 
 

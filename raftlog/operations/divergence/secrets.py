@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from functools import cache
 from hashlib import blake2b
 from typing import Any, Final
@@ -17,11 +17,20 @@ from typing import Any, Final
 from django.apps import apps
 
 from raftlog.conf import load_settings
+from raftlog.utils.redaction import OMITTED, error_without_values
 
 # The cache may hold sessions.
 SECRET: Final = re.compile(r"session|passw|passphrase|secret|token|credential|cookie|cache|api_?key|private_?key", re.I)
-# These have encoded arguments and exceptions, whose names cannot be checked.
-_ENCODED: Final = frozenset({"raftlog_scheduledcall.body", "raftlog_scheduledcall.failure"})
+# These columns hold values whose names cannot be checked: encoded calls and results, or the key and name of any object.
+_OPAQUE_COLUMNS: Final = {
+    "raftlog_scheduledcall": ("body", "failure"),
+    "raftlog_idempotencykey": ("result", "digest"),
+    "django_admin_log": ("object_id", "object_repr"),
+}
+# The parts of PostgreSQL's message that quote a row or a statement. They also survive in `raise Invalid(str(error))`.
+_DETAIL: Final = re.compile(r"(DETAIL|CONTEXT|QUERY):  |LINE \d+: ")
+_DATABASE_MODULES: Final = ("django.db.utils.", "psycopg.", "psycopg2.", "sqlite3.")
+MIN_QUOTED: Final = 4  # characters. A shorter secret would be found inside unrelated words
 _POSITION: Final = re.compile(r"(column|key) \d+")  # the name of a value whose column is not known
 _PLACEHOLDER: Final = re.compile(r"hidden [0-9a-f]{8}")
 _JSON_KEY: Final = re.compile(r'"([^"]*)"\s*:')
@@ -55,7 +64,9 @@ def without_secrets(table: str, values: Mapping[str, Any], former: Collection[st
 def _without_secret_fields(value: Any) -> Any:
     """Redact the dicts inside a value, as which dataclasses are displayed too."""
     if isinstance(value, str) and value.lstrip().startswith(("{", "[")):
-        return _without_secret_json(value)
+        value = _without_secret_json(value)
+    if isinstance(value, str):
+        return _without_detail(value)
     if isinstance(value, dict):
         return {
             key: hide(item) if SECRET.search(str(key)) else _without_secret_fields(item) for key, item in value.items()
@@ -75,15 +86,61 @@ def _without_secret_json(text: str) -> Any:
 
 def without_secret_literals(sql: str) -> str:
     """Redact the string literals of a statement that mentions a secret name."""
-    return _LITERAL.sub("'hidden'", sql) if SECRET.search(sql) else sql
+    has_secrets = SECRET.search(sql) or any(table in sql for table in _OPAQUE_COLUMNS)
+    return _LITERAL.sub("'hidden'", sql) if has_secrets else sql
+
+
+def failure_without_secrets(
+    command: str, arguments: Mapping[str, Any], exception: str, message: str, traceback: str
+) -> tuple[str, str]:
+    """Return the message and traceback of a call without what the database has quoted, and without secret arguments."""
+    public = _database_message(exception, message) if exception.startswith(_DATABASE_MODULES) else message
+    public = _without_detail(public)
+    if public != message:
+        # Only the end of a long traceback is stored. If the start of the message is lost, all of it is the message.
+        frames, found, _rest = traceback.partition(message)
+        traceback = f"{frames}{public}\n" if found else ""
+    else:
+        traceback = _without_detail(traceback)  # of a note, or of a member of an exception group
+    secrets = set(_strings_in(arguments)) - set(_strings_in(without_secrets(command, arguments)))
+    for secret in sorted(secrets, key=len, reverse=True):
+        if len(secret) >= MIN_QUOTED:
+            for quoted in (secret, repr(secret)[1:-1]):
+                public, traceback = public.replace(quoted, hide(secret)), traceback.replace(quoted, hide(secret))
+    return public, traceback
+
+
+def _database_message(exception: str, message: str) -> str:
+    """Keep the first line. In a DataError, it also has the rejected value in quotes."""
+    line = error_without_values(message)
+    before, quote, _value = line.partition('"')
+    return before + OMITTED if quote and exception.endswith(".DataError") else line
+
+
+def _without_detail(text: str) -> str:
+    found = _DETAIL.search(text)
+    return text[: found.end()] + hide(text[found.end() :]) if found else text
+
+
+def _strings_in(value: Any) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, Mapping | list | tuple | set | frozenset):
+        for item in value.values() if isinstance(value, Mapping) else value:
+            yield from _strings_in(item)
 
 
 @cache
 def _is_secret(table: str, name: str, *, is_former: bool) -> bool:
-    if SECRET.search(column := f"{table}.{name}") or column in _ENCODED:
+    if _has_secret_name(table, name):
         return True
     if not (is_former or _POSITION.fullmatch(name)):
         return False
     # The value comes from an older table schema, so it could belong to any column.
     models = [model for model in apps.get_models(include_auto_created=True) if model._meta.db_table == table]
-    return not models or any(SECRET.search(field.column or "") for field in models[0]._meta.concrete_fields)
+    return not models or any(_has_secret_name(table, field.column or "") for field in models[0]._meta.concrete_fields)
+
+
+def _has_secret_name(table: str, name: str) -> bool:
+    without_schema = table.rpartition(".")[2]
+    return bool(SECRET.search(f"{table}.{name}")) or name in _OPAQUE_COLUMNS.get(without_schema, ())

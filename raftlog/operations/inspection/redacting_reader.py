@@ -1,0 +1,43 @@
+"""Reads a log without the values that have the name of a secret, for the admin and `raft log` (rule: secrets)."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raftlog.apply.batch import Entry
+from raftlog.apply.metadata.rejections import Rejections
+from raftlog.operations.divergence.secrets import failure_without_secrets, without_secret_literals, without_secrets
+from raftlog.operations.inspection.read_log import Reader
+
+
+class RedactingReader(Reader):
+    """Hides secrets before a search sees the entry, because a match would confirm a guess."""
+
+    def describe(self, entry: Entry, known: Rejections | None) -> list[dict[str, Any]]:
+        items = super().describe(entry, known)
+        for item in items:
+            if "command" in item:
+                _redact_call(item)
+            for change in item.get("changes", ()):
+                _redact_change(change)
+        return items
+
+
+def _redact_call(call: dict[str, Any]) -> None:
+    command, arguments = call["command"], call["arguments"]
+    if call.get("message") is not None:
+        call["message"], call["traceback"] = failure_without_secrets(
+            command, arguments or {}, call["exception"], call["message"], call["traceback"]
+        )
+    if arguments:
+        call["arguments"] = without_secrets(command, arguments)
+    if call.get("result") is not None:
+        call |= without_secrets(command, {"result": call["result"]})
+
+
+def _redact_change(change: dict[str, Any]) -> None:
+    for part in ("key", "values"):
+        if change.get(part):
+            change[part] = without_secrets(change["table"], change[part], change.get("former_columns", ()))
+    if "sql" in change:
+        change["sql"] = without_secret_literals(change["sql"])
