@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import io
 import json
+import re
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
@@ -23,6 +24,7 @@ from rich.progress import (
     TimeElapsedColumn,
     TimeRemainingColumn,
 )
+from rich.segment import Segment
 from rich.table import Table
 from rich.text import Text
 
@@ -42,6 +44,22 @@ BYTES: Final[Counts] = (DownloadColumn, TimeRemainingColumn)
 ITEMS: Final[Counts] = (MofNCompleteColumn,)
 PERCENT: Final[Counts] = (TaskProgressColumn, TimeElapsedColumn)
 
+# The C0 and C1 controls except tab and newline, and the characters that reorder bidirectional text.
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
+
+
+def escape_controls(text: str) -> str:
+    """Write control characters as in a Python string, because stored text may come from a visitor of the site."""
+    return _CONTROL.sub(lambda found: repr(found[0])[1:-1], text)
+
+
+class EscapingConsole(Console):
+    """Sends a terminal no control sequence except rich's own, whatever is rendered."""
+
+    def render(self, renderable: RenderableType, options: ConsoleOptions | None = None) -> Iterator[Segment]:
+        for segment in super().render(renderable, options):
+            yield segment if segment.control else Segment(escape_controls(segment.text), segment.style)
+
 
 class Output:
     """The output of one subcommand. result() prints only with `as_json`; line() and show() only otherwise."""
@@ -50,7 +68,7 @@ class Output:
         self.stream = raw_stream(stream)
         self.errors = errors
         self.as_json = as_json
-        self.console = Console(file=self.stream, highlight=False)
+        self.console = EscapingConsole(file=self.stream, highlight=False)
 
     @property
     def is_terminal(self) -> bool:
@@ -74,7 +92,7 @@ class Output:
 
     def note(self, text: str) -> None:
         """Write to standard error, for subcommands that leave standard output to a child process."""
-        self.errors.write(text)
+        self.errors.write(escape_controls(text))
 
     @contextlib.contextmanager
     def progress(self, what: str, *, counts: Counts = BYTES) -> Iterator[Callable[..., None]]:
@@ -153,7 +171,8 @@ def shown(value: Any) -> str:
         return "yes" if value else "no"
     if isinstance(value, float):
         return f"{value:,.3g}" if abs(value) < 100 else f"{value:,.0f}"
-    return f"{value:,}" if isinstance(value, int) else str(value)
+    # A table measures its cells before the console would escape them.
+    return f"{value:,}" if isinstance(value, int) else escape_controls(str(value))
 
 
 # Conditions (operations/status/conditions.py): the description, followed by the commands that fix the problem
@@ -184,7 +203,7 @@ def in_plain_text(condition: dict[str, Any]) -> str:
 
 
 def _as_text(renderable: RenderableType, width: int, *, soft_wrap: bool = False) -> str:
-    console = Console(file=io.StringIO(), width=width, highlight=False)
+    console = EscapingConsole(file=io.StringIO(), width=width, highlight=False)
     with console.capture() as captured:
         console.print(renderable, soft_wrap=soft_wrap)
     return "\n".join(line.rstrip() for line in captured.get().splitlines())
