@@ -14,6 +14,7 @@ from django.utils.translation import gettext as _
 from raftlog.admin.log_filter import FILTERED_OUTCOMES
 from raftlog.admin.log_reader import EXPECTED, log_unreadable, open_reader
 from raftlog.admin.log_sentences import OUTCOMES
+from raftlog.admin.log_values import readable
 from raftlog.admin.pages import TIMEOUT, may, render
 from raftlog.apply.transactions.write_set import decode_outline
 from raftlog.commands import codec, named
@@ -103,7 +104,7 @@ def _default_text(command: CommandFunction, parameter: inspect.Parameter) -> str
         value = named.plain(codec.decode(codec.encode(parameter.default)))
     except codec.CannotEncode:
         return OMITTED
-    return shorten(without_secrets(command.name, {parameter.name: value})[parameter.name])
+    return shorten(readable(without_secrets(command.name, {parameter.name: value})[parameter.name]))
 
 
 def _type_text(annotation: Any) -> str:

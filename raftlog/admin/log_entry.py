@@ -24,7 +24,7 @@ from raftlog.admin.log_sentences import (
     without_bookkeeping,
     worded,
 )
-from raftlog.admin.log_values import FieldDisplay, as_cell
+from raftlog.admin.log_values import FieldDisplay, as_cell, readable
 from raftlog.admin.pages import TIMEOUT, render
 from raftlog.admin.permissions import visibility_for
 from raftlog.apply.metadata.table_names import models_by_table
@@ -54,8 +54,6 @@ def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpRespo
 
     applied_at, result = application_of(settings, item)
     changes = [change for change in item.get("changes", ()) if change["operation"] != "counter"]
-    if result is not None and result.first_key:
-        add_assigned_keys(changes, result.first_key)
     entry = worded(without_bookkeeping(item), user_names(request, users_of([item])))
     user_model, display = viewable_user_model(request), FieldDisplay(request)
     rows = [changed_row(request, item, each, display) for each in changes[:MAX_CHANGES] if each["operation"] in VERBS]
@@ -124,14 +122,6 @@ def explanation_of(result: ApplyResult | None, visible: Visibility) -> str:
     return error_without_values(result.reason) if visible.statements else result.reason.partition(":")[0]
 
 
-def add_assigned_keys(changes: list[dict[str, Any]], first_key: int) -> None:
-    """The rows of the insert fast path get their keys when they are applied (rule: insert fast path)."""
-    for key, change in enumerate(changes, first_key):
-        model, values = models_by_table().get(change["table"]), change["values"]
-        if model is not None and values and values.get(model._meta.pk.column, 0) is None:
-            values[model._meta.pk.column] = key
-
-
 def changed_row(
     request: HttpRequest, item: dict[str, Any], change: dict[str, Any], display: FieldDisplay
 ) -> dict[str, Any]:
@@ -152,4 +142,4 @@ def changed_row(
 
 
 def as_text(value: Any) -> str:
-    return Truncator(pprint.pformat(value, width=100, sort_dicts=False)).chars(MAX_VALUE)
+    return Truncator(pprint.pformat(readable(value), width=100, sort_dicts=False)).chars(MAX_VALUE)

@@ -25,7 +25,14 @@ from raftlog.admin.log_reader import EXPECTED
 from raftlog.admin.log_sentences import is_bookkeeping_table, key_as_text, key_of
 from raftlog.apply.metadata.rejections import DUPLICATE
 from raftlog.apply.metadata.table_names import names_in_feed
-from raftlog.apply.transactions.write_set import Addition, Outline, actor_of, decode_outline, decode_write_set
+from raftlog.apply.transactions.write_set import (
+    FAST_PATH,
+    Addition,
+    Outline,
+    actor_of,
+    decode_outline,
+    decode_write_set,
+)
 from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.operations.inspection.entries import FAILED, REJECTED, ROLLED_BACK, SUCCEEDED, Visibility
 from raftlog.raft.consensus.entries import HEADER_BYTES, SCHEMA, TRANSACTION
@@ -160,6 +167,8 @@ class LogFilter:
                 else:
                     continue
                 is_visible = table in self._tables and self._visible.rows_of(table)
+                if is_visible and write_set.flags & FAST_PATH:  # its rows have no keys yet
+                    return True
                 if is_visible and any(key in row for row in rows for key in self._stored_keys):
                     return True
         except (InvalidEntry, IndexError):  # the entry is described without rows

@@ -18,7 +18,7 @@ from django.utils.translation import gettext_lazy
 
 from raftlog import parts
 from raftlog.admin.log_reader import EXPECTED
-from raftlog.admin.log_values import FieldDisplay
+from raftlog.admin.log_values import FieldDisplay, readable
 from raftlog.admin.permissions import may_view
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.operations.divergence.secrets import is_hidden
@@ -45,7 +45,7 @@ MAX_LISTED_KEYS: Final = 3
 MAX_LISTED_FIELDS: Final = 5  # of each row, in the list
 MAX_LISTED_VALUE: Final = 60  # characters
 DJANGO_BOOKKEEPING_TABLES: Final = frozenset(
-    {"django_migrations", "django_content_type", "auth_permission", "django_session"}
+    {"django_migrations", "django_content_type", "auth_permission", "django_session", "django_admin_log"}
 )
 
 
@@ -141,7 +141,7 @@ def listed_values(item: dict[str, Any], display: FieldDisplay) -> list[dict[str,
 
 def call_text(call: dict[str, Any]) -> str:
     """For example "shop.buy(item_id=3)"."""
-    given = call["arguments"]
+    given = readable(call["arguments"])
     arguments = "…" if given is None else ", ".join(f"{name}={shorten(value)}" for name, value in given.items())
     return f"{call['command']}({arguments})"
 
@@ -151,7 +151,7 @@ def ending_of(call: dict[str, Any]) -> str:
     if "exception" in call:
         name = call["exception"].rpartition(".")[2]
         return _("raised %(error)s") % {"error": f"{name}: {call['message']}" if call["message"] else name}
-    return "" if call["result"] is None else _("returned %(result)s") % {"result": shorten(call["result"])}
+    return "" if call["result"] is None else _("returned %(result)s") % {"result": shorten(readable(call["result"]))}
 
 
 def worded(item: dict[str, Any], names: dict[str, str]) -> dict[str, Any]:

@@ -1,13 +1,15 @@
-"""Shows the columns of a changed row as the admin shows fields. Secrets are hidden before this (log_reader.py)."""
+"""Shows columns, arguments and results as the admin shows values. Secrets are hidden before this (log_reader.py)."""
 
 from __future__ import annotations
 
 import datetime
 import json
+import uuid
+from decimal import Decimal
 from typing import Any, Final
 
 from django.conf import settings as django_settings
-from django.contrib.admin.utils import display_for_field
+from django.contrib.admin.utils import display_for_field, display_for_value
 from django.core.exceptions import ObjectDoesNotExist, ValidationError
 from django.db import DatabaseError, connections, models
 from django.http import HttpRequest
@@ -108,3 +110,27 @@ def _python_value(field: Any, stored: Any) -> Any:
 def as_cell(value: Any, limit: int = MAX_CELL) -> str:
     text = "NULL" if value is None else value[:limit].hex() if isinstance(value, bytes) else str(value)
     return text if len(text) <= limit else f"{text[: limit - 1]}…"
+
+
+class _Unquoted:
+    """Text that appears without quotes in the repr() of a container."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+
+    def __repr__(self) -> str:
+        return self._text
+
+
+def readable(value: Any) -> Any:
+    """Return a copy of an argument or a result, whose repr() has times, dates and decimals as the admin shows them."""
+    if isinstance(value, dict):
+        return {readable(key): readable(item) for key, item in value.items()}
+    if type(value) in (list, tuple, set, frozenset):
+        return type(value)(map(readable, value))
+    if not isinstance(value, datetime.date | datetime.time | datetime.timedelta | Decimal | uuid.UUID):
+        return value
+    try:
+        return _Unquoted(str(display_for_value(value, EMPTY)))
+    except (ArithmeticError, TypeError, ValueError):  # datetime.max has no local time, and NaN has no digits
+        return _Unquoted(str(value))

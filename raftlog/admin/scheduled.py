@@ -189,9 +189,10 @@ def _arguments_of(call: ScheduledCall) -> list[str]:
 
 def _shown(call: ScheduledCall, values: dict[str, Any]) -> list[str]:
     # Imported late, because every process imports the admin and few show these pages.
+    from raftlog.admin.log_values import readable
     from raftlog.operations.divergence.secrets import without_secrets
 
-    return [f"{name}={value!r}" for name, value in without_secrets(call.command, values).items()]
+    return [f"{name}={readable(value)!r}" for name, value in without_secrets(call.command, values).items()]
 
 
 def _body_of(call: ScheduledCall) -> codec.CommandBody | None:

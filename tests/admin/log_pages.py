@@ -32,10 +32,10 @@ COLUMNS = {
 ACCOUNT, NOTE, DJANGO_SESSION, USER, RELATION, KEY, RAW = range(len(COLUMNS))
 
 
-def entry(*steps, actor=None, calls=(), kind=TRANSACTION):
+def entry(*steps, actor=None, calls=(), kind=TRANSACTION, flags=0):
     tables = [(name, b"") for name in COLUMNS]
     group = CallGroup(1, list(calls)) if calls else None
-    write_set = WriteSet(FORMAT, 0, 0, tables, list(steps), [], [], group=group, actor=actor)
+    write_set = WriteSet(FORMAT, 0, flags, tables, list(steps), [], [], group=group, actor=actor)
     return client_payload(kind, SESSION, 1, 0, encode_write_set(write_set))
 
 
@@ -67,6 +67,7 @@ class LogPages:
     def __init__(self, factory):
         self.payloads = []
         self.rejected = {}  # the reasons, by index
+        self.first_keys = {}  # of the insert fast path, by index
         self.remembered = []  # the node's recent outcomes, as (index, key, status, result)
         self.knows_columns = True
         self._factory = factory
@@ -88,7 +89,7 @@ class LogPages:
         return Columns(COLUMNS[table], [0]) if self.knows_columns else None
 
     def rejections(self, first, last):
-        return Rejections("", self.last_index, 1, self.rejected)
+        return Rejections("", self.last_index, 1, self.rejected, self.first_keys)
 
     def get(self, rest="", permissions=None):
         """Request a page as staff with these permissions besides those of the page, or as a superuser."""

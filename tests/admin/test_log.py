@@ -14,13 +14,10 @@ from demo_site.bank.models import Account
 from raftlog import Actor
 from raftlog.admin import log_values
 from raftlog.apply.failures import Failure
-from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_apply_result
 from raftlog.apply.transactions.write_set import Addition, Deletes, EndOfCall, Inserts, Statement, Updates
 from raftlog.operations.inspection.entries import Columns
-from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, SCHEMA, proposal_key
-from raftlog.raft.server.ports import APPLIED
+from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, SCHEMA
 from tests.admin.log_pages import ACCOUNT, DJANGO_SESSION, KEY, NOTE, URL, USER, call, entry, record, text_of
-from tests.management.raft.log_output import SESSION
 
 ADA, BOB = Actor("7", "request-1"), Actor("8", "request-2")
 TOKEN = uuid.UUID(int=0x4142 << 100)
@@ -167,14 +164,6 @@ def test_each_call_of_a_group_has_its_own_row_and_page(pages):
     assert "Not run again" in pages.rows()[0]
     assert pages.rows("1/") == ["Added Note 1 Text first All changes"]
     assert pages.rows("1/?call=1") == ["Added Note 2 Text second All changes"]
-
-
-def test_a_row_of_the_insert_fast_path_has_its_key_while_the_node_remembers_it(pages):
-    pages.payloads.append(entry(Inserts(ACCOUNT, [[None, "Zoe"]])))
-    assert "Added 1 account." in pages.rows()[0]
-    result = encode_apply_result(ApplyResult(ApplyStatus.APPLIED, first_key=41))
-    pages.remembered.append((1, proposal_key(SESSION, 1), APPLIED, result))
-    assert "/admin/bank/account/41/change/" in pages.markup("1/")
 
 
 def test_a_large_entry_is_cut_and_names_the_command_that_shows_all(pages):

@@ -10,6 +10,7 @@ more often and only the log's viewers ask about them, so their rows are kept for
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from raftlog.apply.metadata.applied import CURRENT_ROW
@@ -42,6 +43,7 @@ class Rejections(NamedTuple):
     applied_index: int
     applied_term: int
     reasons: dict[int, str]
+    first_keys: Mapping[int, int] = {}  # of that range (assigned_keys.py). Only the log's viewers read them
 
     def covers(self, index: int, *, has_calls: bool) -> bool:
         """Whether an entry of that range has taken effect unless the entry is in `reasons`."""

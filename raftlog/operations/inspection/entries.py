@@ -123,8 +123,10 @@ def describe_position(index: int, term: int, log_time: int) -> dict[str, Any]:
     return {"index": index, "term": term, "time": format_log_time(log_time)}
 
 
-def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, visible: Visibility) -> list[dict[str, Any]]:
-    """Describe one entry like describe(), but without its term and time."""
+def describe_entry(
+    index: int, payload: bytes, columns_of: ColumnsOf, visible: Visibility, first_key: int = 0
+) -> list[dict[str, Any]]:
+    """Describe one entry like describe(), but without its term and time. Apply has assigned `first_key`, if any."""
     kind = payload[0]
     entry: dict[str, Any] = {"index": index, "kind": KIND_NAMES.get(kind, f"kind {kind}"), "bytes": len(payload)}
     try:
@@ -135,6 +137,8 @@ def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, visible: V
             entry["opened_by"] = program_of(payload[HEADER_BYTES:])
         if kind in WRITE_SET_KINDS:
             write_set = decode_write_set(payload[HEADER_BYTES:])
+            if first_key:
+                _fill_in_keys(write_set, first_key, columns_of)
             if write_set.group is not None and (
                 calls := _calls(entry, write_set, write_set.group, columns_of, visible)
             ):
@@ -147,6 +151,14 @@ def describe_entry(index: int, payload: bytes, columns_of: ColumnsOf, visible: V
     except (InvalidEntry, msgspec.DecodeError, IndexError, UnicodeDecodeError) as error:
         entry["undecodable"] = f"{type(error).__name__}: {error}"
     return [entry]
+
+
+def _fill_in_keys(write_set: WriteSet, first_key: int, columns_of: ColumnsOf) -> None:
+    """The rows of the insert fast path get their keys when they are applied (rule: insert fast path)."""
+    for step in write_set.steps:
+        if isinstance(step, Inserts) and (columns := columns_of(*write_set.tables[step.table])):
+            for key, row in enumerate(step.rows, first_key):
+                row[columns.key[0]] = key
 
 
 def time_of(entry: dict[str, Any]) -> datetime.datetime | None:

@@ -20,6 +20,7 @@ from django.db import DatabaseError, connections
 
 from raftlog.apply.batch import Entry
 from raftlog.apply.batch import entries as batch_entries
+from raftlog.apply.metadata.assigned_keys import read_first_keys
 from raftlog.apply.metadata.rejections import Rejections, read_rejections
 from raftlog.apply.port import port_of
 from raftlog.conf import Settings
@@ -186,7 +187,9 @@ class Reader:
         committed = self.source.commit_index
         position = describe_position(entry.index, entry.term, entry.log_time)
         position["committed"] = None if committed is None else entry.index <= committed
-        items = [position | item for item in describe_entry(entry.index, entry.payload, self._columns, self._visible)]
+        first_key = known.first_keys.get(entry.index, 0) if known is not None else 0
+        described = describe_entry(entry.index, entry.payload, self._columns, self._visible, first_key)
+        items = [position | item for item in described]
         return [item | _outcome(item, known) for item in items] if entry.payload[0] in WRITE_SET_KINDS else items
 
     def _batches(self, first: int, last: int) -> Iterator[EntryBatch]:
@@ -237,7 +240,8 @@ def rejections_of(settings: Settings, source: LogSource) -> RejectionsOf:
             if connection.vendor == "sqlite" and not os.path.exists(connection.settings_dict["NAME"]):
                 return None  # connecting would create the database
             with staleness.local_reads():
-                return read_rejections(connection, first, last)
+                known = read_rejections(connection, first, last)
+                return known._replace(first_keys=read_first_keys(connection, first, last))
         except (DatabaseError, ImproperlyConfigured, RaftlogError):  # a log can be read without its database
             return None
 
