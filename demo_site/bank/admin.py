@@ -4,6 +4,7 @@ from django.contrib import admin
 from django.db.models import F
 
 from demo_site.bank.models import Account, Note, Payment, Transfer
+from raftlog.admin.mixins import LogLinkMixin
 
 BONUS = 100  # cents
 
@@ -19,14 +20,14 @@ def pay_bonus(modeladmin, request, queryset):
 
 
 @admin.register(Account)
-class AccountAdmin(admin.ModelAdmin):
+class AccountAdmin(LogLinkMixin, admin.ModelAdmin):
     list_display = ["name", "balance", "paid_in"]
     search_fields = ["name"]
     inlines = [NoteInline]
     actions = [pay_bonus]
 
 
-class ReadOnlyAdmin(admin.ModelAdmin):
+class ReadOnlyAdmin(LogLinkMixin, admin.ModelAdmin):
     """Read-only, because adding or editing a row would not move any money."""
 
     list_select_related = ["source", "target"]

@@ -132,15 +132,16 @@ def _strings_in(value: Any) -> Iterator[str]:
 
 @cache
 def _is_secret(table: str, name: str, *, is_former: bool) -> bool:
-    if _has_secret_name(table, name):
+    if has_secret_name(table, name):
         return True
     if not (is_former or _POSITION.fullmatch(name)):
         return False
     # The value comes from an older table schema, so it could belong to any column.
     models = [model for model in apps.get_models(include_auto_created=True) if model._meta.db_table == table]
-    return not models or any(_has_secret_name(table, field.column or "") for field in models[0]._meta.concrete_fields)
+    return not models or any(has_secret_name(table, field.column or "") for field in models[0]._meta.concrete_fields)
 
 
-def _has_secret_name(table: str, name: str) -> bool:
+def has_secret_name(table: str, name: str) -> bool:
+    """Whether the values of this column, or of this argument of a command, are hidden."""
     without_schema = table.rpartition(".")[2]
     return bool(SECRET.search(f"{table}.{name}")) or name in _OPAQUE_COLUMNS.get(without_schema, ())
