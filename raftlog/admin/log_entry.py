@@ -32,10 +32,10 @@ from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, decode_
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import ask
+from raftlog.operations.divergence.secrets import database_message
 from raftlog.operations.inspection.entries import SUCCEEDED, Visibility, change_line
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import APPLIED, FAILED
-from raftlog.utils.redaction import error_without_values
 
 MAX_CHANGES: Final = 200  # that the page lists
 MAX_VALUE: Final = 2_000  # characters of an argument or a result
@@ -119,7 +119,8 @@ def explanation_of(result: ApplyResult | None, visible: Visibility) -> str:
         return ""
     if result.kind is not ApplyStatus.REFUSED:
         return result.reason
-    return error_without_values(result.reason) if visible.statements else result.reason.partition(":")[0]
+    exception, colon, message = result.reason.partition(":")
+    return exception + colon + database_message(exception, message) if visible.statements else exception
 
 
 def changed_row(

@@ -21,7 +21,7 @@ STEPS = [
     Updates(ACCOUNT, [1], [[1, b"h" * 16, "an-update"]]),
     Deletes(ACCOUNT, [[424242, b"h" * 16]]),
     Inserts(RELATION, [[1, "a-relation"]]),
-    Inserts(KEY, [[1, "a-response"]]),
+    Inserts(KEY, [["a-key-row", b"its result is hidden from everybody"]]),
     Inserts(RAW, [[1, "a-raw-row"]]),
     Statement("ALTER TABLE t ADD c text DEFAULT $$a-literal$$", []),
 ]
@@ -32,7 +32,7 @@ LOG = [
 ]
 REFUSAL = ApplyResult(ApplyStatus.REFUSED, "DataError: a-refusal")
 ACCOUNTS = {"an-insert", "an-update", "424242"}
-ARGUMENTS = {"an-argument", "a-result", "a-failure", "a-traceback", "a-response", "717171", "a-request", "a-caller"}
+ARGUMENTS = {"an-argument", "a-result", "a-failure", "a-traceback", "a-key-row", "717171", "a-request", "a-caller"}
 VALUES = ACCOUNTS | ARGUMENTS | {"a-relation", "a-raw-row", "a-literal", "a-refusal", "a-username"}
 
 

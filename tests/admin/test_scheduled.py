@@ -6,7 +6,7 @@ import types
 import pytest
 from django.contrib.auth.models import Permission, User
 from django.contrib.messages import get_messages
-from django.db import connection
+from django.db import IntegrityError, connection
 from django.urls import path
 from django.utils import timezone
 from django.utils.html import escape
@@ -179,3 +179,10 @@ def test_a_schedule_is_paused_and_resumed_with_the_permission_to_change_it(as_st
     assert f"Paused by {escape(user.username)} at " in client.get(url).text
     client.post(url, pause | {"action": "resume"})
     assert not Schedule.objects.get().paused_at
+
+
+def test_a_traceback_does_not_quote_the_failing_row(as_staff, failed):
+    error = IntegrityError("is violated\nDETAIL:  Failing row contains (MARKER).")
+    ScheduledCall.objects.filter(pk=failed).update(failure=failures.encode_failure(error))
+    page = as_staff("view_scheduledcall", "read_arguments").get(f"{LIST}{failed}/change/").text
+    assert ("is violated" in page, "MARKER" in page) == (True, False)

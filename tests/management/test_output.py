@@ -3,6 +3,10 @@
 import io
 import json
 
+import pytest
+from django.core.management import CommandError, call_command
+from rich.text import Text
+
 from raftlog.management.output import Output, shown, table
 
 
@@ -59,3 +63,24 @@ def test_long_work_prints_a_line_from_time_to_time_outside_a_terminal(monkeypatc
         for now in range(20):
             on_progress(now, 20, *["verify"] * (now >= 15))
     assert stream.getvalue().splitlines() == ["copy: 10 %", "copy: 60 %", "verify: 75 %"]
+
+
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_control_characters_are_escaped_however_they_are_printed(is_terminal):
+    stream, text = io.StringIO(), "\x1b[35mé\x9b35m"
+    stream.isatty = lambda: is_terminal
+    output = Output(stream, stream)
+    output.line(text, style="bold")
+    output.show(table(["name"], [[text]]))
+    output.show(Text(text))
+    output.note(text)
+    assert stream.getvalue().count(r"\x1b[35mé\x9b35m") == 4
+
+
+def test_control_characters_are_escaped_in_an_error(monkeypatch):
+    def run(options, output):
+        raise CommandError("no lock \x1b[35m")
+
+    monkeypatch.setattr("raftlog.management.raft.log.run", run)
+    with pytest.raises(CommandError, match=r"no lock \\x1b"):
+        call_command("raft", "log")

@@ -94,7 +94,7 @@ def failure_without_secrets(
     command: str, arguments: Mapping[str, Any], exception: str, message: str, traceback: str
 ) -> tuple[str, str]:
     """Return the message and traceback of a call without what the database has quoted, and without secret arguments."""
-    public = _database_message(exception, message) if exception.startswith(_DATABASE_MODULES) else message
+    public = database_message(exception, message) if exception.startswith(_DATABASE_MODULES) else message
     public = _without_detail(public)
     if public != message:
         # Only the end of a long traceback is stored. If the start of the message is lost, all of it is the message.
@@ -110,11 +110,11 @@ def failure_without_secrets(
     return public, traceback
 
 
-def _database_message(exception: str, message: str) -> str:
-    """Keep the first line. In a DataError, it also has the rejected value in quotes."""
+def database_message(exception: str, message: str) -> str:
+    """Return the first line of a database error. In a DataError, it also has the rejected value in quotes."""
     line = error_without_values(message)
     before, quote, _value = line.partition('"')
-    return before + OMITTED if quote and exception.endswith(".DataError") else line
+    return before + OMITTED if quote and exception.endswith("DataError") else line
 
 
 def _without_detail(text: str) -> str:

@@ -176,3 +176,12 @@ def test_a_printed_time_is_read_back_as_the_same_instant():
     # As in `raft status`, the name of a backup, and the admin.
     for printed in ("2026-01-01 00:00 UTC", "20260101T000000Z", "2026-01-01 01:00:00+0100"):
         assert parse_time(printed, "--to-time") == datetime(2026, 1, 1, tzinfo=UTC)
+
+
+def test_secrets_are_hidden_unless_they_are_asked_for(directory):
+    call = client_payload(COMMAND, SESSION, 1, 0, codec.encode_command("shop.pay", {"card_token": "MARKER"}))
+    directory.log.append(EntryBatch(31, [Run(1, 2, START + 31 * SECOND)], [group_of(call, term=2)]))
+    directory.log.sync()
+    assert "MARKER" not in str(shown() + shown("--json"))
+    assert indices("--grep", "MARKER") == []
+    assert indices("--grep", "MARKER", "--show-secrets") == [31]

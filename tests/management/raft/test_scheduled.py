@@ -5,8 +5,9 @@ import json
 
 import pytest
 from django.core.management import CommandError
+from django.db import IntegrityError
 
-from raftlog.commands import failures, schedule_table
+from raftlog.commands import codec, failures, schedule_table
 from raftlog.models import ScheduledCall
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import add_item, take
@@ -64,3 +65,13 @@ def test_an_action_requires_existing_calls_and_a_confirmation(failed, action):
         with pytest.raises(CommandError, match=words):
             listed(action, *arguments)
     assert listed() == before
+
+
+@pytest.mark.parametrize("options", [[], ["--json"]])
+def test_secrets_are_hidden_unless_they_are_asked_for(failed, options):
+    error = IntegrityError("violated\nDETAIL:  Failing row contains (MARKER).")
+    body = codec.encode_command(take.name, {"password": "hunter2"})
+    ScheduledCall.objects.filter(pk=failed).update(body=body, failure=failures.encode_failure(error))
+    hidden, shown = (raft("scheduled", failed, *options, *more)[1] for more in ([], ["--show-secrets"]))
+    assert [word in hidden for word in ("violated", "MARKER", "hunter2")] == [True, False, False]
+    assert [word in shown for word in ("violated", "MARKER", "hunter2")] == [True, True, True]
