@@ -32,9 +32,10 @@ class ConfirmedActionsAdmin(ReadOnlyAdmin):
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         return super().get_queryset(request).using(load_settings().database)
 
-    def get_actions(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+    def get_actions(self, request: HttpRequest, action_location: Any = None) -> Any:
         """Leave out the site's global actions, because an export would show the values that the pages hide."""
-        actions = super().get_actions(request, *args, **kwargs)
+        location = {} if action_location is None else {"action_location": action_location}  # Django 5.2 has none
+        actions = super().get_actions(request, **location)
         return {name: action for name, action in actions.items() if name in (self.actions or ())}
 
     def has_cancel_permission(self, request: HttpRequest) -> bool:
