@@ -42,7 +42,7 @@ COOKIE: Final = "raftlog_page"
 TIMEOUT: Final = 2.0  # seconds for the answer of the node that made a link
 
 PACKAGE: Final = Path(__file__).parents[1]
-FILES: Final = {"page.css": "text/css", "cluster.css": "text/css", "live.js": "text/javascript"}
+FILES: Final = {"page.css": "text/css", "base.css": "text/css", "cluster.css": "text/css", "live.js": "text/javascript"}
 HEADERS: Final = {
     "Cache-Control": "no-store",
     "Referrer-Policy": "no-referrer",  # the first URL contains the key

@@ -14,7 +14,6 @@ from django.utils.text import capfirst
 from django.utils.translation import gettext as _
 
 from raftlog import parts
-from raftlog.admin.log_changelist import LogChangeList, SidebarFilter
 from raftlog.admin.log_filter import ALL, FILTERED_OUTCOMES, KINDS, FilterForm, LogFilter
 from raftlog.admin.log_reader import log_unreadable, open_reader
 from raftlog.admin.log_sentences import (
@@ -27,6 +26,7 @@ from raftlog.admin.log_sentences import (
     without_bookkeeping,
     worded,
 )
+from raftlog.admin.log_sidebar import SidebarFilter, parameters_without
 from raftlog.admin.log_values import FieldDisplay
 from raftlog.admin.pages import render
 from raftlog.admin.permissions import visibility_for
@@ -59,8 +59,10 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     context |= {
         "entries": [worded(item, names) | {"rows": listed_values(item, display)} for item in items],
         "sees_actors": visible.arguments,
+        "filters": list(filters(request, settings, visible, names, user)),
+        "query": request.GET.get("q", ""),
+        "filter_parameters": parameters_without(request, "q"),
     }
-    context |= LogChangeList(request, filters(request, settings, visible, names, user)).context()
     return render(request, "log", context, status=200 if form.is_valid() else 400)
 
 

@@ -23,13 +23,23 @@ viewer = User.objects.create_user("viewer", password="viewer", is_staff=True)
 viewer.user_permissions.add(Permission.objects.get(codename="view_cluster"))
 User.objects.create_user("unprivileged", password="unprivileged", is_staff=True)
 """
+CALLS = """
+from datetime import timedelta
+from demo_site.bank.commands import open_account, pay_in, transfer
+
+open_account.propose(name="Ada", balance=700)
+open_account.propose(name="Bob")
+for days, name in enumerate(["Ada", "Bob"], start=1):
+    pay_in.using(run_after=timedelta(days=days), schedule_key=f"salary-{name}").schedule(name=name, amount=2500)
+transfer.using(schedule_key="rent").schedule(source="Ada", target="Bob", amount=900)
+"""
 
 
 @contextmanager
-def running_site(directory, **options):
-    """Three nodes and their users."""
+def running_site(directory, nodes=3, **options):
+    """The nodes and their users."""
     services.chromium()
-    with HostCluster(3, directory, **options) as site:
+    with HostCluster(nodes, directory, **options) as site:
         site.begin()
         site.leader.shell(USERS)
         site.wait_all_applied(60)
@@ -76,6 +86,34 @@ class Tab:
 
 PAGES = ["cluster", "members", "activity", "log", "commands", "elections", "sessions", "consistency"]
 TOO_WIDE = "[...document.querySelectorAll('html, .rl-scroll')].filter((e) => e.scrollWidth > e.clientWidth).length"
+
+
+def follow(tab, selector):
+    with tab.page.expect_navigation():
+        tab.page.click(selector)
+
+
+def visit_every_page(tab):
+    """Yield the name of each page while it is open."""
+    for name in PAGES:
+        tab.open(name)
+        yield name
+    tab.open("log")
+    follow(tab, ".rl-log tr:has-text('open_account') th a")
+    yield "log-entry"
+    for action in ("remove", "replace"):
+        tab.open("members")
+        follow(tab, f"button[value={action}]")
+        yield action
+    tab.page.goto(f"{tab.address}/admin/raftlog/scheduledcall/")
+    yield "scheduled"
+    follow(tab, "#result_list tbody th a")
+    yield "scheduled-call"
+    follow(tab, "button[value=cancel]")
+    assert "This call will be deleted" in tab.text(".raftlog")
+    yield "scheduled-cancel"
+    tab.page.goto(f"{tab.address}/admin/raftlog/schedule/")
+    yield "schedules"
 
 
 @pytest.fixture(scope="module")

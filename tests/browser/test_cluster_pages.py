@@ -377,10 +377,10 @@ def test_the_log_is_worded_and_filtered_and_leads_to_the_changed_object(browser,
     tab.page.set_viewport_size({"width": 1400, "height": 800})
     tab.shoot(tmp_path, "log", full_page=False)
     with tab.page.expect_navigation():  # until the new page has loaded
-        tab.page.click("#changelist-filter a:text-is('admin')")
-    tab.page.fill("#searchbar", "ada")
+        tab.page.click("#rl-filters a:text-is('admin')")
+    tab.page.fill("#rl-search [name=q]", "ada")
     with tab.page.expect_navigation():
-        tab.page.click("#changelist-search input[type=submit]")
+        tab.page.click("#rl-search button")
     assert len(tab.page.query_selector_all(".rl-log tbody tr")) == 1
     tab.page.click(".rl-log tbody th a")
     assert "balance 700" in tab.text("#rl-arguments")

@@ -5,7 +5,7 @@ The tests leave a screenshot of each page in their temporary directories.
 
 import pytest
 
-from tests.browser.pages import PAGES, TOO_WIDE, Tab, browser, running_site
+from tests.browser.pages import CALLS, TOO_WIDE, Tab, browser, follow, running_site, visit_every_page
 from tests.browser.policy import violations_of
 
 __all__ = ["browser"]  # the fixture
@@ -13,15 +13,11 @@ __all__ = ["browser"]  # the fixture
 pytestmark = [pytest.mark.long("browser"), pytest.mark.timeout(600)]
 
 PHONE, TABLET, DESKTOP = 390, 900, 1400  # widths in pixels
-CALLS = """
-from datetime import timedelta
-from demo_site.bank.commands import open_account, pay_in, transfer
+TRANSFERS = """
+from demo_site.bank.commands import transfer
 
-open_account.propose(name="Ada", balance=700)
-open_account.propose(name="Bob")
-for days, name in enumerate(["Ada", "Bob"], start=1):
-    pay_in.using(run_after=timedelta(days=days), schedule_key=f"salary-{name}").schedule(name=name, amount=2500)
-transfer.using(schedule_key="rent").schedule(source="Ada", target="Bob", amount=900)
+for month in range(1, 7):
+    transfer.propose(source="Ada", target="Bob", amount=10, reference=f"Rent for the desk by the window, 2027-{month}")
 """
 BREADCRUMBS = """() => {
     const bar = document.querySelector(".breadcrumbs"), link = bar.querySelector("a");
@@ -55,36 +51,10 @@ def tab(browser, site):
         yield Tab(context.new_page(), site.followers[0].http_address)
 
 
-def follow(tab, selector):
-    with tab.page.expect_navigation():
-        tab.page.click(selector)
-
-
 def resize_to(tab, *widths):
     for width in widths:
         tab.page.set_viewport_size({"width": width, "height": 800})
         yield width
-
-
-def visit_every_page(tab):
-    """Yield the name of each page while it is open."""
-    for name in PAGES:
-        tab.open(name)
-        yield name
-    tab.open("log")
-    follow(tab, ".rl-log tr:has-text('open_account') th a")
-    yield "log-entry"
-    for action in ("remove", "replace"):
-        tab.open("members")
-        follow(tab, f"button[value={action}]")
-        yield action
-    tab.page.goto(f"{tab.address}/admin/raftlog/scheduledcall/")
-    yield "scheduled"
-    follow(tab, "#result_list tbody th a")
-    yield "scheduled-call"
-    follow(tab, "button[value=cancel]")
-    assert "This call will be deleted" in tab.text("#content")
-    yield "scheduled-cancel"
 
 
 def test_every_page_has_the_admins_breadcrumbs_and_fits_the_window(tab, tmp_path):
@@ -96,18 +66,28 @@ def test_every_page_has_the_admins_breadcrumbs_and_fits_the_window(tab, tmp_path
             tab.page.screenshot(path=tmp_path / f"{name}-{width}.png", full_page=True, caret="initial")
             assert tab.page.evaluate(BREADCRUMBS) == expected[width], (name, width)
             assert tab.page.evaluate(TOO_WIDE) == 0, (name, width)
-        assert tab.page.eval_on_selector_all(".rl-tabs a, a.button, .closelink", UNDERLINED) == [], name
+        assert tab.page.eval_on_selector_all(".rl-tabs a, a.button", UNDERLINED) == [], name
     assert violations == []
 
 
-def test_the_lists_are_laid_out_like_the_list_of_users(tab):
+def test_the_scheduled_calls_are_laid_out_like_the_list_of_users(tab):
     def measure(path):
         tab.page.goto(f"{tab.address}/admin/{path}/")
         return {width: tab.page.evaluate(CHANGE_LIST) for width in resize_to(tab, PHONE, TABLET, DESKTOP)}
 
     expected = measure("auth/user")
-    assert measure("raftlog/cluster/log") == expected
     assert measure("raftlog/scheduledcall") == expected
+
+
+def test_a_laptop_shows_six_calls_with_four_arguments_beside_the_filters(tab, site, tmp_path):
+    site.leader.shell(TRANSFERS)
+    site.wait_all_applied()
+    tab.page.set_viewport_size({"width": 1366, "height": 768})
+    tab.page.goto(f"{tab.address}/admin/raftlog/cluster/log/?command=bank.transfer&outcome=succeeded")
+    tab.page.screenshot(path=tmp_path / "laptop.png", caret="initial")
+    sixth, filters = tab.page.locator(".rl-log tbody tr").nth(5).bounding_box(), tab.page.locator("#rl-filters")
+    assert sixth["y"] + sixth["height"] <= 768
+    assert sixth["x"] + sixth["width"] <= filters.bounding_box()["x"]
 
 
 def test_a_failed_call_is_shown_beside_the_diagram_with_a_link_and_is_listed_first(tab, tmp_path):

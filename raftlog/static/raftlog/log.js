@@ -11,13 +11,10 @@
         if (!response?.ok) return;
         const page = new DOMParser().parseFromString(await response.text(), "text/html");
         const older = page.getElementById("rl-results");
-        if (!older?.querySelector(".paginator")) return; // the login page, or a node that does not respond
+        if (!older?.querySelector(".rl-pages")) return; // the login page, or a node that does not respond
         older.querySelector("tbody").prepend(...rows);
         if (rows.length) older.querySelector("#rl-nothing")?.remove();
         if (!results.querySelector("#rl-newest")) older.querySelector("#rl-newest")?.remove();
         results.replaceWith(older);
     }
 })();
-
-// The admin labels its search box only with an image, so give it the text of its button.
-document.getElementById("searchbar")?.setAttribute("aria-label", document.querySelector("#changelist-search [type=submit]").value);

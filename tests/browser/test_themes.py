@@ -1,0 +1,104 @@
+"""Every page works under Django's own admin and under popular themes, which replace its templates and styles.
+
+The tests leave a light and a dark screenshot of each page in their temporary directories.
+"""
+
+import pytest
+
+from tests.browser.pages import CALLS, Tab, browser, follow, running_site, visit_every_page
+from tests.browser.themes import THEMES
+
+__all__ = ["browser"]  # the fixture
+
+pytestmark = [pytest.mark.long("browser"), pytest.mark.timeout(600)]
+
+STYLE = "(element, name) => getComputedStyle(element)[name]"
+
+
+@pytest.fixture(scope="module")
+def site(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("site")
+    with running_site(directory, len(THEMES), settings_module="tests.browser.theme_settings") as site:
+        site.leader.shell(CALLS)
+        site.wait_for(lambda statuses: "call has failed" in str(statuses), 60, "the transfer has failed")
+        site.wait_all_applied()
+        yield site
+
+
+@pytest.fixture(scope="module", params=THEMES)
+def tab(request, browser, site):
+    addresses = dict(zip(THEMES, (node.http_address for node in site), strict=True))
+    with browser.new_context(viewport={"width": 1366, "height": 768}) as context:
+        tab = Tab(context.new_page(), addresses[THEMES[0]])  # the session is valid on every node
+        tab.address = addresses[request.param]
+        yield tab
+
+
+def run_action(tab, action):
+    tab.page.goto(f"{tab.address}/admin/raftlog/schedule/")
+    tab.page.check("input.action-select")
+    tab.page.set_default_timeout(8000)  # TMP
+    tab.page.select_option("select[name=action]", action)
+    follow(tab, "[name=index]")
+
+
+def test_a_schedule_is_paused_and_resumed(tab, tmp_path):
+    run_action(tab, "pause")
+    follow(tab, ".raftlog [type=submit]")
+    assert "Paused by admin" in tab.text("#result_list")
+    shoot(tab, tmp_path, "paused")
+    run_action(tab, "resume")
+    assert "Paused" not in tab.text("#result_list")
+
+
+def shoot(tab, directory, name):
+    for scheme in ("dark", "light"):
+        tab.page.emulate_media(color_scheme=scheme)
+        tab.page.screenshot(path=directory / f"{name}-{scheme}.png", animations="disabled")
+
+
+def test_every_page_opens_and_is_styled(tab, tmp_path):
+    for name in visit_every_page(tab):
+        assert tab.page.evaluate("performance.getEntriesByType('navigation')[0].responseStatus") == 200, name
+        shoot(tab, tmp_path, name)
+        for cell in tab.page.locator(".raftlog td").all()[:1]:
+            assert cell.evaluate(STYLE, "borderBottomWidth") == "1px", name
+        for button in tab.page.locator(".raftlog .button, .raftlog [type=submit]").all()[:1]:
+            assert button.evaluate(STYLE, "paddingLeft") != "0px", name
+
+
+def test_the_diagram_has_its_colours(tab):
+    tab.open("cluster")
+    fills = tab.page.eval_on_selector_all(".rl-node ellipse", "(all) => all.map((e) => getComputedStyle(e).fill)")
+    assert len(set(fills)) > 1
+    assert "rgb(0, 0, 0)" not in fills
+
+
+def test_the_log_is_filtered_and_searched(tab):
+    def rows():
+        return tab.page.locator(".rl-what").all_inner_texts()
+
+    tab.open("log")
+    everything = rows()
+    follow(tab, "#rl-filters a:text-is('bank.open_account')")
+    assert len(rows()) == 2
+    tab.page.fill("#rl-search [name=q]", "bob")
+    follow(tab, "#rl-search button")
+    [row] = rows()
+    assert "open_account" in row and "Bob" in row
+    assert "bank.open_account" in tab.page.locator("#rl-filters [aria-current]").all_inner_texts()
+    tab.page.fill("#rl-filters input[type=text][name=actor]", "viewer")
+    with tab.page.expect_navigation():
+        tab.page.keyboard.press("Enter")
+    assert rows() == []
+    follow(tab, "text=Clear all filters")
+    assert rows() == everything
+
+
+def test_each_node_has_another_theme(browser, site):
+    with browser.new_context() as context:
+        page, looks = context.new_page(), set()
+        for node in site:
+            page.goto(f"{node.http_address}/admin/login/")
+            looks.add(page.evaluate("[...document.styleSheets].map((s) => s.ownerNode.getAttribute('href')).join()"))
+    assert len(looks) == len(THEMES)
