@@ -107,7 +107,7 @@ def visit_every_page(tab):
         yield action
     tab.page.goto(f"{tab.address}/admin/raftlog/scheduledcall/")
     yield "scheduled"
-    follow(tab, "#result_list tbody th a")
+    follow(tab, "tbody a:has-text('bank.transfer')")
     yield "scheduled-call"
     follow(tab, "button[value=cancel]")
     assert "This call will be deleted" in tab.text(".raftlog")

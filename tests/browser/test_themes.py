@@ -1,7 +1,9 @@
 """Every page works under Django's own admin and under popular themes, which replace its templates and styles.
 
-The tests leave a light and a dark screenshot of each page in their temporary directories.
+The tests leave a screenshot of each page in their temporary directories, and a dark one if RAFTLOG_SCREENSHOTS is set.
 """
+
+import os
 
 import pytest
 
@@ -34,33 +36,34 @@ def tab(request, browser, site):
         yield tab
 
 
-def run_action(tab, action):
+@pytest.fixture(params=["light", "dark"] if os.environ.get("RAFTLOG_SCREENSHOTS") else ["light"])
+def shoot(request, tab, tmp_path):
+    """Choose a colour scheme, which some themes read only when a page loads. Return a function that takes a picture."""
+    tab.page.emulate_media(color_scheme=request.param)
+    return lambda name: tab.page.screenshot(path=tmp_path / f"{name}-{request.param}.png", animations="disabled")
+
+
+def choose_action(tab, action):
     tab.page.goto(f"{tab.address}/admin/raftlog/schedule/")
     tab.page.check("input.action-select")
-    tab.page.set_default_timeout(8000)  # TMP
     tab.page.select_option("select[name=action]", action)
+
+
+def test_a_schedule_is_paused_and_resumed(tab, shoot):
+    choose_action(tab, "pause")
     follow(tab, "[name=index]")
-
-
-def test_a_schedule_is_paused_and_resumed(tab, tmp_path):
-    run_action(tab, "pause")
     follow(tab, ".raftlog [type=submit]")
-    assert "Paused by admin" in tab.text("#result_list")
-    shoot(tab, tmp_path, "paused")
-    run_action(tab, "resume")
-    assert "Paused" not in tab.text("#result_list")
+    assert "Paused by admin" in tab.text("tr:has(.action-select)")
+    choose_action(tab, "resume")
+    shoot("paused")
+    follow(tab, "[name=index]")
+    assert "Paused" not in tab.text("tr:has(.action-select)")
 
 
-def shoot(tab, directory, name):
-    for scheme in ("dark", "light"):
-        tab.page.emulate_media(color_scheme=scheme)
-        tab.page.screenshot(path=directory / f"{name}-{scheme}.png", animations="disabled")
-
-
-def test_every_page_opens_and_is_styled(tab, tmp_path):
+def test_every_page_opens_and_is_styled(tab, shoot):
     for name in visit_every_page(tab):
         assert tab.page.evaluate("performance.getEntriesByType('navigation')[0].responseStatus") == 200, name
-        shoot(tab, tmp_path, name)
+        shoot(name)
         for cell in tab.page.locator(".raftlog td").all()[:1]:
             assert cell.evaluate(STYLE, "borderBottomWidth") == "1px", name
         for button in tab.page.locator(".raftlog .button, .raftlog [type=submit]").all()[:1]:
