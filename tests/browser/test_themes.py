@@ -88,7 +88,8 @@ def test_the_log_is_filtered_and_searched(tab):
     tab.page.fill("#rl-search [name=q]", "bob")
     follow(tab, "#rl-search button")
     [row] = rows()
-    assert "open_account" in row and "Bob" in row
+    assert "open_account" in row
+    assert "Bob" in row
     assert "bank.open_account" in tab.page.locator("#rl-filters [aria-current]").all_inner_texts()
     tab.page.fill("#rl-filters input[type=text][name=actor]", "viewer")
     with tab.page.expect_navigation():
