@@ -74,7 +74,6 @@ class ClusterAdmin(ReadOnlyAdmin):
         context = self.admin_site.each_context(request) | {
             "title": page.title,
             "page": page,
-            "admin_template": "admin/base_site.html",  # which base.html extends
             "tabs": [(tab, f"admin:raftlog_cluster_{tab.name}") for tab in tabs],
             "live_path": get_script_prefix().rstrip("/") + LIVE_PATH if page.live else "",
         }
