@@ -5,6 +5,7 @@ The report may be outdated by the time of the click, so members.py and the leade
 
 from __future__ import annotations
 
+from raftlog.operations.membership.majority import has_majority, members_up, voters_of
 from raftlog.operations.status.report import ClusterReport, MemberReport
 
 
@@ -12,21 +13,25 @@ def possible_actions(row: MemberReport, report: ClusterReport) -> list[str]:
     """Return the keys of members.ACTIONS that can succeed for this member."""
     if not accepts_changes(report) or is_changing(report):
         return []
+    voters, up, node = voters_of(report), members_up(report), {row.node_id}
+    new = {""}  # stands for a replacement, which counts because it becomes a voter only once it has caught up
+    is_possible: dict[str, bool] = {}
     if row.kind == "waiting":
-        return ["add"] if "waits_to_be_added" in _conditions_of(row, report) else []
-    if row.kind == "learner":
-        return ["promote", "replace", "remove"] if row.up else ["replace", "remove"]
-    if row.kind != "voter":
-        return []
-    others = [each for each in report.members if each.kind == "voter" and each is not row]
-    reachable = sum(each.reachable for each in others)
-    keeps_majority = 2 * reachable > len(others)
-    is_possible = {
-        "transfer": row.up and not row.drained and row.node_id != report.leader_id,
-        "demote": keeps_majority,
-        "replace": 2 * (reachable + 1) > len(others) + 1,  # the new voter counts too
-        "remove": keeps_majority,
-    }
+        is_waiting = "waits_to_be_added" in _conditions_of(row, report)
+        is_possible = {"add": is_waiting and has_majority(voters | node, up | node)}
+    elif row.kind == "learner":
+        is_possible = {
+            "promote": row.up and has_majority(voters | node, up),
+            "replace": has_majority(voters, up),
+            "remove": has_majority(voters, up),
+        }
+    elif row.kind == "voter":
+        is_possible = {
+            "transfer": row.up and not row.drained and row.node_id != report.leader_id,
+            "demote": has_majority(voters - node, up),
+            "replace": has_majority(voters - node | new, up | new),
+            "remove": has_majority(voters - node, up),
+        }
     return [action for action, possible in is_possible.items() if possible]
 
 

@@ -170,7 +170,7 @@ def test_a_removal_that_would_lose_the_majority_is_not_offered_and_is_refused(br
         "(button, node) => { button.form.elements.node_id.value = node; button.click(); }",
         alive.node_id,
     )
-    tab.wait_for_text(".messagelist .error", "cannot be reached, so the cluster could no longer accept writes")
+    tab.wait_for_text(".messagelist .error", "is not up, so the cluster could no longer accept writes")
     assert len(all_up.leader.status()["configuration"]["voters"]) == 3
     tab.page.context.close()
 

@@ -11,7 +11,7 @@ from raftlog.conf import load_settings
 from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.node.status import former_members
 from raftlog.operations.membership import members
-from raftlog.operations.status.report import MemberStatus, NodeStatus
+from raftlog.operations.status.report import ClusterReport, MemberReport, MemberStatus, NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, configuration_as_data, configuration_from_data
 from raftlog.raft.consensus.membership import _joint
 from tests.marks import exhaustive
@@ -19,6 +19,7 @@ from tests.marks import exhaustive
 SERVERS = {name: Server(f"ws://{name}:1", name * 32, priority) for priority, name in enumerate("abc")}
 THREE = Configuration("c" * 32, SERVERS, tuple("abc"))
 NEW = "e" * 32  # the incarnation of each node that waits to be added
+ALL_UP = ClusterReport(members=[MemberReport(node_id=name, kind="voter", up=True) for name in "abcd"])
 
 
 class Killed(BaseException):
@@ -67,6 +68,7 @@ def leader_that_kills_at(monkeypatch, settings):
         leader = Leader(number)
         monkeypatch.setattr(members, "fetch_status", leader.fetch_status)
         monkeypatch.setattr(members, "ask", leader.ask)
+        monkeypatch.setattr(members, "collect", lambda *_: ALL_UP)
         return leader
 
     monkeypatch.setattr(members, "POLL_INTERVAL", 0)
@@ -100,6 +102,24 @@ def test_a_second_run_completes_the_change(leader_that_kills_at, command, wanted
         leader.kills_at = 0
         raft(command)
         assert (leader.history[-1], leader.coming) == (wanted, []), number
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "advice"),
+    [
+        ("--priority 5", "", None),
+        ("--priority 5", "--priority 0", "raft update d --priority 0"),
+        ("", "--learner", "raft demote d"),
+        ("--learner", "", "raft promote d"),
+    ],
+)
+def test_a_second_addition_does_not_change_the_member(leader_that_kills_at, first, second, advice):
+    leader = leader_that_kills_at(0)
+    raft(f"add d ws://d:1 {first}")
+    added = leader.history[-1]
+    with pytest.raises(CommandError, match=advice) if advice else contextlib.nullcontext():
+        raft(f"add d ws://d:1 {second}")
+    assert (leader.history[-1], leader.coming) == (added, [])
 
 
 @pytest.mark.parametrize("command", ["remove x", "replace x ws://x:1"])

@@ -10,7 +10,8 @@ command waits until the node has the database. The command first checks that the
 space.
 
 Without arguments, every node in MEMBERS that is not yet a member is added in a single change. Several of these
-commands may run at the same time, and then take turns. For hosts that come and go, see `raft run --temporary`.
+commands may run at the same time, and then take turns. Repeating the command finishes an interrupted addition, and
+never changes a member. For hosts that come and go, see `raft run --temporary`.
 
 examples:
   manage.py raft add                                              add the other hosts after `raft init --adopt`
@@ -30,7 +31,7 @@ from raftlog.conf import load_settings
 from raftlog.management.output import Output
 from raftlog.management.raft.members import add_change_arguments, apply_configurations, stable_cluster
 from raftlog.operations.membership.members import describe, tolerance
-from raftlog.raft.consensus.configuration import Server
+from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.membership import ConcurrentChange
 
 
@@ -42,7 +43,7 @@ def add_arguments(parser: CommandParser) -> None:
         help="NODE_ID and ADDRESS (ws://host:port or wss://host:port) of each new node (default: all of MEMBERS)",
     )
     parser.add_argument("--learner", action="store_true", help="keep them as learners until `raft promote`")
-    parser.add_argument("--priority", type=int, default=0, help="leadership priority; see `raft update` (default: 0)")
+    parser.add_argument("--priority", type=int, help="leadership priority; see `raft update` (default: 0)")
     add_change_arguments(parser)
 
 
@@ -61,20 +62,36 @@ def _add(options: dict[str, Any], output: Output) -> None:
     }
     for node_id, address in added.items():
         incarnation = cluster.incarnation_at(address, node_id)
-        known = before.servers.get(node_id)
-        if known is not None and known.incarnation != incarnation:
-            raise CommandError(
-                f"{node_id} is already a member, but the node at {address} has a different data directory. "
-                f"Use `manage.py raft replace {node_id} {address}`."
-            )
-        server = Server(address, incarnation, options["priority"])
-        target = target.with_server(node_id, server, voter=not options["learner"])
+        server = Server(address, incarnation, options["priority"] or 0)
+        if node_id not in before.servers:
+            target = target.with_server(node_id, server, voter=not options["learner"])
+        elif difference := _difference(before, node_id, server, options):
+            raise CommandError(f"{node_id} is already a member, but {difference}.")
     apply_configurations(cluster, [target], options, output)
     output.line(f"Before: {tolerance(len(before.voters))}. After: {tolerance(len(target.voters))}.")
     output.result({"added": list(added), "voters": target.voters, "learners": target.learners})
     role = ("learner" if options["learner"] else "voter") + "s" * (len(added) > 1)
     done = f"Added {', '.join(added)} as {role}" if added else "Every node in MEMBERS is already a member"
     output.line(f"{done}: {describe(target)}", style="green")
+
+
+def _difference(members: Configuration, node_id: str, wanted: Server, options: dict[str, Any]) -> str:
+    """Return how a member differs from the node to add, with the subcommand that changes that, or ""."""
+    known = members.servers[node_id]
+    if known.incarnation != wanted.incarnation:
+        return (
+            f"the node at {wanted.address} has a different data directory. "
+            f"Use `manage.py raft replace {node_id} {wanted.address}`"
+        )
+    if options["learner"] and members.is_voter(node_id):
+        return f"it is a voter. Use `manage.py raft demote {node_id}`"
+    if not options["learner"] and not members.is_voter(node_id):
+        return f"it is a learner. Use `manage.py raft promote {node_id}`"
+    if known.address != wanted.address:
+        return f"at {known.address}. Use `manage.py raft update {node_id} --address {wanted.address}`"
+    if options["priority"] not in (None, known.priority):
+        return f"with priority {known.priority}. Use `manage.py raft update {node_id} --priority {wanted.priority}`"
+    return ""
 
 
 def pairs(arguments: list[str]) -> dict[str, str]:

@@ -37,6 +37,7 @@ from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.management.output import Output
 from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.membership.majority import has_majority, members_up, voters_of
 from raftlog.operations.membership.members import poll
 from raftlog.operations.status.status import collect
 from raftlog.raft.log.data_directory import METADATA
@@ -92,18 +93,16 @@ def run(options: dict[str, Any], output: Output) -> None:
 def _why_needed(settings: Settings) -> str:
     """A drained voter does not count, because it is about to be stopped."""
     report = collect(settings, partial(fetch_status, settings, timeout=ANSWER_TIMEOUT), ANSWER_TIMEOUT)
-    voters = [row for row in report.members if row.kind in ("voter", "leaving")]
-    if settings.node_id not in (row.node_id for row in voters if row.up):
+    voters, up = voters_of(report), members_up(report)
+    drained = {row.node_id for row in report.members if row.drained}
+    left = (voters & up) - drained - {settings.node_id}
+    if settings.node_id not in voters & up or has_majority(voters, left):
         return ""
-    others = [row for row in voters if row.node_id != settings.node_id]
-    missing = {row.node_id: "drained" if row.drained else "not up" for row in others if row.drained or not row.up}
-    left, needed = len(others) - len(missing), len(voters) // 2 + 1
-    if left >= needed:
-        return ""
-    why = "".join(f" {node_id} is {state}." for node_id, state in missing.items())
+    missing = sorted(voters - left - {settings.node_id})
+    why = "".join(f" {node_id} is {'drained' if node_id in drained else 'not up'}." for node_id in missing)
     return (
-        f"the cluster still needs {settings.node_id}: without it, {left} of {len(voters)} voters would be in service, "
-        f"and a majority is {needed}.{why} See `manage.py raft status`, or pass --force."
+        f"the cluster still needs {settings.node_id}: without it, {len(left)} of {len(voters)} voters would be in "
+        f"service, and a majority is {len(voters) // 2 + 1}.{why} See `manage.py raft status`, or pass --force."
     )
 
 

@@ -1,7 +1,7 @@
 """Remove nodes from the cluster. A node stops when it learns that it was removed.
 
 The nodes may be up or down. A leader transfers leadership before it is removed. The change is refused unless a majority
-of the remaining voters is reachable.
+of the remaining voters is up, as `raft status` shows it.
 
 examples:
   manage.py raft remove d

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import socket
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 
 from raftlog.conf import Settings, parse_address
@@ -12,9 +13,10 @@ from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import ConfigurationChangeRefused, NodeUnavailable, NotLeader
 from raftlog.exceptions.transport import RequestFailed
 from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.membership.majority import why_no_majority
 from raftlog.operations.status.catching_up import CatchingUp, OnProgress
-from raftlog.operations.status.report import MemberStatus, NodeStatus
-from raftlog.operations.status.status import in_directory
+from raftlog.operations.status.report import ClusterReport, MemberStatus, NodeStatus
+from raftlog.operations.status.status import collect, in_directory
 from raftlog.operations.status.without_node import runs_without_node, status_without_node
 from raftlog.raft.consensus.configuration import Configuration, configuration_as_data, configuration_from_data
 from raftlog.raft.consensus.membership import ConcurrentChange
@@ -22,7 +24,8 @@ from raftlog.utils import clock
 
 POLL_INTERVAL: Final = 0.1  # seconds between polls of a change in progress
 SLOWER: Final = 3  # times as long while a node pulls a snapshot
-FOLLOW_OR_CANCEL: Final = "Follow it with `manage.py raft members`, or cancel it with `raft members --abandon`."
+STATUS_TIMEOUT: Final = 2.0  # seconds for each member's status, as in `raft status`
+SETTLING_TIMEOUT: Final = 1.0  # seconds in which a voter may come to count, as it does just after an election
 _RETRYABLE: Final = (ConcurrentChange.__name__, NotLeader.__name__)
 
 
@@ -145,18 +148,18 @@ class Cluster:
         return str(self.request("transfer", {"to": to, "asked_by": asked_by})["to"])
 
     def refuse_impossible(self, target: Configuration) -> None:
-        """Raise if `target` has no voters, changes nothing, or lacks a majority that the leader can reach."""
+        """Raise if `target` has no voters, changes nothing, or lacks a majority that is up."""
         if not target.voters:
             raise ConfigurationChangeRefused("This would leave no voters. Keep or add at least one.")
         if target == self.configuration:
             raise ConfigurationChangeRefused(f"Nothing to change: the cluster already has {describe(target)}.")
         _refuse_shared_address(self.configuration, target)
-        down = [n for n in target.voters if n != self.leader_id and n in self.members and not self.members[n].connected]
-        if 2 * len(down) >= len(target.voters):
-            raise ConfigurationChangeRefused(
-                f"The voters would be {', '.join(target.voters)}, but {', '.join(sorted(down))} cannot be reached, so "
-                "the cluster could no longer accept writes. Bring them back first, or remove them instead."
-            )
+        joining = self._newcomers(target)
+        if reason := poll(lambda: why_no_majority(self._report(), target.voters, joining), SETTLING_TIMEOUT):
+            raise ConfigurationChangeRefused(reason)
+
+    def _report(self) -> ClusterReport:
+        return collect(self.settings, partial(fetch_status, self.settings, timeout=STATUS_TIMEOUT), STATUS_TIMEOUT)
 
     def change_to(self, target: Configuration) -> None:
         """Start the change. Raises ConcurrentChange if the permanent members have changed since the last refresh()."""
@@ -218,11 +221,12 @@ class Cluster:
     def _poll(self, nodes: CatchingUp, addresses: dict[str, str], timeout: float) -> None:
         if clock.monotonic() >= nodes.moved_at + timeout:
             is_committed = self.status.configuration_committed and not self.configuration.goal_voters
-            state, advice = (
-                (f"The change was made, but {', '.join(addresses)} has not caught up", "See `manage.py raft status`.")
-                if is_committed
-                else ("The change is still in progress", FOLLOW_OR_CANCEL)
-            )
+            state, advice = "The change is still in progress", "Follow it with `manage.py raft members`."
+            if is_committed:
+                state = f"The change was made, but {', '.join(addresses)} has not caught up"
+                advice = "See `manage.py raft status`."
+            elif self.configuration.can_be_abandoned and self.status.configuration_committed:
+                advice += " To cancel it, run `manage.py raft members --abandon`."
             raise ChangeUnconfirmed(
                 f"{state} after {timeout:g} s without progress: {describe(self.configuration)}."
                 f"{nodes.problems()} {advice}"

@@ -66,6 +66,11 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
         return bool(self.outgoing)
 
     @property
+    def can_be_abandoned(self) -> bool:
+        """Whether a change is under way whose new voters are still learners."""
+        return bool(self.goal_voters) and not self.is_joint
+
+    @property
     def all_voters(self) -> frozenset[str]:
         return frozenset(self.voters) | frozenset(self.outgoing)
 

@@ -96,7 +96,8 @@ def _conflict(state: ServerState, based_on: int, leadership: Leadership) -> str:
         return "the configuration in force, or the leader's first entry, is not committed yet: try again in a moment"
     if current.is_joint or current.goal_voters:
         voters = ", ".join(current.goal_voters or current.voters)
-        return f"another change is under way, to the voters {voters}: wait, or run `manage.py raft members --abandon`"
+        advice = "wait, or run `manage.py raft members --abandon`" if current.can_be_abandoned else "wait for its end"
+        return f"another change is under way, to the voters {voters}: {advice}"
     return ""
 
 

@@ -9,22 +9,17 @@ from raftlog.exceptions.proposals import ConfigurationChangeRefused, NodeUnavail
 from raftlog.exceptions.transport import RequestFailed
 from raftlog.operations.membership import members
 from raftlog.operations.membership.members import ChangeUnconfirmed, Cluster
-from raftlog.operations.status.report import MemberStatus, NodeStatus
+from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, configuration_as_data
 from raftlog.utils import clock
 
 
-def test_a_change_after_which_no_majority_could_be_reached_is_refused():
-    reached = {node_id: MemberStatus(connected=node_id != "b") for node_id in "abc"}
+def test_a_change_without_voters_or_without_a_difference_is_refused():
     servers = {node_id: Server(f"ws://{node_id}:1") for node_id in "abc"}
     three = Configuration("c" * 32, servers, ("a", "b", "c"))
-    cluster = types.SimpleNamespace(leader_id="a", members=reached, configuration=Configuration("c" * 32))
-    Cluster.refuse_impossible(cluster, three)
-    with pytest.raises(ConfigurationChangeRefused, match=r"would be a, b, but b cannot be reached"):
-        Cluster.refuse_impossible(cluster, three.without("c"))
+    cluster = types.SimpleNamespace(configuration=three)
     with pytest.raises(ConfigurationChangeRefused, match="would leave no voters"):
         Cluster.refuse_impossible(cluster, three.without("a").without("b").without("c"))
-    cluster.configuration = three
     with pytest.raises(ConfigurationChangeRefused, match="already has voters a, b, c"):
         Cluster.refuse_impossible(cluster, three)
 
