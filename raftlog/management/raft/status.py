@@ -1,4 +1,4 @@
-"""Show the cluster's health and each member's role, term, indexes, lag and database release.
+"""Show the cluster's health, and each member's role and progress.
 
 Every member is contacted directly, so this works from any host and without a leader. If this host's node is down, the
 list of members is read from the log in DATA_DIR.
@@ -10,27 +10,28 @@ Cluster page shows the same information, and --json includes the problems as "co
 On PostgreSQL, a line names the primary, whose server runs all transactions ("primary" in --json). Each node
 keeps checking that it can commit there, and reports any failure.
 
-Another line names the hosts that hold a read lease, and says why the others do not ("lease" of each member in --json).
-
-With BACKUP_STORAGE or wss://, the newest backup and the first certificate to expire are shown too ("last_backup" and
-"first_expiry" in --json, with Unix times).
-
 Each node also tries to connect to the others. If one fails, a second table shows which can reach which.
 
+--verbosity 2 adds more columns, the hosts that hold a read lease, the databases' releases and the feature version. With
+BACKUP_STORAGE or wss://, it also shows the newest backup and the first certificate to expire. --json has everything.
+
 columns:
-  committed  highest index that the node knows to be stored on a majority
   applied    last index applied to the node's database
   behind     entries that the leader has committed and the node has not applied
-  backlog    entries that the node knows to be committed and has not applied
   contact    seconds since the leader last heard from the node
   trip       smoothed round-trip time from the leader
+  free       free disk space
+
+more columns with --verbosity 2:
+  committed  highest index that the node knows to be stored on a majority
+  backlog    entries that the node knows to be committed and has not applied
   log        size of the log files
   data       size of the data directory
-  free       free disk space
   snapshot   progress of the snapshot that the node is fetching or creating
 
 examples:
   manage.py raft status
+  manage.py raft status --verbosity 2
   manage.py raft status --watch            refresh every second until Ctrl-C
   manage.py raft status --json | jq .leader_id
 
@@ -43,9 +44,10 @@ exit codes:
 
 from __future__ import annotations
 
+from argparse import SUPPRESS
 from contextlib import nullcontext, suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from django.core.management.base import CommandParser
@@ -62,6 +64,7 @@ from raftlog.operations.status.cells import milliseconds, role_word, snapshot_of
 from raftlog.operations.status.dates import date_sentences
 from raftlog.operations.status.diagnosis import FAR_BEHIND
 from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
+from raftlog.operations.status.notices import held_back_feature_version, long_held_lock, withheld_leases
 from raftlog.operations.status.report import ClusterReport, MemberReport
 from raftlog.operations.status.status import (
     collect,
@@ -76,14 +79,18 @@ from raftlog.operations.status.status import (
 )
 from raftlog.utils import clock
 
+USUAL_COLUMNS: Final = ("node", "role", "applied", "behind", "contact", "trip", "free")  # as on the Cluster page
+
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--watch", action="store_true", help="refresh every second, cropped to the terminal")
     parser.add_argument("--timeout", type=float, default=2.0, help="seconds to wait for each node (default: 2)")
+    # Django's own option is accepted only before the subcommand's name, and supplies the default.
+    parser.add_argument("-v", "--verbosity", type=int, choices=range(4), default=SUPPRESS, help="2 shows more details")
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    settings, timeout = load_settings(), options["timeout"]
+    settings, timeout, is_verbose = load_settings(), options["timeout"], options["verbosity"] > 1
     probe = partial(reach.probe, settings, timeout)
 
     def poll() -> ClusterReport:
@@ -95,43 +102,41 @@ def run(options: dict[str, Any], output: Output) -> int:
 
     report = poll()
     if not options["watch"]:
-        show(report, output)
+        show(report, output, is_verbose=is_verbose)
         return report.exit_code
     # On a terminal, the table is redrawn in place. Otherwise, each one is printed after the last.
     screen = Live(console=output.console, auto_refresh=False) if output.is_terminal else nullcontext()
     with suppress(KeyboardInterrupt), screen as live:
         while True:
             if live:
-                live.update(rendered(report), refresh=True)
+                live.update(rendered(report, is_verbose=is_verbose), refresh=True)
             else:
-                show(report, output)
+                show(report, output, is_verbose=is_verbose)
             clock.sleep(1)
             report = poll()
     return report.exit_code
 
 
-def show(report: ClusterReport, output: Output) -> None:
+def show(report: ClusterReport, output: Output, *, is_verbose: bool = False) -> None:
     output.result(msgspec.to_builtins(report))
-    output.show(rendered(report))
+    output.show(rendered(report, is_verbose=is_verbose))
 
 
-def rendered(report: ClusterReport) -> RenderableType:
+def rendered(report: ClusterReport, *, is_verbose: bool = False) -> RenderableType:
     """Render a health summary, the table of members, and anything that needs attention."""
-    rows = [cells_of(row) for row in report.members]
-    columns = list(cells_of(MemberReport(node_id="")))
-    summary = " ".join(filter(None, [sentence(report), report.health, write_lock_sentence(report)]))
-    shown = Foldable(columns, [list(row.values()) for row in rows], at=columns.index("trip"))
-    dates = date_sentences(report, clock.wall_microseconds() / 1e6)
-    subjects = (
-        temporary_learners_sentence,
-        primary_sentence,
-        lease_sentence,
-        feature_sentence,
-        outdated_members_sentence,
-        paused_schedules_sentence,
-    )
-    sentences = [*(describe(report) for describe in subjects), *dates]
-    facts = [*links(report), *releases(report), *map(Text, filter(None, sentences))]
+    sentences = [temporary_learners_sentence(report), primary_sentence(report)]
+    if is_verbose:
+        columns, write_lock = list(cells_of(MemberReport(node_id=""))), write_lock_sentence(report)
+        dates = date_sentences(report, clock.wall_microseconds() / 1e6)
+        sentences += [*releases(report), lease_sentence(report), feature_sentence(report), *dates]
+    else:
+        columns, write_lock = list(USUAL_COLUMNS), long_held_lock(report)
+        sentences += [withheld_leases(report), held_back_feature_version(report)]
+    sentences += [outdated_members_sentence(report), paused_schedules_sentence(report)]
+    summary = " ".join(filter(None, [sentence(report), report.health, write_lock]))
+    rows = [[cells[column] for column in columns] for cells in map(cells_of, report.members)]
+    shown = Foldable(columns, rows, at=columns.index("trip"))
+    facts = [*links(report), *map(Text, filter(None, sentences))]
     if text := describe_unapplied(load_settings().database, report.unapplied_migrations):
         facts.append(Text(text, style="yellow"))
     return Group(Text(summary, style="bold"), shown, *facts, *map(render_condition, report.conditions))
@@ -172,13 +177,13 @@ def links(report: ClusterReport) -> list[RenderableType]:
     return [table(["connections", *(f"to {name}" for name in names)], cells)]
 
 
-def releases(report: ClusterReport) -> list[Text]:
+def releases(report: ClusterReport) -> list[str]:
     """A line for each database release, with the hosts that have that release."""
     hosts: dict[str, list[str]] = {}
     for row in report.members:
         if row.database:
             hosts.setdefault(row.database, []).append(row.node_id)
-    return [Text(f"{release} on {', '.join(names)}") for release, names in hosts.items()]
+    return [f"{release} on {', '.join(names)}" for release, names in hosts.items()]
 
 
 def role_of(row: MemberReport) -> str:

@@ -313,7 +313,7 @@ def test_status_shows_each_database_release_and_warns_if_they_differ():
     assert condition["text"].endswith("a has SQLite 3.40.1, b has SQLite 3.40.1, c has SQLite 3.53.4.")
     assert report.voters_up == 3
     output = Output(io.StringIO())
-    show(report, output)
+    show(report, output, is_verbose=True)
     assert "SQLite 3.40.1 on a, b\nSQLite 3.53.4 on c\n" in output.stream.getvalue()
 
 

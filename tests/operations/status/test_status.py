@@ -181,7 +181,7 @@ def test_the_terminal_shows_the_same_facts_as_the_cluster_page(config):
     waiting = [{"node": "a", "program": "gunicorn", "schema_lock": False, "seconds": 2.0}]
     leader = status_of("b", role="leader", write_lock={"holder": holder, "waiting": waiting})
     text = io.StringIO()
-    module.show(module.collect(config, asking(behind, b=leader)), Output(text))
+    module.show(module.collect(config, asking(behind, b=leader)), Output(text), is_verbose=True)
     lines = text.getvalue().splitlines()
     assert " ".join(text.getvalue().split()).count(
         "manage.py migrate (node c) has held the write lock for a schema change for 12.3 s. "
@@ -200,13 +200,24 @@ def test_the_terminal_shows_the_same_facts_as_the_cluster_page(config):
     assert lines[-2:] == ["  on c:", "    python manage.py raft run"]
 
 
+def test_a_healthy_status_has_only_the_verdict_and_seven_columns(config):
+    facts = {"database": "SQLite 3.40.1", "feature_version": 1, "supported_feature_version": 1}
+    answers = {"b": status_of("b", role="leader", **facts), "c": status_of("c", **facts)}
+    text = io.StringIO()
+    module.show(module.collect(config, asking(status_of("a", **facts), **answers)), Output(text))
+    verdict, columns, *rows = text.getvalue().splitlines()
+    assert verdict.endswith("3 of 3 up; one more may fail.")
+    assert columns.split() == ["node", "role", "applied", "behind", "contact", "trip", "free"]
+    assert [row[0] for row in rows] == ["a", "b", "c"]
+
+
 @pytest.mark.parametrize(("width", "tables"), [(80, 2), (160, 1)])
 def test_a_narrow_terminal_breaks_no_word(config, width, tables):
     large = {"applied": 1_234_567, **FACTS}
     leader, candidate = status_of("b", role="leader", **large), status_of("c", role="pre_candidate", **large)
     report = module.collect(config, asking(status_of("a", **large), b=leader, c=candidate))
     console = Console(width=width, file=io.StringIO(), force_terminal=True, color_system=None)
-    console.print(module.rendered(report))
+    console.print(module.rendered(report, is_verbose=True))
     lines = console.file.getvalue().splitlines()
     assert len([line for line in lines if line.startswith("node ")]) == tables
     text = "\n".join(lines)
