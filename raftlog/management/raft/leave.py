@@ -52,7 +52,7 @@ def run(options: dict[str, Any], output: Output) -> None:
                 "it is, use --force."
             )
         output.line(warning, style="yellow")
-    question = f"Remove raftlog from {name}? The database will no longer be replicated."
+    question = f"Remove raftlog from {name}? The database will no longer be replicated, and no command can be proposed."
     confirm_loss(output, question, lost_by_leaving(settings), options)
     done = leave(settings, now_stamp())
     for line in done:

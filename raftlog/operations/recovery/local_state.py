@@ -33,7 +33,7 @@ _CHECKED_OTHERWISE: Final = ("CACHES", "DATABASES", "LOGGING", "RAFTLOG", "STORA
 _IS_THIS_HOST: Final = re.compile(r"\b(localhost|127\.0\.0\.1|unix:)")
 # What a deployment brings to every host.
 _IS_CODE: Final = re.compile(
-    r"\.(py|pyc|toml|cfg|lock|md|rst)$|^(\.git.*|\..*_cache|__pycache__|node_modules|requirements.*|static|templates)$"
+    r"\.(py|pyc|toml|cfg|ini|lock|md|rst)$|^(\.git.*|\..*_cache|__pycache__|node_modules|requirements.*|static|templates)$"
 )
 _MARKS_CODE: Final = ("__init__.py", "pyvenv.cfg", "manage.py")
 

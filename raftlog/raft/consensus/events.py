@@ -73,8 +73,12 @@ class SteppedDown(Event, frozen=True):
     """A leader became a follower."""
 
     TEXT = "stepped down, now in term {e.term}: {e.reason}"
-    WARNS = True
     reason: str = ""
+    is_for_transfer: bool = False  # whether it was handing leadership over
+
+    @property
+    def is_warning(self) -> bool:
+        return not self.is_for_transfer
 
 
 class VoteGranted(Event, frozen=True):

@@ -61,6 +61,7 @@ def become_follower(state: ServerState, term: int, leader_id: str, now: float, r
     Candidates and leaders become followers. `reason` says why a leader steps down.
     """
     was_leader, was_follower = state.role is Role.LEADER, state.role is Role.FOLLOWER
+    is_for_transfer = was_leader and term > state.current_term and bool(state.as_leader.transfer_to)
     is_new = term > state.current_term or state.role is not Role.FOLLOWER
     if was_leader:
         if term > state.current_term:
@@ -75,7 +76,7 @@ def become_follower(state: ServerState, term: int, leader_id: str, now: float, r
     if is_new or leader_id != state.leader_id:
         set_leader(state, leader_id)
     if was_leader:
-        state.events.append(events.SteppedDown(term, reason))
+        state.events.append(events.SteppedDown(term, reason, is_for_transfer))
     if is_new:
         state.events.append(events.BecameFollower(term, leader_id))
     elif leader_id:

@@ -78,7 +78,8 @@ def end(proposals: Iterable[Proposal], requests: Iterable[PendingRequest], why: 
         call(request.done, msgspec.structs.replace(LOST, text=why))
     for proposal in proposals:
         if proposal.sent:
-            call(proposal.done, [Outcome(key, UNKNOWN, 0, b"") for key in proposal.payloads])
+            reason = msgspec.msgpack.encode(("OutcomeUnknown", why))
+            call(proposal.done, [Outcome(key, UNKNOWN, 0, reason) for key in proposal.payloads])
         else:
             call(proposal.done, [not_proposed(key, NodeUnavailable, why) for key in proposal.payloads])
 

@@ -57,7 +57,7 @@ REMEDIES: Final = {
     WRONG_SECRET: "Give all hosts the same SECRET_KEY or RAFTLOG['SECRET_KEYS']",
     WRONG_CLUSTER: "Compare RAFTLOG['CLUSTER'] on both hosts, and see `manage.py raft status`",
     WRONG_VERSION: _SAME_VERSION,
-    UNKNOWN_NODE: "Stop that node, or add it with `manage.py raft add`. A temporary learner joins again by itself",
+    UNKNOWN_NODE: "Add that node with `manage.py raft add`, or else stop it. A temporary learner joins again by itself",
     WRONG_NODE: "Check RAFTLOG['NODE_ID'] and RAFTLOG['MEMBERS'] on both hosts",
     BAD_TAG: "If this recurs, look for a proxy or network device that modifies the traffic",
     BROWSER_ORIGIN: "Do not connect to this path from a browser",

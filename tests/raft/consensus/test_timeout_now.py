@@ -4,7 +4,7 @@ import pytest
 
 from raftlog.exceptions import Overloaded
 from raftlog.exceptions.proposals import NotLeader
-from raftlog.raft.consensus.events import TransferAbandoned
+from raftlog.raft.consensus.events import SteppedDown, TransferAbandoned
 from raftlog.raft.consensus.messages import RequestVote, TimeoutNow
 from raftlog.raft.consensus.state import Role
 from tests.raft.consensus.cluster import ConsensusCluster
@@ -20,6 +20,13 @@ def three():
 
 def transfer(cluster, to):
     cluster.do("a", lambda raft: raft.transfer_leadership(to, cluster.now))
+
+
+def test_a_transfer_causes_no_warning(three):
+    transfer(three, "b")
+    three.settle()
+    assert any(isinstance(event, SteppedDown) for event in three.events["a"])
+    assert [event for events in three.events.values() for event in events if event.is_warning] == []
 
 
 def test_leadership_moves_without_an_election_timeout(three):
