@@ -62,7 +62,7 @@ def test_new_behaviour_begins_everywhere_once_the_last_member_is_upgraded_and_ol
             tried(a, "raft", "transfer", "a")
         a.shell(WRITE_ONCE)
         line = f"Feature version {OLD}. It rises to {NEW} once these run the newer raftlog: c."
-        wait_until(lambda: line in tried(a, "raft", "status"), line)
+        wait_until(lambda: line in tried(a, "raft", "status", "--verbosity=2"), line)
         cluster.wait_all_applied(BOUND)
         assert stored(a) == stored(b) == stored(c)
         assert stored(c)[::2] == (OLD, 1)

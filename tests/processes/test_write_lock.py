@@ -101,7 +101,7 @@ def test_a_holder_keeps_its_lock_while_it_computes_or_idles_and_status_names_it(
     wait_until(lambda: leader.status()["write_lock"]["waiting"], "the waiter is in the queue")
     holder.send(f"compute {LEASE + 2}")
 
-    text = " ".join(cluster["c"].manage("raft", "status").split())
+    text = " ".join(cluster["c"].manage("raft", "status", "--verbosity=2").split())
     held, _, waiting = text.partition("Waiting: ")
     assert holder.name in held
     assert "(node a) has held the write lock for" in held

@@ -33,7 +33,7 @@ def test_a_running_cluster_is_encrypted_host_by_host_while_a_writer_writes(tmp_p
         )
         report = json.loads(cluster["b"].manage("raft", "status", "--json"))
         assert (report["voters_up"], report["conditions"]) == (3, [])
-        assert "Certificates: none expires." in cluster["b"].manage("raft", "status")
+        assert "Certificates: none expires." in cluster["b"].manage("raft", "status", "--verbosity=2")
         metrics = cluster["b"].manage("raft", "metrics")
         for name in ("host", "authority"):
             # Releases of prometheus_client format the number differently.
