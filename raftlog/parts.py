@@ -8,7 +8,7 @@ this project uses and which has one:
 | `components` | `components(context)` | The node's components (operations/node_context.py) |
 | `checks` | `find_problems(settings)` | Messages of the system check |
 | `host_checks` | `check_host(settings, options)` | Results of `raft check-host` (operations/host_checks.py) |
-| `status` | `conditions(report, settings)` | Conditions of `raft status`. It may also have `sentences(report, now)` |
+| `status` | `conditions(report, settings)` | Conditions of `raft status`. It may have `summary()` and `sentences()` |
 | `metrics` | `metrics(status)` | The node's Prometheus metrics |
 | `history` | `open_archive(...)` | Entries that the log no longer has (operations/inspection/kept_entries.py) |
 | `testing` | `stop_background_work()` | Ends its threads after each test |
@@ -22,7 +22,7 @@ from __future__ import annotations
 import functools
 import pkgutil
 import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator
 from importlib import import_module
 from pathlib import Path
 from types import ModuleType
@@ -43,10 +43,9 @@ class Part(NamedTuple):
     settings: tuple[str, ...] = ()  # one of these keys of RAFTLOG is set
     is_app: bool = False  # it is in INSTALLED_APPS
     on_import: bool = False  # the project has imported it
-    status_fields: tuple[str, ...] = ()  # a member's status has one of these, although this host may not use the part
 
-    def is_used(self, settings: Settings | None, reports: Sequence[object]) -> bool:
-        if any(getattr(report, name, None) for report in reports for name in self.status_fields):
+    def is_used(self, settings: Settings | None, reported: Collection[str]) -> bool:
+        if self.package.rpartition(".")[2] in reported:
             return True
         if (self.is_app and apps.is_installed(self.package)) or (self.on_import and self.package in sys.modules):
             return True
@@ -58,12 +57,11 @@ class Part(NamedTuple):
 
 
 PARTS: Final = (
-    Part("raftlog.backends.postgresql", vendor="postgresql", status_fields=("primary",)),
+    Part("raftlog.backends.postgresql", vendor="postgresql"),
     Part(
         "raftlog.contrib.backups",
         help_group="Data",
         settings=("BACKUP_STORAGE", "BACKUP_ENCRYPTION_KEYS"),
-        status_fields=("last_backup", "backup_keys"),
     ),
     Part("raftlog.contrib.deploy", help_group="Everyday"),
     Part("raftlog.contrib.feed", on_import=True),
@@ -71,10 +69,13 @@ PARTS: Final = (
 )
 
 
-def modules(role: str, settings: Settings | None = None, *, reports: Sequence[object] = ()) -> Iterator[ModuleType]:
-    """Import the module named `role` of each part that the project, the settings or these status reports ask for."""
+def modules(role: str, settings: Settings | None = None, *, reported: Collection[str] = ()) -> Iterator[ModuleType]:
+    """Import the module named `role` of each part that the project or the settings ask for, or that is `reported`.
+
+    A member may report on a part that this host does not use. It names the part by the last word of its package.
+    """
     for part in PARTS:
-        if role in _module_names(part.package) and part.is_used(settings, reports):
+        if role in _module_names(part.package) and part.is_used(settings, reported):
             yield import_module(f"{part.package}.{role}")
 
 

@@ -6,12 +6,12 @@ the admin site or the URL prefix.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from django.utils.translation import gettext_lazy as _
 
-from raftlog.raft.server.warning_topics import WarningTopic
+from raftlog.operations.status.sections import Found
+from raftlog.raft.server.problems import WarningCode
 
 
 class PageLink(NamedTuple):
@@ -42,20 +42,17 @@ BY_CONDITION: Final = {
     "diverged": CONSISTENCY,
     "all_diverged": CONSISTENCY,
     "mixed_releases": CONSISTENCY,
-}
-# A node's warnings share one condition, and differ in their topic.
-BY_TOPIC: Final[dict[str, PageLink]] = {
-    WarningTopic.FAILED_CALLS: FAILED_CALLS,
-    WarningTopic.RETRYING_CALLS: RETRYING_CALLS,
-    WarningTopic.OVERDUE_CALLS: OVERDUE_CALLS,
-    WarningTopic.SCHEDULES: SCHEDULES,
-    WarningTopic.SLOW_COMMAND: ACTIVITY,
-    WarningTopic.DIVERGENCE: CONSISTENCY,
-    WarningTopic.FAILED_ENTRY: LOG,
+    WarningCode.FAILED_CALLS: FAILED_CALLS,
+    WarningCode.RETRYING_CALLS: RETRYING_CALLS,
+    WarningCode.OVERDUE_CALLS: OVERDUE_CALLS,
+    WarningCode.SCHEDULE_SUSPENDED: SCHEDULES,
+    WarningCode.SCHEDULE_HELD_BACK: SCHEDULES,
+    WarningCode.SLOW_COMMAND: ACTIVITY,
+    WarningCode.MAY_DIFFER: CONSISTENCY,
+    WarningCode.DATABASES_DIFFER: CONSISTENCY,
+    WarningCode.FAILED_ENTRY: LOG,
 }
 
 
-def link_for(condition: Mapping[str, Any]) -> PageLink:
-    if condition["name"] == "warning":
-        return BY_TOPIC.get(condition["topic"], MEMBERS)
-    return BY_CONDITION.get(condition["name"], MEMBERS)
+def link_for(condition: Found) -> PageLink:
+    return BY_CONDITION.get(condition.name, MEMBERS)

@@ -106,5 +106,5 @@ def hashes() -> dict[str, Any]:
         "node_id": status.node_id,
         "applied": status.last_applied,
         "divergence": status.divergence,
-        "in_sync": sorted(fingerprint["in_sync"].items()),
+        "in_sync": sorted(fingerprint.in_sync.items()),
     }

@@ -54,7 +54,7 @@ def picture(report: ClusterReport) -> dict[str, Any]:
 def state_of(row: MemberReport) -> str:
     if not (row.reachable or row.up):
         return "down"
-    return str(row.role or "leader") if row.up else "ill"
+    return row.role if row.up else "ill"
 
 
 def label_of(row: MemberReport) -> str:

@@ -50,8 +50,8 @@ def accepts_changes(report: ClusterReport) -> bool:
 
 
 def is_changing(report: ClusterReport) -> bool:
-    return bool(report.configuration and report.configuration["goal_voters"])
+    return bool(report.configuration and report.configuration.goal_voters)
 
 
 def _conditions_of(row: MemberReport, report: ClusterReport) -> set[str]:
-    return {each["name"] for each in report.conditions if each["node_id"] == row.node_id}
+    return {each.name for each in report.conditions if each.node_id == row.node_id}

@@ -30,6 +30,7 @@ from rich.text import Text
 
 from raftlog.django_internals.management import raw_stream
 from raftlog.operations.status.conditions import STOP
+from raftlog.operations.status.sections import Found, Step
 from raftlog.utils import clock
 from raftlog.utils.times import format_log_time
 
@@ -178,16 +179,16 @@ def shown(value: Any) -> str:
 # Conditions (operations/status/conditions.py): the description, followed by the commands that fix the problem
 
 
-def render_condition(condition: dict[str, Any]) -> RenderableType:
+def render_condition(condition: Found) -> RenderableType:
     """Render a result of describe_condition(). Each command gets its own line for copying."""
-    heading = " ".join(filter(None, [condition["node_id"], condition["text"]]))
+    heading = " ".join(filter(None, [condition.node_id, condition.text]))
     lines: list[RenderableType] = [Text(heading, style="yellow")]
-    if condition["advice"]:
-        lines.append(Padding(Text(condition["advice"]), (0, 0, 0, 2)))
-    return Group(*lines, render_steps(condition["steps"]))
+    if condition.advice:
+        lines.append(Padding(Text(condition.advice), (0, 0, 0, 2)))
+    return Group(*lines, render_steps(condition.steps))
 
 
-def render_steps(steps: Sequence[dict[str, str]]) -> RenderableType:
+def render_steps(steps: Sequence[Step]) -> RenderableType:
     lines: list[RenderableType] = []
     for host, on_host in groupby(steps, key=lambda step: step["on"]):
         lines.append(Text(f"  on {host}:", style="dim"))
@@ -197,7 +198,7 @@ def render_steps(steps: Sequence[dict[str, str]]) -> RenderableType:
     return Group(*lines)
 
 
-def in_plain_text(condition: dict[str, Any]) -> str:
+def in_plain_text(condition: Found) -> str:
     """Like render_condition(), but return unwrapped plain text for an error message."""
     return _as_text(render_condition(condition), 100_000, soft_wrap=True)  # rich crops indented text at the width
 

@@ -26,6 +26,7 @@ from raftlog.node.activity import ActivityMonitor
 from raftlog.operations.status.report import ClusterReport, NodeStatus
 from raftlog.operations.status.status import count_temporary_learners
 from raftlog.raft.server.measures import BUCKETS
+from raftlog.raft.server.snapshot_status import PullStatus, SnapshotStatus
 from raftlog.snapshots.tally import OUTCOMES
 
 Data = Mapping[str, Any]
@@ -98,7 +99,7 @@ def _of_node(status: NodeStatus) -> Iterator[Metric]:
     )
     yield from _members(status)
     prefix = f"raftlog-{status.node_id}-"
-    busy = {name.removeprefix(prefix): thread["busy"] for name, thread in status.threads.items()}
+    busy = {name.removeprefix(prefix): thread.busy for name, thread in status.threads.items()}
     for learner in status.temporary_learners:  # each would begin new time series
         busy = {name: seconds for name, seconds in busy.items() if not name.endswith(f"-{learner}")}
     yield _counts("raftlog_thread_busy_seconds", "Seconds in which a thread was not waiting.", ["thread"], busy)
@@ -109,7 +110,7 @@ def _of_node(status: NodeStatus) -> Iterator[Metric]:
         text = "The highest feature version that this node supports."
         yield GaugeMetricFamily("raftlog_supported_feature_version", text, status.supported_feature_version)
     yield from _of_primary(status)
-    for module in parts.modules("metrics", reports=[status]):
+    for module in parts.modules("metrics", reported=status.parts):
         yield from module.metrics(status)
     if expiry := status.certificate_expiry:
         text = "Unix time at which a certificate that this node has loaded expires."
@@ -119,7 +120,7 @@ def _of_node(status: NodeStatus) -> Iterator[Metric]:
 def _of_primary(status: NodeStatus) -> Iterator[Metric]:
     if primary := status.primary:
         text = "The member whose PostgreSQL server runs the transactions."
-        yield InfoMetricFamily("raftlog_primary", text, {"primary": primary["node_id"]})
+        yield InfoMetricFamily("raftlog_primary", text, {"primary": primary.node_id})
     if failure := status.commit_failure:
         text = "1 while this host cannot commit on the primary."
         yield _gauges("raftlog_commit_failure", text, ["primary", "cause"], {(failure.server, failure.cause): 1})
@@ -128,7 +129,7 @@ def _of_primary(status: NodeStatus) -> Iterator[Metric]:
 def of_cluster(report: ClusterReport) -> Iterator[Metric]:
     """The conditions of `raft status`, as this node sees them."""
     yield GaugeMetricFamily("raftlog_voters_up", "Voters that are reachable and healthy.", report.voters_up)
-    found = {(each["name"], each["node_id"]): 1 for each in report.conditions}
+    found = {(each.name, each.node_id): 1 for each in report.conditions}
     yield _gauges("raftlog_condition", "1 for each condition that `raft status` reports.", ["condition", "peer"], found)
     leases = {(row.node_id, row.lease): 1 for row in report.members if row.lease}
     text = "1 for the state of each member's read lease: held, or the reason why it is not."
@@ -174,8 +175,8 @@ def _of_stages(stages: Data) -> Metric:
 def _of_calls(status: NodeStatus, calls: Data) -> Iterator[Metric]:
     if (queue := status.call_queue) is None:
         return
-    yield GaugeMetricFamily("raftlog_call_queue_length", "Calls in the leader's queue.", sum(queue["lengths"].values()))
-    yield GaugeMetricFamily("raftlog_call_queue_wait_seconds", "Age of the oldest waiting call.", queue["wait"])
+    yield GaugeMetricFamily("raftlog_call_queue_length", "Calls in the leader's queue.", sum(queue.lengths.values()))
+    yield GaugeMetricFamily("raftlog_call_queue_wait_seconds", "Age of the oldest waiting call.", queue.wait)
     yield _counts("raftlog_calls", "Calls that have ended at this leader.", ["command", "outcome"], calls["outcomes"])
     yield _histograms(
         "raftlog_call_wait_seconds", "Time from a call's arrival to its batch.", "command", calls["waits"]
@@ -213,14 +214,14 @@ def _counters(status: NodeStatus, counts: Mapping[str, int], refusals: Refused) 
     yield from _snapshots(status.snapshots)
 
 
-def _snapshots(snapshots: Data | None) -> Iterator[Metric]:
+def _snapshots(snapshots: SnapshotStatus | None) -> Iterator[Metric]:
     if snapshots is None:
         return
-    pulling = snapshots["pulling"] or {"bytes": 0, "total": 0}
-    progress = {"received": pulling["bytes"], "total": pulling["total"]}
+    pulling = snapshots.pulling or PullStatus()
+    progress = {"received": pulling.bytes, "total": pulling.total}
     yield _gauges("raftlog_snapshot_bytes", "Progress of the snapshot being pulled.", ["what"], progress)
-    yield GaugeMetricFamily("raftlog_snapshots", "Snapshots kept for peers.", len(snapshots["serving"]["snapshots"]))
-    steps = snapshots["since_start"].items()
+    yield GaugeMetricFamily("raftlog_snapshots", "Snapshots kept for peers.", len(snapshots.serving.snapshots))
+    steps = snapshots.since_start.items()
     ends = {(step, outcome): counts[outcome] for step, counts in steps for outcome in OUTCOMES}
     text = "Snapshots created, pulled and installed, by outcome."
     yield _counts("raftlog_snapshot_steps", text, ["step", "outcome"], ends)

@@ -21,7 +21,7 @@ from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.quorum import VoteResult, vote_result
 from raftlog.raft.log.markers import CREATED_ALONE, DRAINED, OPEN_WORK, REQUESTS, STOPPING, is_marked, mark
 from raftlog.raft.server.component import AskPeer, Component, request
-from raftlog.raft.server.problems import ProblemCode
+from raftlog.raft.server.problems import Problem, ProblemCode, WarningCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import in_background
 from raftlog.utils.log_fields import log_fields
@@ -87,9 +87,9 @@ class Readiness(Component):
 
     def status(self) -> dict[str, Any]:
         is_drained = bool(self._service.state.reasons_not_to_lead["drained"])
-        warnings = [IS_DRAINED] if is_drained else []
+        warnings = [Problem(WarningCode.DRAINED, IS_DRAINED)] if is_drained else []
         if reason := self._describe_separate_cluster():
-            warnings.append(reason)
+            warnings.append(Problem(WarningCode.SEPARATE_CLUSTER, reason))
         return {"drained": is_drained, "warnings": warnings}
 
     def _describe_separate_cluster(self) -> str:

@@ -30,6 +30,7 @@ from raftlog.node.local_proposer import local_proposer
 from raftlog.node.one_voter import IDLE_TIME, HostProposer
 from raftlog.operations.ask import is_listening
 from raftlog.raft.log.markers import ALONE, is_marked
+from raftlog.raft.log.runserver_lock import RunserverLock
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.redaction import error_without_values
@@ -71,7 +72,10 @@ def run_scheduled_calls() -> None:
 
 def _poll(host: HostProposer, exiting: threading.Event) -> None:
     pause, has_warned = 0.0, False
+    lock = RunserverLock(host.settings.data_dir)
     while not exiting.wait(pause):
+        if is_marked(host.settings.data_dir, ALONE):
+            lock.renew()
         try:
             pause = min((_next_time(host) - clock.wall_microseconds()) / 1e6, POLL_INTERVAL)
             if pause <= 0 and not exiting.is_set():

@@ -5,14 +5,14 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any
 
 from msgspec.structs import replace
 
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.operations.recovery.cluster_ids import DRILL_NOTICE, is_drill
 from raftlog.operations.status.report import MemberStatus, NodeStatus, TemporaryLearnerStatus, WithheldLease
-from raftlog.raft.consensus.configuration import Configuration, configuration_as_data
+from raftlog.operations.status.sections import ConfigurationStatus, ThreadStatus, WriteLockRequest, WriteLockStatus
+from raftlog.raft.consensus.configuration import Configuration
 from raftlog.raft.consensus.progress import ProgressState
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.read_leases import follower_lease_state, holds_lease, own_lease_state
@@ -20,7 +20,7 @@ from raftlog.raft.consensus.state import LeaseState, Role
 from raftlog.raft.coordinator.lock_table import LockRequest
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.peer import Peer
-from raftlog.raft.server.problems import Problem, ProblemCode
+from raftlog.raft.server.problems import Problem, ProblemCode, WarningCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import NodeThread
 
@@ -49,7 +49,7 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeS
             stable_index=raft.log.stable_index,
             first_index=raft.log.first_index,
             configuration_index=raft.configuration_index,
-            configuration=configuration_as_data(raft.configuration),
+            configuration=ConfigurationStatus.of(raft.configuration),
             configuration_committed=raft.configuration_index <= raft.commit_index,
             log_time=raft.log.last_log_time,
             log_time_ahead=raft.log_time_ahead / 1_000_000,
@@ -71,13 +71,13 @@ def node_status(server: RaftServer, threads: Iterable[NodeThread] = ()) -> NodeS
     status.problems = problems
     status.former_members = former_members([configuration for _, configuration in history])
     if is_drill(status.cluster_id):
-        status.warnings.append(DRILL_NOTICE)
+        status.warnings.append(Problem(WarningCode.DRILL, DRILL_NOTICE))
     status.threads = {
-        thread.name: {
-            "doing": thread.doing,
-            "seconds": round(max(0.0, now - thread.since), 3),
-            "busy": round(thread.busy, 3),
-        }
+        thread.name: ThreadStatus(
+            doing=thread.doing,
+            seconds=round(max(0.0, now - thread.since), 3),
+            busy=round(thread.busy, 3),
+        )
         for thread in threads
     }
     return status
@@ -126,24 +126,24 @@ def describe_recovery(raft: Raft) -> str:
     return f"repairing: does not vote or count until {until} (its log ends at {raft.log.last_index})"
 
 
-def _write_lock(state: ConsensusState, now: float) -> dict[str, Any]:
+def _write_lock(state: ConsensusState, now: float) -> WriteLockStatus:
     """Describe the cluster's write lock, whose holder only the leader knows. The caller must hold the monitor."""
     write_locks = state.coordinator.locks
     holder = write_locks.holder
 
-    def described(queued: LockRequest) -> dict[str, Any]:
-        return {
-            "node": queued.node_id,
-            "program": queued.claim.owner,
-            "schema_lock": queued.claim.is_schema_lock,
-            "seconds": round(now - queued.since, 3),
-        }
+    def described(queued: LockRequest) -> WriteLockRequest:
+        return WriteLockRequest(
+            node=queued.node_id,
+            program=queued.claim.owner,
+            schema_lock=queued.claim.is_schema_lock,
+            seconds=round(now - queued.since, 3),
+        )
 
-    return {
-        "holder": described(holder) if holder else None,
-        "waiting": list(map(described, write_locks.waiting)),
-        "held_back": sum(len(each.payloads) for each in write_locks.held_back),
-    }
+    return WriteLockStatus(
+        holder=described(holder) if holder else None,
+        waiting=list(map(described, write_locks.waiting)),
+        held_back=sum(len(each.payloads) for each in write_locks.held_back),
+    )
 
 
 def _temporary_learners(raft: Raft, now: float) -> dict[str, TemporaryLearnerStatus]:

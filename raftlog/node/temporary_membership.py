@@ -29,7 +29,7 @@ from raftlog.raft.consensus.configuration import Server
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.log.storage import Storage
 from raftlog.raft.server.component import Component, request
-from raftlog.raft.server.problems import Problem, ProblemCode
+from raftlog.raft.server.problems import Problem, ProblemCode, WarningCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus, in_background
 from raftlog.utils import clock
@@ -139,7 +139,8 @@ class TemporaryMembership(Component):
         self.add_thread("join", self._main)
 
     def status(self) -> dict[str, Any]:
-        return {"warnings": [f"cannot join the cluster: {self._problem}"] if self._problem else []}
+        warning = Problem(WarningCode.CANNOT_JOIN, f"cannot join the cluster: {self._problem}")
+        return {"warnings": [warning] if self._problem else []}
 
     def _main(self, set_status: SetStatus) -> None:
         set_status("waiting for the node to listen")

@@ -11,6 +11,7 @@ from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import SnapshotError
+from raftlog.operations.status.sections import VacuumStatus
 from raftlog.raft.server.component import Component, request
 from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.raft.server.server import RaftServer
@@ -32,13 +33,13 @@ class Upkeep(Component):
         self._engine = snapshot_engine(machine.alias)
         self._lock = threading.Lock()  # guards the two fields below
         self._due: dict[UpkeepStatement, None] = {}  # in order. A node that catches up runs each only once
-        self._vacuum: dict[str, Any] | None = None  # the state of the latest vacuum; replaced as a whole
+        self._vacuum: VacuumStatus | None = None  # the state of the latest vacuum; replaced as a whole
         machine.on_upkeep = self._add
         self.add_thread("upkeep", self._main)
 
     def status(self) -> dict[str, Any]:
         latest = self._vacuum
-        is_running = latest is not None and not latest["is_over"]
+        is_running = latest is not None and not latest.is_over
         problem = Problem(ProblemCode.OTHER, f"{VACUUMING}, so it applies no entries meanwhile")
         return {"vacuum": latest, "problems": [problem] * is_running}
 
@@ -50,25 +51,25 @@ class Upkeep(Component):
         if not self._machine.healthy:
             raise RaftlogError(f"it cannot apply {self._machine.last_error}. See `manage.py raft status`")
         with self._lock:
-            if self._vacuum is None or self._vacuum["is_over"]:
-                self._vacuum = {"is_over": False, "done": 0, "total": 0}
+            if self._vacuum is None or self._vacuum.is_over:
+                self._vacuum = VacuumStatus()
                 self._machine.chores.append(self._run_vacuum)
 
     def _run_vacuum(self) -> None:
         self._state.prefer_other_leader("busy", VACUUMING)
         try:
             before, after, problem = self._engine.vacuum(self._machine.alias, self._on_progress)
-            result = {"bytes_before": before, "bytes": after, "error": problem}
+            result = VacuumStatus(is_over=True, bytes_before=before, bytes=after, error=problem)
             fields = log_fields("database_vacuumed", node=self._node_id, bytes=after)
             logger.info("%s: vacuumed the database from %d to %d bytes", self._node_id, before, after, extra=fields)
         except (SnapshotError, OSError) as error:
-            result = {"error": str(error)}
+            result = VacuumStatus(is_over=True, error=str(error))
         finally:
             self._state.prefer_other_leader("busy", "")
-        self._vacuum = {"is_over": True, **result}
+        self._vacuum = result
 
     def _on_progress(self, done: int, total: int) -> None:
-        self._vacuum = {"is_over": False, "done": done, "total": total}
+        self._vacuum = VacuumStatus(done=done, total=total)
         self._raise_if_stopping()
 
     def _raise_if_stopping(self) -> None:

@@ -43,13 +43,13 @@ def _vacuum(
     if nodes.behind(index):
         return {"error": f"it has not applied entry {index}. Try again once it has caught up.{nodes.problems()}"}
     ask(settings, "vacuum", target=address, timeout=TIMEOUT)
-    while not (state := (status := fetch_status(settings, address, TIMEOUT)).vacuum) or not state["is_over"]:
-        if state is None or (not state["total"] and any(each.blocks_apply for each in status.problems)):
+    while not (state := (status := fetch_status(settings, address, TIMEOUT)).vacuum) or not state.is_over:
+        if state is None or (not state.total and any(each.blocks_apply for each in status.problems)):
             return {"error": "the node has restarted, or cannot apply entries: see `manage.py raft status`"}
-        on_progress(state["done"], state["total"], f"{node_id}: vacuuming")
+        on_progress(state.done, state.total, f"{node_id}: vacuuming")
         clock.sleep(POLL_INTERVAL)
     _wait_until_applied(settings, address, node_id, status.commit_index, on_progress)
-    return {key: value for key, value in state.items() if key != "is_over"}
+    return {"bytes_before": state.bytes_before, "bytes": state.bytes, "error": state.error}
 
 
 def _wait_until_applied(
@@ -60,7 +60,7 @@ def _wait_until_applied(
     while True:
         status = fetch_status(settings, address, TIMEOUT)
         nodes.note(node_id, status)
-        if status.vacuum and status.vacuum.get("total"):  # the vacuum of an interrupted command is still running
+        if status.vacuum and status.vacuum.total:  # the vacuum of an interrupted command is still running
             nodes.moved_at = clock.monotonic()
         if not nodes.behind(index) or clock.monotonic() >= nodes.moved_at + TIMEOUT:
             return nodes

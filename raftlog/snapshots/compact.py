@@ -28,6 +28,7 @@ from raftlog.exceptions.storage import LogCompacted, LogTruncated, SnapshotError
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.component import request
 from raftlog.raft.server.consensus_state import ConsensusState
+from raftlog.raft.server.snapshot_status import CompactionStatus
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -87,15 +88,15 @@ class Compactor:
     _kept_for: str = ""  # what made the last compact_if_due() keep more entries than the settings or the request allow
     _log_times: dict[int, int] = field(default_factory=dict)  # of the first entry of each file, by index
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> CompactionStatus:
         files = self._files()
-        return {
-            "log_bytes": sum(file.bytes for file in files),
-            "files": len(files),
-            "first_index": files[0].first_index if files else 0,
-            "problem": self._problem,
-            "kept_for": self._kept_for,
-        }
+        return CompactionStatus(
+            log_bytes=sum(file.bytes for file in files),
+            files=len(files),
+            first_index=files[0].first_index if files else 0,
+            problem=self._problem,
+            kept_for=self._kept_for,
+        )
 
     @request("compact_log")
     def _ask(self, arguments: dict[str, Any]) -> None:

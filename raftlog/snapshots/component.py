@@ -16,7 +16,9 @@ from raftlog.raft.log.recovery import list_segments
 from raftlog.raft.log.storage import Storage
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.component import AskPeer, Component, Request, requests_of
+from raftlog.raft.server.problems import Problem, WarningCode
 from raftlog.raft.server.server import RaftServer
+from raftlog.raft.server.snapshot_status import SnapshotStatus
 from raftlog.snapshots import incoming
 from raftlog.snapshots import serve as serving
 from raftlog.snapshots.compact import Compactor, LogFile
@@ -96,13 +98,14 @@ class Snapshots(Component):
         return requests_of(self.server) | requests_of(self.puller) | requests_of(self.compactor)
 
     def status(self) -> dict[str, Any]:
-        snapshots = {
-            "pulling": self.puller.status(),
-            "serving": self.server.status(),
-            "compaction": self.compactor.status(),
-            "since_start": self.tally.as_data(),
-        }
-        return {"snapshots": snapshots, "warnings": [step] if (step := self.puller.describe()) else []}
+        snapshots = SnapshotStatus(
+            pulling=self.puller.status(),
+            serving=self.server.status(),
+            compaction=self.compactor.status(),
+            since_start=self.tally.as_data(),
+        )
+        step = self.puller.describe()
+        return {"snapshots": snapshots, "warnings": [Problem(WarningCode.FETCHING_SNAPSHOT, step)] if step else []}
 
 
 def log_files(storage: Storage) -> list[LogFile]:

@@ -35,6 +35,7 @@ from raftlog.raft.consensus.log_base import NO_TRANSFER, SnapshotWanted, Transfe
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.component import AskPeer, request
 from raftlog.raft.server.consensus_state import ConsensusState
+from raftlog.raft.server.snapshot_status import PullStatus
 from raftlog.snapshots.file import SnapshotHeader
 from raftlog.snapshots.heal import Healing
 from raftlog.snapshots.incoming import About, Incoming
@@ -98,22 +99,22 @@ class Puller:
     def stop(self) -> None:
         self._stopping.set()
 
-    def status(self) -> dict[str, Any] | None:
+    def status(self) -> PullStatus | None:
         """Return the progress of the current pull, or None if no snapshot is needed."""
         if not (step := self._step):
             return None
         index, received, total, is_busy = self._transfer
-        return {
-            "step": step,
-            "is_busy": is_busy,
-            "from": self._source,
-            "index": index,
-            "bytes": received,
-            "total": total,
-            "percent": round(100 * received / total, 1) if total else None,
-            "bytes_per_second": round(self._speed),
-            "problem": self._problem,
-        }
+        return PullStatus(
+            step=step,
+            is_busy=is_busy,
+            source=self._source,
+            index=index,
+            bytes=received,
+            total=total,
+            percent=round(100 * received / total, 1) if total else None,
+            bytes_per_second=round(self._speed),
+            problem=self._problem,
+        )
 
     def describe(self) -> str:
         """Describe the current step for `raft status`, or return "" if there is none."""

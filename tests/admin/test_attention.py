@@ -4,12 +4,12 @@ import re
 
 import pytest
 
-from raftlog.admin.attention import BY_CONDITION, BY_TOPIC, FAILED_CALLS, MEMBERS, link_for
+from raftlog.admin.attention import BY_CONDITION, FAILED_CALLS, MEMBERS, link_for
 from raftlog.admin.live import fragment
 from raftlog.admin.pages import LIVE_PERMISSIONS
 from raftlog.operations.status.conditions import CONDITIONS, describe_condition
 from raftlog.operations.status.report import ClusterReport
-from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
+from raftlog.raft.server.problems import WarningCode
 from tests.operations.status.reports import ALL_CONDITIONS, report_of, settings, status
 
 pytestmark = pytest.mark.usefixtures("with_admin")
@@ -35,24 +35,20 @@ def test_every_condition_has_a_link_and_keeps_the_banner_from_being_green():
         assert len(links_in(markup)) == 1, name
 
 
-def test_every_topic_has_a_link():
-    assert set(BY_TOPIC) == set(WarningTopic)
-
-
 @pytest.mark.parametrize(
-    ("topic", "permission", "url"),
+    ("code", "permission", "url"),
     [
-        (WarningTopic.FAILED_CALLS, "view_scheduledcall", "../scheduledcall/?state=failed"),
-        (WarningTopic.RETRYING_CALLS, "view_scheduledcall", "../scheduledcall/?state=retrying"),
-        (WarningTopic.OVERDUE_CALLS, "view_scheduledcall", "../scheduledcall/?state=overdue"),
-        (WarningTopic.SLOW_COMMAND, "view_log", "activity/"),
-        (WarningTopic.DIVERGENCE, "view_cluster", "consistency/"),
-        (WarningTopic.FAILED_ENTRY, "view_log", "log/?kind=all"),
+        (WarningCode.FAILED_CALLS, "view_scheduledcall", "../scheduledcall/?state=failed"),
+        (WarningCode.RETRYING_CALLS, "view_scheduledcall", "../scheduledcall/?state=retrying"),
+        (WarningCode.OVERDUE_CALLS, "view_scheduledcall", "../scheduledcall/?state=overdue"),
+        (WarningCode.SLOW_COMMAND, "view_log", "activity/"),
+        (WarningCode.MAY_DIFFER, "view_cluster", "consistency/"),
+        (WarningCode.FAILED_ENTRY, "view_log", "log/?kind=all"),
     ],
 )
-def test_a_link_requires_the_permission_of_its_page(topic, permission, url):
+def test_a_link_requires_the_permission_of_its_page(code, permission, url):
     warning = "something needs attention"
-    condition = describe_condition("warning", "a", topic=topic, detail=warning)
+    condition = describe_condition(code, "a", detail=warning)
     assert links_in(above_the_diagram(condition, rights=[permission])) == [url]
     markup = above_the_diagram(condition, rights=[])
     assert warning in markup
@@ -62,15 +58,14 @@ def test_a_link_requires_the_permission_of_its_page(topic, permission, url):
 def links_for_status(**fields):
     """Return the links for the warnings of a node whose status has these fields."""
     report = report_of(settings(), a=status("a", **fields), b=status("b", role="leader"), c=status("c"))
-    return [link_for(each) for each in report.conditions if each["name"] == "warning"]
+    return [link_for(each) for each in report.conditions if each.name != "readable"]
 
 
 @pytest.mark.parametrize("text", ["2 scheduled calls have failed", "two jobs went wrong", "the rows differ"])
 def test_a_reworded_warning_keeps_its_link(text):
-    assert links_for_status(**warning_fields({text: WarningTopic.FAILED_CALLS})) == [FAILED_CALLS]
+    assert links_for_status(warnings=[{"code": "failed_calls", "text": text}]) == [FAILED_CALLS]
 
 
-def test_a_warning_without_a_known_topic_links_to_the_members():
+def test_a_warning_without_a_known_code_links_to_the_members():
     text = "2 scheduled calls have failed"
-    assert links_for_status(warnings=[text]) == [MEMBERS]
-    assert links_for_status(warnings=[text], warning_topics={text: "of a later release"}) == [MEMBERS]
+    assert links_for_status(warnings=[{"code": "of a later release", "text": text}]) == [MEMBERS]

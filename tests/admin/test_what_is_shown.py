@@ -14,6 +14,7 @@ from raftlog.admin.tabs import LIVE
 from raftlog.client.waits import Activity, WaitEvent
 from raftlog.operations.status.activity import ClusterActivity
 from raftlog.operations.status.report import WithheldLease
+from raftlog.operations.status.sections import WriteLockRequest, WriteLockStatus
 from tests.operations.status.reports import WAITING_NODE, report_of, settings, status
 
 pytestmark = pytest.mark.usefixtures("with_admin")
@@ -36,7 +37,7 @@ def buttons(report, css_class='button[^"]*'):
 def test_the_write_lock_is_shown_once_it_is_held_for_long(seconds, is_shown):
     report = report_with("abc")
     holder = {"program": "shell", "node": "a", "seconds": seconds, "schema_lock": False}
-    report.write_lock = {"holder": holder, "waiting": []}
+    report.write_lock = WriteLockStatus(holder=WriteLockRequest(**holder))
     assert ("write lock" in page("cluster", report)) is is_shown
 
 

@@ -201,7 +201,9 @@ class Kubernetes(Site):
     def wait_until_archived(self) -> None:
         def is_archived() -> bool:
             members = json.loads(self.manage("shop-0", "raft", "status", "--json"))["members"]
-            return any(each["backup"]["archived_index"] >= each["commit_index"] for each in members)
+            return any(
+                each["parts"]["backups"]["schedule"]["archived_index"] >= each["commit_index"] for each in members
+            )
 
         wait_until(is_archived, "the archive has every entry")
 

@@ -105,7 +105,9 @@ def store(vendor, target):
         made.write("def")
         made.leave_pending_work("archive")
         last = made.cluster.wait_all_applied(BOUND)
-        made.cluster.wait_for(lambda found: found["a"]["backup"]["archived_index"] >= last, BOUND, "all is archived")
+        made.cluster.wait_for(
+            lambda found: found["a"]["parts"]["backups"]["schedule"]["archived_index"] >= last, BOUND, "all is archived"
+        )
         contents = made.contents(last)
         made.node.stop(BOUND)
         made.node.log_file.unlink()

@@ -26,7 +26,7 @@ from raftlog.raft.transport import frames, handshake
 IN_MEMORY = {
     "backends.postgresql.capture.stack.Change",
     "backends.postgresql.catalog.definitions._Object",
-    "operations.status.report.SelfReported",  # only the base class of MemberReport
+    "operations.status.report.CommonStatus",  # only the base class of NodeStatus and MemberReport
     "raft.consensus.log.UnstableEntries",
     "raft.consensus.progress.Inflight",
     "raft.consensus.raft.Ready",
@@ -78,11 +78,13 @@ def types():
 def sample(info, name, found):
     """Return a value of type `info` that depends on the field `name`. Adds the classes that it meets to `found`."""
     number = zlib.crc32(name.encode()) % 100_000 + 1
-    if hasattr(info, "cls"):
+    if hasattr(info, "cls") and not isinstance(info, inspect.TypedDictType):
         found[name_of(info.cls)] = info.cls
     match info:
         case inspect.StructType() | inspect.NamedTupleType():
             return info.cls(**{field.name: sample(field.type, field.name, found) for field in info.fields})
+        case inspect.TypedDictType():
+            return {field.name: sample(field.type, field.name, found) for field in info.fields}
         case inspect.EnumType():
             return list(info.cls)[-1]
         case inspect.LiteralType():

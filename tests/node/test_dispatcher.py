@@ -40,7 +40,7 @@ def test_the_command_that_fills_the_queue_is_refused_and_named(raft_cluster, dec
                 command.propose(waits=False)
             other = pool.submit(add_item.propose, name="tea")
             wait_until(lambda: "has 1 of the 2 queued calls" in str(node.status().warnings))
-            assert "'shop.report' fills the queue" in node.status().warnings[0]
+            assert "'shop.report' fills the queue" in node.status().warnings[0].text
             metrics = NodeRequests(node).metrics({}).splitlines()
         finally:
             may_end.set()

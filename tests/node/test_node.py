@@ -7,7 +7,7 @@ from raftlog import conf, signals
 from raftlog.exceptions.storage import DirectoryInUse, IdentityMismatch, LogLost
 from raftlog.node.history import leader_after
 from raftlog.node.node import Node, check_position
-from raftlog.operations.divergence.diagnosis import Divergence
+from raftlog.operations.divergence.result import Divergence
 from raftlog.raft.consensus.events import BecameCandidate, BecameLeader, LeaderFound, SteppedDown, VoteGranted
 from raftlog.raft.consensus.log import RaftLog
 from raftlog.raft.consensus.log_base import LogBase

@@ -16,7 +16,7 @@ from raftlog.commands.schedule import cluster_time
 from raftlog.exceptions.database import TransactionNotProposed
 from raftlog.models import Schedule, ScheduledCall
 from raftlog.node.worker import scheduler
-from raftlog.raft.server.warning_topics import WarningTopic
+from raftlog.raft.server.problems import WarningCode
 from tests.apply.warehouse.commands import add_item, take
 from tests.apply.warehouse.models import Item
 from tests.backends.postgresql.transaction.beside import in_thread
@@ -107,7 +107,7 @@ def test_the_leader_reports_failed_calls_until_they_are_cancelled(raft_cluster):
     with raftlog.actor(7):
         take.using(schedule_key="k").schedule(name="missing", quantity=1)
     wait_until(lambda: "1 scheduled call has failed" in str(leader.status().warnings))
-    assert WarningTopic.FAILED_CALLS in leader.status().warning_topics.values()
+    assert WarningCode.FAILED_CALLS in [each.code for each in leader.status().warnings]
     assert leader.counts()["failed_scheduled_calls"] == 1
     assert take.cancel("k")
     wait_until(lambda: not leader.status().warnings)
@@ -196,7 +196,7 @@ def test_the_leader_runs_a_schedule_by_its_corrected_clock_and_says_if_it_is_hel
         wait_until(Item.objects.exists)
         assert [call.command for call in raftlog.history()] == [command.name]
         Schedule.objects.update(advanced_to=F("advanced_to") + 3_600_000_000)
-        wait_until(lambda: WarningTopic.SCHEDULES in leader.status().warning_topics.values())
+        wait_until(lambda: WarningCode.SCHEDULE_HELD_BACK in [each.code for each in leader.status().warnings])
         assert f"--reset --schedule {command.name}" in str(leader.status().warnings)
 
 

@@ -5,9 +5,10 @@ import pytest
 from raftlog.conf import load_settings
 from raftlog.operations import vacuum
 from raftlog.operations.status.report import MemberStatus, NodeStatus
+from raftlog.operations.status.sections import VacuumStatus
 
 LEADER = NodeStatus(node_id="a", leader_id="a", commit_index=10, members={"b": MemberStatus(address="ws://b:1")})
-OVER = {"is_over": True, "bytes_before": 2, "bytes": 1, "error": ""}
+OVER = VacuumStatus(is_over=True, bytes_before=2, bytes=1)
 
 
 class Follower:

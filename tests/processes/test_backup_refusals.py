@@ -109,7 +109,11 @@ def test_a_member_without_the_key_stores_nothing_even_as_the_leader(tmp_path):
             b.manage(*TO_STORAGE)
         a.manage("raft", "transfer", "b")
         b.shell("from benchmarks.site.models import Row; Row.objects.create(value=1)")
-        cluster.wait_for(lambda found: found["b"]["backup"]["has_failed"], TIMEOUT, "b has tried to make a backup")
+        cluster.wait_for(
+            lambda found: found["b"]["parts"]["backups"]["schedule"]["has_failed"],
+            TIMEOUT,
+            "b has tried to make a backup",
+        )
         a.stop()
         b.stop()
     assert {path.read_bytes()[: len(AGE_HEADER)] for path in stored_files(tmp_path)} == {AGE_HEADER}

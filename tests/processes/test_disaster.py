@@ -106,7 +106,7 @@ def restored_to_the_second_before_a_delete(cluster, a, c):
     assert "rows in" in made
     assert "snapshot-0000" in listed
     assert "Verified:" in verified
-    made_at = wait_until(lambda: status(a)["last_backup"]["made_at"], "a has seen the backup")
+    made_at = wait_until(lambda: status(a)["parts"]["backups"]["last_backup"]["made_at"], "a has seen the backup")
     assert f"{datetime.fromtimestamp(made_at, UTC):%Y%m%dT%H%M%S%fZ}" in made
     metric = a.manage("raft", "metrics").split("\nraftlog_last_backup_timestamp_seconds ")[1].split()[0]
     assert float(metric) == made_at
@@ -126,7 +126,9 @@ def restored_to_the_second_before_a_delete(cluster, a, c):
     assert rows(a) == ["too late"]
 
     def is_archived(statuses):
-        return any(found["backup"]["archived_index"] >= written for found in statuses.values() if found)
+        return any(
+            found["parts"]["backups"]["schedule"]["archived_index"] >= written for found in statuses.values() if found
+        )
 
     cluster.wait_for(is_archived, TIMEOUT, "all is archived")
     former = status(a)["cluster_id"]

@@ -53,7 +53,11 @@ def test_a_lost_majority_and_a_mistaken_delete(tmp_path, monkeypatch):
         before = datetime.now(UTC)
         assert groups(a, "Group.objects.all().delete()") == ""
         written = cluster.wait_all_applied(TIMEOUT)
-        cluster.wait_for(lambda found: found["a"]["backup"]["archived_index"] >= written, TIMEOUT, "all is archived")
+        cluster.wait_for(
+            lambda found: found["a"]["parts"]["backups"]["schedule"]["archived_index"] >= written,
+            TIMEOUT,
+            "all is archived",
+        )
         recovered = a.status()["cluster_id"]
         a.kill()
         follow("restore", cluster, {"2026-03-01 14:59:59": before.isoformat()}, cluster_id=recovered)

@@ -1,5 +1,6 @@
 """`runserver` runs scheduled calls without `raft run`."""
 
+import json
 import os
 import signal
 import subprocess
@@ -66,6 +67,9 @@ def test_runserver_runs_the_calls_of_other_processes_and_reloads_their_code(tmp_
             host.shell(SCHEDULE)
             wait_until(lambda: (text,) in host.query("SELECT name FROM auth_group"))
 
+        def conditions():
+            return [each["name"] for each in json.loads(host.manage("raft", "status", "--json"))["conditions"]]
+
         def has_reloaded():
             """Werkzeug misses an edit that is made before it has begun to watch."""
             if len(list(tmp_path.glob("*.polls"))) > 1:
@@ -81,6 +85,9 @@ def test_runserver_runs_the_calls_of_other_processes_and_reloads_their_code(tmp_
                 assert not (tmp_path / f"{server.pid}.polls").exists()  # the parent never reloads its code
                 wait_until(has_reloaded)
                 run_a_call("edited")
+                host.shell(SCHEDULE.replace("seconds=1", "hours=1"))
+                assert conditions() == []
             finally:
                 os.killpg(server.pid, signal.SIGKILL)
+        wait_until(lambda: conditions() == ["nothing_runs_calls"])
     assert "Traceback" not in output.read_text()

@@ -131,7 +131,9 @@ def test_five_releases_lose_nothing_and_the_first_backup_restores_every_row(clus
     assert len(orders) > 100
 
     def is_archived(found):
-        return any(status and status["backup"]["archived_index"] >= written for status in found.values())
+        return any(
+            status and status["parts"]["backups"]["schedule"]["archived_index"] >= written for status in found.values()
+        )
 
     cluster.wait_for(is_archived, TIMEOUT, "all is archived")
     cluster_id = a.status()["cluster_id"]

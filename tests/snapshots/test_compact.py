@@ -161,7 +161,7 @@ def has_secret(directory):
 def test_a_quiet_site_seals_its_only_file_and_removes_it_at_the_age_limit(quiet, tmp_path):
     seen = []
     for quiet.days in (3, 4, 6, 8, 20):
-        seen.append((quiet.compact_if_due(), quiet.status()["files"], has_secret(tmp_path)))
+        seen.append((quiet.compact_if_due(), quiet.status().files, has_secret(tmp_path)))
     assert seen == [(0, 1, True), (0, 2, True), (0, 2, True), (3, 1, False), (0, 1, False)]
 
 
@@ -170,7 +170,7 @@ def test_a_log_that_is_larger_than_the_free_space_is_compacted_as_far_as_followe
     quiet._state.log_store.seal()
     assert quiet.compact_if_due() == 0
     quiet._free_space = lambda: 1000
-    assert (quiet.compact_if_due(), quiet.status()["kept_for"]) == (0, "a follower that is catching up")
+    assert (quiet.compact_if_due(), quiet.status().kept_for) == (0, "a follower that is catching up")
     follower.match_index = 3
     assert quiet.compact_if_due() == 3
 
@@ -178,9 +178,9 @@ def test_a_log_that_is_larger_than_the_free_space_is_compacted_as_far_as_followe
 def test_a_request_waits_for_a_running_follower_but_not_for_one_that_is_down(quiet, tmp_path):
     follower = quiet._state.raft.progress["b"] = Mock(match_index=2, acked_at=99.0)
     requests_of(quiet)["compact_log"]({"index": 2})
-    assert (quiet.compact_if_due(), quiet.status()["kept_for"]) == (0, "a follower that is catching up")
+    assert (quiet.compact_if_due(), quiet.status().kept_for) == (0, "a follower that is catching up")
     follower.acked_at = 0.0
-    assert (quiet.compact_if_due(), quiet.status()["first_index"], has_secret(tmp_path)) == (3, 4, False)
+    assert (quiet.compact_if_due(), quiet.status().first_index, has_secret(tmp_path)) == (3, 4, False)
 
 
 def test_the_base_has_the_time_of_its_own_entry_although_that_has_left_memory(quiet):

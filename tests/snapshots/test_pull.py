@@ -216,10 +216,10 @@ def test_the_status_has_the_progress_of_a_pull(cluster):
     lose_database(cluster, follower)
     assert waits.wait(60)
     status = cluster.pullers[follower].status()
-    assert (status["step"], status["bytes"]) == ("pulling a snapshot from", 2500)
-    assert status["percent"] == round(100 * 2500 / status["total"], 1)
+    assert (status.step, status.bytes) == ("pulling a snapshot from", 2500)
+    assert status.percent == round(100 * 2500 / status.total, 1)
     words = cluster.pullers[follower].describe()
-    assert words.startswith(f"pulling a snapshot from {status['from']}, at entry {status['index']}: ")
+    assert words.startswith(f"pulling a snapshot from {status.source}, at entry {status.index}: ")
     assert "% of 0.0 MB" in words
     resume.set()
     wait_healed(cluster, follower)
@@ -250,7 +250,7 @@ def test_a_pull_is_finished_although_a_new_leader_offers_a_newer_snapshot(cluste
     waits, resume = hold(cluster, follower, after=5)
     cluster.start(follower)
     assert waits.wait(60)
-    index = cluster.pullers[follower].status()["index"]
+    index = cluster.pullers[follower].status().index
     cluster.write(5)
     others = cluster.servers.keys() - {follower}
     cluster.wait(lambda: all(cluster.raft(each).last_applied > index for each in others), "the others are ahead")
@@ -514,4 +514,4 @@ def test_a_step_without_a_size_is_logged_without_a_percentage(cluster, monkeypat
     monkeypatch.setattr("tests.snapshots.cluster.read_header", slow_read_header)
     lose_database(cluster, follower)
     wait_healed(cluster, follower)
-    assert [(status["step"], status["percent"]) for status in statuses] == [("installing the snapshot of", None)]
+    assert [(status.step, status.percent) for status in statuses] == [("installing the snapshot of", None)]

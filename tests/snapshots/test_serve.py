@@ -97,7 +97,7 @@ def test_a_second_snapshot_at_the_same_entry_leaves_the_first_one_as_it_is(host)
     first = host.open()["snapshot"]
     data = host.ask("snapshot_read", snapshot=first, offset=0)
     host.ask("snapshot_open", minimum_index=11, snapshot="", by="c")
-    wait_until(lambda: len(host.server.status()["snapshots"]) == 2)
+    wait_until(lambda: len(host.server.status().snapshots) == 2)
     assert host.ask("snapshot_read", snapshot=first, offset=0) == data
 
 
@@ -111,9 +111,9 @@ def test_a_snapshot_is_removed_once_all_pullers_have_closed_it(host, monkeypatch
     host.open(by="c")
     monkeypatch.setattr(serving, "LINGER", 0.0)
     host.ask("snapshot_close", snapshot=snapshot)
-    assert host.server.status()["snapshots"][0]["to"] == ["c"]
+    assert host.server.status().snapshots[0].to == ["c"]
     host.ask("snapshot_close", snapshot=snapshot, by="c")
-    wait_until(lambda: not host.server.status()["snapshots"])
+    wait_until(lambda: not host.server.status().snapshots)
     with pytest.raises(SnapshotError, match="was removed or never existed"):
         host.ask("snapshot_read", snapshot=snapshot, offset=0)
 
@@ -124,7 +124,7 @@ def test_a_snapshot_is_kept_for_a_puller_whose_connection_broke(host, monkeypatc
     host.index = 20
     assert host.ask("snapshot_read", snapshot=snapshot, offset=0)
     monkeypatch.setattr(serving, "KEEP", 0.0)
-    wait_until(lambda: not host.server.status()["snapshots"])
+    wait_until(lambda: not host.server.status().snapshots)
     with pytest.raises(SnapshotError, match="was removed or never existed"):
         host.ask("snapshot_read", snapshot=snapshot, offset=0)
 
@@ -133,7 +133,7 @@ def test_the_oldest_snapshot_is_removed_beyond_the_limit(host):
     for index in (10, 20, 30):
         host.index = index
         host.open(minimum_index=index)
-    assert [snapshot["index"] for snapshot in host.server.status()["snapshots"]] == [20, 30]
+    assert [snapshot.index for snapshot in host.server.status().snapshots] == [20, 30]
 
 
 def test_no_snapshot_is_made_on_a_full_disk(host):
@@ -144,7 +144,7 @@ def test_no_snapshot_is_made_on_a_full_disk(host):
     host.open_again()
     made = host.tally.as_data()["make"]
     assert made["failed"] >= 1
-    assert (made["done"], made["bytes"]) == (1, host.server.status()["snapshots"][0]["bytes"])
+    assert (made["done"], made["bytes"]) == (1, host.server.status().snapshots[0].bytes)
 
 
 def test_a_puller_gets_the_reason_of_a_failure_and_can_try_again(host):

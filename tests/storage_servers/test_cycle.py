@@ -97,7 +97,10 @@ def restorable_moment(cluster):
     index = cluster.wait_all_applied(TIMEOUT)
 
     def is_archived(statuses):
-        return any(status and (status["backup"]["archived_index"] or 0) >= index for status in statuses.values())
+        return any(
+            status and (status["parts"]["backups"]["schedule"]["archived_index"] or 0) >= index
+            for status in statuses.values()
+        )
 
     cluster.wait_for(is_archived, TIMEOUT, "the later row is archived")
     return option, rows

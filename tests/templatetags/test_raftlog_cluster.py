@@ -1,10 +1,12 @@
 """The filters of the cluster's pages show numbers for people, and a dash where nothing is known."""
 
+import msgspec
 import pytest
 from django.template import Context
 
 from raftlog.admin.links import templates
 from raftlog.operations.status.report import MemberReport
+from raftlog.raft.server.snapshot_status import SnapshotStatus
 
 
 def render(text, **values):
@@ -42,6 +44,6 @@ def test_a_size_that_the_template_does_not_find_is_a_dash():
     ],
 )
 def test_the_page_shows_the_snapshot_that_a_member_pulls_or_makes(snapshots, shown):
-    row = MemberReport(node_id="a", snapshots=snapshots)
+    row = MemberReport(node_id="a", snapshots=msgspec.convert(snapshots, SnapshotStatus | None))
     page = templates().get_template("admin/raftlog/cluster/_cluster.html")
     assert shown in page.render(Context({"report": {"members": [row]}}))

@@ -6,10 +6,12 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
+import msgspec
+
 from raftlog.conf import Settings
 from raftlog.operations.status.conditions import NO_LEADER, RAFT, Condition, describe_condition
-from raftlog.operations.status.diagnosis import Found
 from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.sections import Found
 
 CONDITIONS: Final = {
     "primary_fails": Condition(
@@ -34,10 +36,17 @@ CONDITIONS: Final = {
 describe = partial(describe_condition, catalog=CONDITIONS)
 
 
+class PostgreSQLStatus(msgspec.Struct, kw_only=True):
+    """This part's field of a node's status."""
+
+    # Why the node has handed over the role of the primary, and may not have that role again yet.
+    server_failure: str = ""
+
+
 def conditions(report: ClusterReport, settings: Settings) -> Iterator[Found]:
     for row in report.members:
-        if row.server_failure:
-            yield describe("cannot_be_primary", row.node_id, detail=row.server_failure)
+        if failure := msgspec.convert(row.parts.get("postgresql", {}), PostgreSQLStatus).server_failure:
+            yield describe("cannot_be_primary", row.node_id, detail=failure)
     yield from _of_primary(report)
 
 
@@ -45,7 +54,7 @@ def _of_primary(report: ClusterReport) -> Iterator[Found]:
     """Blame PostgreSQL's primary if no majority can commit on its server, and otherwise the hosts that cannot."""
     if report.primary is None or report.leader_id is None:
         return
-    primary = report.primary["node_id"]
+    primary = report.primary.node_id
     failures = {row.node_id: row.commit_failure for row in report.members}
     errors = {node_id: failure.text for node_id, failure in failures.items() if failure and failure.server == primary}
     voters = [row.node_id for row in report.members if row.reachable and row.kind in ("voter", "leaving")]

@@ -11,10 +11,14 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from raftlog.conf import Settings
 from raftlog.contrib.backups.encryption import ENCRYPTED_BACKUPS, key_fingerprints
 from raftlog.contrib.backups.errors import KeyUnavailable
+from raftlog.contrib.backups.report import PART, backup_status
 from raftlog.operations.ask import PEER_TIMEOUT, fetch_status, in_parallel, is_listening
+from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.markers import mark, unmark
 from raftlog.raft.server.component import Component
@@ -45,7 +49,7 @@ class MemberKeys(Component):
             self.refresh()
 
     def status(self) -> dict[str, Any]:
-        return {"backup_keys": self._fingerprints}
+        return {"parts": {PART: {"keys": self._fingerprints}}}
 
     def refresh(self) -> None:
         """Raises OSError."""
@@ -55,9 +59,8 @@ class MemberKeys(Component):
             else:
                 _update_marker(self._data_dir, self._peers(), self._keys_of)
 
-    def _keys_of(self, peer: str) -> list[str] | None:
-        keys: list[str] | None = self._ask_peer(peer, "status", {})["backup_keys"]
-        return keys
+    def _keys_of(self, peer: str) -> list[str]:
+        return backup_status(msgspec.convert(self._ask_peer(peer, "status", {}), NodeStatus)).keys
 
     def _peers(self) -> list[str]:
         with self._state.monitor:
@@ -68,7 +71,7 @@ def _set_marker(data_dir: Path) -> None:
     (data_dir / ENCRYPTED_BACKUPS).touch()  # mark() would ignore a failure
 
 
-def _update_marker(data_dir: Path, members: Collection[str], keys_of: Callable[[str], list[str] | None]) -> None:
+def _update_marker(data_dir: Path, members: Collection[str], keys_of: Callable[[str], list[str]]) -> None:
     """Set the marker if any of these members has keys, and remove it once all say that they have none."""
     answers = in_parallel(keys_of, members, 2 * PEER_TIMEOUT)
     if any(answers.values()):
@@ -86,10 +89,10 @@ def compare_keys_with_node(settings: Settings) -> None:
     if not is_listening(settings):
         return
     status = fetch_status(settings, timeout=TIMEOUT)
-    of_node, own = status.backup_keys, key_fingerprints(settings)
+    of_node, own = backup_status(status).keys, key_fingerprints(settings)
     if not of_node:
         peers = {name: each.found_at or each.address for name, each in status.members.items() if name != status.node_id}
-        _update_marker(settings.data_dir, peers, lambda peer: fetch_status(settings, peers[peer]).backup_keys)
+        _update_marker(settings.data_dir, peers, lambda peer: backup_status(fetch_status(settings, peers[peer])).keys)
     if own and of_node and own[0] not in of_node:
         raise KeyUnavailable(
             "nothing is stored, because this host's node lacks the first key in RAFTLOG['BACKUP_ENCRYPTION_KEYS'] of "

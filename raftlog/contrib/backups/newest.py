@@ -14,6 +14,7 @@ from django.db import Error as DatabaseError
 from raftlog.apply.metadata.former_clusters import Origin
 from raftlog.conf import Settings
 from raftlog.contrib.backups.make import LIST_BACKUPS
+from raftlog.contrib.backups.report import PART, LastBackup
 from raftlog.contrib.backups.storage import BackupStorage
 from raftlog.contrib.backups.store import BackupStore, Listing, stores_of
 from raftlog.exceptions import RaftlogError
@@ -45,18 +46,17 @@ class NewestBackup(Component):
     def status(self) -> dict[str, Any]:
         listing = self._listing
         snapshots = listing.snapshots if listing else []
-        return {
-            "last_backup": {
-                "made_at": max((each.made_at.timestamp() for each in snapshots), default=0.0),
-                "error": self._error or ("" if listing else "the storage has not been listed yet"),
-                "cannot_list": bool(self._error or self.overdue()),
-                "storage": self._settings.backup_storage,
-                "has_conflict": bool(listing and listing.conflicts),
-                "has_gap": bool(listing and listing.has_open_gap),
-                "other_clusters": sorted(self._others),
-                "unrestored_clusters": self._unrestored_clusters(),
-            }
-        }
+        last_backup = LastBackup(
+            made_at=max((each.made_at.timestamp() for each in snapshots), default=0.0),
+            error=self._error or ("" if listing else "the storage has not been listed yet"),
+            cannot_list=bool(self._error or self.overdue()),
+            storage=self._settings.backup_storage,
+            has_conflict=bool(listing and listing.conflicts),
+            has_gap=bool(listing and listing.has_open_gap),
+            other_clusters=sorted(self._others),
+            unrestored_clusters=self._unrestored_clusters(),
+        )
+        return {"parts": {PART: {"last_backup": last_backup}}}
 
     def _unrestored_clusters(self) -> list[str]:
         """If this cluster was founded empty, return the unrelated ones, whose backups may have the site's data."""

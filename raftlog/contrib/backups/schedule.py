@@ -22,6 +22,7 @@ from raftlog.conf import Settings
 from raftlog.contrib.backups.archiver import Archiver
 from raftlog.contrib.backups.errors import BackupError, BackupInProgress, StaleHost
 from raftlog.contrib.backups.make import back_up_to_storage
+from raftlog.contrib.backups.report import PART, ScheduleStatus
 from raftlog.contrib.backups.storage import BackupStorage
 from raftlog.contrib.backups.store import BackupStore, Listing
 from raftlog.exceptions import RaftlogError
@@ -29,6 +30,7 @@ from raftlog.operations.inspection.committed_log import CommittedLog
 from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.server.component import STEP_TIMEOUT, Component
+from raftlog.raft.server.problems import Problem, WarningCode
 from raftlog.raft.server.threads import NodeThread, OnDeath, SetStatus, in_background
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
@@ -81,14 +83,13 @@ class BackupSchedule(Component):
             self._backup_thread = self.add_thread("backup", main, step_timeout)
 
     def status(self) -> dict[str, Any]:
-        return {
-            "backup": {
-                "archived_index": self._archiver.archived_index if self._settings.archive_interval else None,
-                "has_failed": self._has_failed["backup"] or self._is_backup_stuck(),
-                "cannot_archive": self._has_failed["archive"] or self._is_archive_stuck(),
-            },
-            "warnings": [f"{what}: {problem}" for what, problem in self._problems.items() if problem],
-        }
+        schedule = ScheduleStatus(
+            archived_index=self._archiver.archived_index if self._settings.archive_interval else None,
+            has_failed=self._has_failed["backup"] or self._is_backup_stuck(),
+            cannot_archive=self._has_failed["archive"] or self._is_archive_stuck(),
+        )
+        warnings = [Problem(WarningCode.JOB_FAILED, f"{job}: {text}") for job, text in self._problems.items() if text]
+        return {"parts": {PART: {"schedule": schedule}}, "warnings": warnings}
 
     def _is_backup_stuck(self) -> bool:
         """Return whether a backup has not finished by the time that the next one is due."""

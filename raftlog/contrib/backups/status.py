@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from typing import Final
+from typing import Any, Final
+
+import msgspec
 
 from raftlog.conf import Settings
+from raftlog.contrib.backups.report import PART, backup_status
 from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.operations.status.conditions import JOB_FAILING, RAFT, Condition, describe_condition
 from raftlog.operations.status.dates import describe_moment
-from raftlog.operations.status.diagnosis import Found
 from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.sections import Found
 
 CONDITIONS: Final = {
     "backups_missing": Condition(
@@ -56,6 +59,13 @@ CONDITIONS: Final = {
 describe = partial(describe_condition, catalog=CONDITIONS)
 
 
+def summary(report: ClusterReport) -> dict[str, dict[str, Any]]:
+    """Return this part's field of the report, with the newest backup that any member has found."""
+    backups = [backup for row in report.members if (backup := backup_status(row).last_backup)]
+    newest = max(backups, key=lambda each: (each.made_at, not each.error), default=None)
+    return {PART: {"last_backup": msgspec.to_builtins(newest)}}
+
+
 def conditions(report: ClusterReport, settings: Settings) -> Iterator[Found]:
     has_schedule = (settings.backup_interval or settings.archive_interval) and not is_drill(report.cluster_id or "")
     if report.runs_in_clients and has_schedule:
@@ -67,28 +77,28 @@ def conditions(report: ClusterReport, settings: Settings) -> Iterator[Found]:
 def _of_backups(report: ClusterReport) -> Iterator[Found]:
     """The leader's view counts, because it makes the backups."""
     leader = next((row for row in report.members if row.node_id == report.leader_id), None)
-    if leader is None or not (stored := leader.last_backup):
+    if leader is None or not (stored := backup_status(leader).last_backup):
         return
-    member, schedule = leader.node_id, leader.backup
-    if schedule and stored["cannot_list"]:
-        detail = f"{member} cannot list the storage ({stored['error'] or 'it does not answer'})"
+    member, schedule = leader.node_id, backup_status(leader).schedule
+    if schedule and stored.cannot_list:
+        detail = f"{member} cannot list the storage ({stored.error or 'it does not answer'})"
         yield describe("backups_missing", member=member, detail=detail)
-    elif schedule and schedule["has_failed"]:
+    elif schedule and schedule.has_failed:
         yield describe("backups_missing", member=member, detail=f"{member} has not stored the one that is due")
-    elif schedule and schedule.get("cannot_archive"):
+    elif schedule and schedule.cannot_archive:
         yield describe("backups_missing", member=member, detail=f"{member} cannot update the archive")
-    if stored["has_gap"]:
-        yield describe("archive_gap", member=member, detail=stored["storage"])
-    if stored["has_conflict"]:
-        yield describe("several_histories", member=member, detail=stored["storage"])
-    if stored["unrestored_clusters"]:
-        yield describe("founded_empty", detail=", ".join(stored["unrestored_clusters"]))
+    if stored.has_gap:
+        yield describe("archive_gap", member=member, detail=stored.storage)
+    if stored.has_conflict:
+        yield describe("several_histories", member=member, detail=stored.storage)
+    if stored.unrestored_clusters:
+        yield describe("founded_empty", detail=", ".join(stored.unrestored_clusters))
 
 
 def _of_backup_keys(report: ClusterReport) -> Iterator[Found]:
     """Only the first key encrypts, so the lists may differ in other ways, as they do during a rotation."""
     members = [row for row in report.members if row.logged_address and row.cluster_id == report.cluster_id]
-    keys = {row.node_id: row.backup_keys or [] for row in members}
+    keys = {row.node_id: backup_status(row).keys for row in members}
     details = []
     for reader, known in keys.items():
         if writers := [writer for writer, used in keys.items() if used and used[0] not in known]:
@@ -99,16 +109,16 @@ def _of_backup_keys(report: ClusterReport) -> Iterator[Found]:
 
 def sentences(report: ClusterReport, now: float) -> Iterator[str]:
     """Describe the newest backup. `now` is a Unix time."""
-    if not (backup := report.last_backup):
+    if not (backup := backup_status(report).last_backup):
         return
-    found = describe_moment(backup["made_at"], now) if backup["made_at"] else "none found"
-    if backup["error"]:
-        yield f"Last backup: {found} ({backup['error']})."
+    found = describe_moment(backup.made_at, now) if backup.made_at else "none found"
+    if backup.error:
+        yield f"Last backup: {found} ({backup.error})."
     else:
-        advice = "" if backup["made_at"] else " Make one with `manage.py raft backup --storage NAME`."
+        advice = "" if backup.made_at else " Make one with `manage.py raft backup --storage NAME`."
         yield f"Last backup: {found}.{advice}"
-    if others := backup["other_clusters"]:
+    if others := backup.other_clusters:
         yield (
             f"The storage also has the files of {', '.join(others)}, which are never deleted automatically. See "
-            f"`manage.py raft backup --storage {backup['storage']} --list`."
+            f"`manage.py raft backup --storage {backup.storage} --list`."
         )

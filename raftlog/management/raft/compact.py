@@ -28,6 +28,7 @@ from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import ITEMS, Output, table
 from raftlog.operations.ask import ask, fetch_status
 from raftlog.operations.membership.members import POLL_INTERVAL, Cluster
+from raftlog.raft.server.snapshot_status import SnapshotStatus
 from raftlog.utils import clock
 
 
@@ -72,7 +73,7 @@ def compact(settings: Settings, address: str, index: int) -> dict[str, Any]:
         ask(settings, "compact_log", {"index": index}, target=address, timeout=5.0)
     except (RaftlogError, OSError) as error:
         return {"compacted": False, "first_index": None, "bytes": None, "reason": str(error)}
-    log = (status.snapshots or {})["compaction"]
-    is_done = log["first_index"] > index
-    reason = "" if is_done else log["problem"] or f"kept for {log['kept_for'] or 'entries that have not arrived yet'}"
-    return {"compacted": is_done, "first_index": log["first_index"], "bytes": log["log_bytes"], "reason": reason}
+    log = (status.snapshots or SnapshotStatus()).compaction
+    is_done = log.first_index > index
+    reason = "" if is_done else log.problem or f"kept for {log.kept_for or 'entries that have not arrived yet'}"
+    return {"compacted": is_done, "first_index": log.first_index, "bytes": log.log_bytes, "reason": reason}

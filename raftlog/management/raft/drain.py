@@ -119,7 +119,7 @@ def _why_still_leading(settings: Settings, *, may_lead: bool) -> str:
         return ""  # a node that is down already fails its probe, and reads the marker when it starts
     if status.role == "leader" and not may_lead:
         return "no other voter has taken over leadership. The host stays drained. See `manage.py raft status`."
-    is_primary = (status.primary or {}).get("node_id") == settings.node_id
+    is_primary = status.primary is not None and status.primary.node_id == settings.node_id
     has_other_leader = status.leader_id not in ("", settings.node_id)
     if is_primary and (has_other_leader or not may_lead):  # only another leader can take that role over
         return (

@@ -55,6 +55,7 @@ from raftlog.operations.recovery.empty import move_directory, now_stamp
 from raftlog.operations.recovery.local_state import find_local_state
 from raftlog.operations.recovery.losses import Loss, entries_not_applied
 from raftlog.operations.status.conditions import STOP, describe_condition, raft_step
+from raftlog.operations.status.sections import Step
 from raftlog.snapshots.unreplicated import count_rows, describe_rows, inspect_database
 from raftlog.utils.program import migrate_command
 
@@ -139,14 +140,14 @@ def refuse_second_cluster(settings: Settings, tables: list[tuple[str, str]]) -> 
         )
 
 
-def next_steps(settings: Settings) -> list[dict[str, str]]:
+def next_steps(settings: Settings) -> list[Step]:
     """Return the commands that bring all of MEMBERS into the cluster, each with the host to run it on."""
     here = settings.node_id
     others = {node_id: address for node_id, address in settings.members.items() if node_id != here}
     steps = []
     if apps.is_installed("django.contrib.staticfiles") and django_settings.STATIC_ROOT:
         # This host lacks raftlog's static files, and the others lack all.
-        steps += [{"on": each, "run": "python manage.py collectstatic --noinput"} for each in (here, *others)]
+        steps += [Step(on=each, run="python manage.py collectstatic --noinput") for each in (here, *others)]
     steps.append(raft_step(here, "run"))
     for node_id, address in others.items():
         try:
@@ -155,6 +156,6 @@ def next_steps(settings: Settings) -> list[dict[str, str]]:
             steps.append(raft_step(node_id, "run"))
             continue
         if cluster_id:  # otherwise the node is already waiting to be added
-            steps.append({"on": node_id, "run": STOP})
+            steps.append(Step(on=node_id, run=STOP))
             steps += [raft_step(node_id, "recover --rejoin"), raft_step(node_id, "run")]
     return [*steps, raft_step(here, "add")] if others else steps

@@ -82,7 +82,10 @@ def run(options: dict[str, Any], output: Output) -> None:
         rows.append([node_id, "temporary learner", False, None, None, not each.is_silent, each.lag, each.address])
     output.result(
         {"leader_id": cluster.leader_id, "index": cluster.status.configuration_index}
-        | {"configuration": cluster.status.configuration, "members": msgspec.to_builtins(cluster.members)}
+        | {
+            "configuration": msgspec.to_builtins(cluster.status.configuration),
+            "members": msgspec.to_builtins(cluster.members),
+        }
         | {"temporary_learners": msgspec.to_builtins(learners)}
     )
     output.line(f"{tolerance(len(configuration.voters))}: {describe(configuration)}", style="bold")

@@ -45,6 +45,7 @@ from raftlog.operations.recovery.new_cluster import open_directory
 from raftlog.operations.recovery.recover import Plan, execute_plan, make_plan
 from raftlog.operations.recovery.survivors import Survivor, SurvivorError, encode_report, read, read_directory
 from raftlog.operations.status.conditions import raft_step, steps_for_temporary_learner
+from raftlog.operations.status.sections import Step
 from raftlog.raft.log.storage import open_for_reading
 from raftlog.raft.transport.connection_failures import failure_of
 from raftlog.snapshots.unreplicated import inspect_database
@@ -217,7 +218,7 @@ def role(plan: Plan, survivor: Survivor) -> str:
     return "initially the only voter" if survivor is plan.survivor else "joins with an empty data directory"
 
 
-def next_steps(local: Survivor, others: list[Survivor]) -> list[dict[str, str]]:
+def next_steps(local: Survivor, others: list[Survivor]) -> list[Step]:
     here = local.node_id
     steps = [raft_step(here, "run")]
     for survivor in others:

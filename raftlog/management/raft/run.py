@@ -180,7 +180,7 @@ def serve(settings: conf.Settings, output: Output, on_listening: Callable[[Node]
 def refusal_message(settings: conf.Settings, condition: str, reason: str, member: str) -> str:
     found = describe_condition(condition, settings.node_id, address=settings.address, member=member, detail=reason)
     if settings.is_temporary:
-        found["steps"] = steps_for_temporary_learner(found["steps"])
+        found.steps = steps_for_temporary_learner(found.steps)
     return in_plain_text(found)
 
 

@@ -49,7 +49,6 @@ from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any, Final
 
-import msgspec
 from django.core.management.base import CommandParser
 from rich.console import Group, RenderableType
 from rich.filesize import decimal
@@ -118,7 +117,7 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 
 def show(report: ClusterReport, output: Output, *, is_verbose: bool = False) -> None:
-    output.result(msgspec.to_builtins(report))
+    output.result(report.as_data())
     output.show(rendered(report, is_verbose=is_verbose))
 
 
@@ -144,13 +143,13 @@ def rendered(report: ClusterReport, *, is_verbose: bool = False) -> RenderableTy
 
 def cells_of(row: MemberReport) -> dict[str, Any]:
     """A member's row of the table, by column."""
-    disk = row.disk or {}
+    disk = row.disk
     return {
         "node": row.node_id,
         "role": role_of(row),
-        "term": row.current_term,
-        "committed": row.commit_index,
-        "applied": row.last_applied,
+        "term": row.shown["current_term"],
+        "committed": row.shown["commit_index"],
+        "applied": row.shown["last_applied"],
         "behind": row.behind,
         "backlog": row.backlog,
         "contact": row.last_contact,

@@ -48,9 +48,9 @@ def run(options: dict[str, Any], output: Output) -> None:
         cluster.refresh()
         if changes and cluster.leader_id == before:
             return f"{to} did not take over within {timeout:g} s; {before} still leads: see `raft status`"
-        if (primary := cluster.status.primary) and primary["node_id"] != cluster.leader_id:
+        if (primary := cluster.status.primary) and primary.node_id != cluster.leader_id:
             return (
-                f"{cluster.leader_id} leads, but {primary['node_id']} is still the primary after {timeout:g} s, so "
+                f"{cluster.leader_id} leads, but {primary.node_id} is still the primary after {timeout:g} s, so "
                 "transactions run on its database server: see `raft status`, or raise --timeout"
             )
         return ""

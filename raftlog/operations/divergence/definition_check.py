@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from raftlog.operations.divergence.definitions import REQUEST, TIMEOUT, Definitions, compare_definitions
 from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.problems import Problem, WarningCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus
-from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.divergence")
@@ -30,7 +30,7 @@ class DefinitionCheck(Component):
         self.add_thread("definitions", self._main)
 
     def status(self) -> dict[str, Any]:
-        return warning_fields(dict.fromkeys(self._sentences.values(), WarningTopic.DIVERGENCE))
+        return {"warnings": [Problem(WarningCode.DATABASES_DIFFER, text) for text in self._sentences.values()]}
 
     @request(REQUEST)
     def _answer(self, arguments: dict[str, Any]) -> Definitions | None:

@@ -8,18 +8,16 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-import msgspec
-
 from raftlog.apply.held import Held
 from raftlog.apply.metadata.running_hash import History, first_difference
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.divergence.differences import (
     MAX_ROWS,
-    DifferingRow,
     RowDifference,
     row_difference,
     row_differences,
 )
+from raftlog.operations.divergence.result import BY_HAND, DifferingRow, Divergence
 from raftlog.operations.divergence.row_requests import (
     Ask,
     asking,
@@ -31,38 +29,7 @@ from raftlog.operations.divergence.table_sums import (
 )
 from raftlog.raft.consensus.entries import SCHEMA, TRANSACTION
 
-BY_HAND: Final = "not by an entry"
 _KINDS: Final = {TRANSACTION: "transaction", SCHEMA: "schema"}
-LIKELY_CAUSE: Final = (
-    "by hand or, on SQLite, by a process that runs with Django's own ENGINE, as when a uwsgi.ini or a service file "
-    "sets another DJANGO_SETTINGS_MODULE"
-)
-
-
-class Divergence(msgspec.Struct, frozen=True):
-    """Describes how this node's database differs from the majority's."""
-
-    node_id: str
-    # The first entry after which the database differs. Unless `is_exact` is true, an older entry may be responsible.
-    index: int
-    is_exact: bool
-    # "transaction", "schema", BY_HAND or "unknown".
-    cause: str
-    tables: list[str]
-    rows: list[DifferingRow]
-    # The node whose rows were compared, or "" if there was none.
-    peer: str
-
-    def __str__(self) -> str:
-        at = f"{'since' if self.is_exact else 'since or before'} entry {self.index}"
-        if self.cause == BY_HAND:
-            by = f"it was modified outside the log ({LIKELY_CAUSE})"
-        else:
-            by = f"a {self.cause} entry" if self.cause != "unknown" else "by an entry that is no longer known"
-        rows = "; ".join(map(str, self.rows))
-        where = f"in {', '.join(self.tables)}" if self.tables else "in its result"
-        with_peer = f", compared with {self.peer}" if self.peer else ""
-        return f"{at}: {by}, {where}{with_peer}{': ' + rows if rows else ''}"
 
 
 @dataclass(slots=True)

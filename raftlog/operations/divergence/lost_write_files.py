@@ -14,8 +14,8 @@ from raftlog.operations.inspection.entries import ALL_VALUES, describe_entry, pl
 from raftlog.operations.inspection.read_log import columns_of
 from raftlog.raft.log.access import create_private
 from raftlog.raft.server.component import Component
+from raftlog.raft.server.problems import Problem, WarningCode
 from raftlog.raft.server.server import RaftServer
-from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
 from raftlog.snapshots.file import rename_durably
 from raftlog.utils.log_fields import log_fields
 
@@ -64,4 +64,4 @@ class LostWrites(Component):
             return {}
         more = f" and {len(files) - 1} more files" if len(files) > 1 else ""
         text = f"acknowledged writes may be lost: see {files[0]}{more}. {ADVICE}"
-        return warning_fields({text: WarningTopic.FAILED_ENTRY})
+        return {"warnings": [Problem(WarningCode.FAILED_ENTRY, text)]}

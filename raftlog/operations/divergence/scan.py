@@ -24,13 +24,13 @@ from raftlog.client.session import ClientSession
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.divergence.compare import REPAIR_ADVICE, AskPeer, Comparison
-from raftlog.operations.divergence.diagnosis import BY_HAND, LIKELY_CAUSE
+from raftlog.operations.divergence.result import BY_HAND, LIKELY_CAUSE
 from raftlog.operations.divergence.table_sums import ScanEnded, pausing, remainders
 from raftlog.raft.consensus.entries import CHECKSUM
 from raftlog.raft.server.component import Component, request
 from raftlog.raft.server.ports import APPLIED, REFUSED
+from raftlog.raft.server.problems import Problem, WarningCode
 from raftlog.raft.server.server import RaftServer
-from raftlog.raft.server.warning_topics import WarningTopic, warning_fields
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -87,20 +87,27 @@ class Scanner(Component):
 
     def status(self) -> dict[str, Any]:
         warnings = [
-            f"an index of {table} differs from what this host now computes ({text}), so queries may miss rows. "
-            f"This can happen when SQLite or a function changes. {REPAIR_ADVICE}"
+            Problem(
+                WarningCode.MAY_DIFFER,
+                f"an index of {table} differs from what this host now computes ({text}), so queries may miss rows. "
+                f"This can happen when SQLite or a function changes. {REPAIR_ADVICE}",
+            )
             for table, text in sorted(self._stale.items())
         ]
         warnings += [
-            f"the rows of {table} differ between hosts, and no majority agrees. Run `manage.py raft check-replicas`"
+            Problem(
+                WarningCode.DATABASES_DIFFER,
+                f"the rows of {table} differ between hosts, and no majority agrees. "
+                "Run `manage.py raft check-replicas`",
+            )
             for table in self._disputed
         ]
         if self._watch.last_certain_change > self._changes_seen and self._comparison.divergence is None:
-            warnings.append(f"the database was written to outside the log ({LIKELY_CAUSE}). Its rows are being checked")
-        fields = warning_fields(dict.fromkeys(warnings, WarningTopic.DIVERGENCE))
+            text = f"the database was written to outside the log ({LIKELY_CAUSE}). Its rows are being checked"
+            warnings.append(Problem(WarningCode.MAY_DIFFER, text))
         if self._damaged_at > -inf:
-            fields["warnings"].append(UNREADABLE)  # no topic, because comparing the databases would not help
-        return fields
+            warnings.append(Problem(WarningCode.UNREADABLE_ROWS, UNREADABLE))
+        return {"warnings": warnings}
 
     @request("remainders")
     def _answer(self, arguments: dict[str, Any]) -> dict[str, Remainder]:

@@ -18,7 +18,7 @@ from raftlog.operations.status.catching_up import CatchingUp, OnProgress
 from raftlog.operations.status.report import ClusterReport, MemberStatus, NodeStatus
 from raftlog.operations.status.status import collect, in_directory
 from raftlog.operations.status.without_node import runs_without_node, status_without_node
-from raftlog.raft.consensus.configuration import Configuration, configuration_as_data, configuration_from_data
+from raftlog.raft.consensus.configuration import Configuration, configuration_as_data
 from raftlog.raft.consensus.membership import ConcurrentChange
 from raftlog.utils import clock
 
@@ -96,7 +96,7 @@ class Cluster:
 
     @property
     def configuration(self) -> Configuration:
-        return configuration_from_data(self.status.configuration)
+        return self.status.to_configuration()
 
     def member(self, node_id: str) -> MemberStatus:
         if node_id in self.status.temporary_learners:

@@ -16,7 +16,7 @@ from raftlog.operations.inspection.read_log import NodeSource
 from raftlog.operations.recovery.losses import count_writes_after
 from raftlog.operations.recovery.recover import can_elect
 from raftlog.operations.recovery.survivors import Survivor, SurvivorError, other_members, read_directory
-from raftlog.raft.consensus.configuration import Configuration, Server, configuration_from_data
+from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.server.problems import ProblemCode
 from raftlog.snapshots.unreplicated import Found, inspect_database
 
@@ -58,7 +58,7 @@ def _ask_members(settings: Settings, found: Found) -> list[str]:
         else:
             heard.add(status.node_id)
             if status.configuration_index > newest_index:
-                newest, newest_index = configuration_from_data(status.configuration), status.configuration_index
+                newest, newest_index = status.to_configuration(), status.configuration_index
     # A sole member has no one to ask, even if its log is lost.
     if not reasons and set(newest.servers) - {settings.node_id} and can_elect(newest, set(newest.servers) - heard):
         unheard = ", ".join(sorted(newest.all_voters - heard))

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any
 
 from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.server.snapshot_status import PullStatus
 from raftlog.utils import clock
 
 # (done, total, a description of the step)
@@ -28,7 +28,7 @@ class CatchingUp:
         self.statuses[node_id] = status
         step, done, _ = _step(status, 0)
         if pulling := _pulling(status):
-            is_busy = pulling["is_busy"] and not pulling["problem"]
+            is_busy = pulling.is_busy and not pulling.problem
         else:  # a single entry, such as a migration, can take long
             is_busy = status.healthy and done < min(status.commit_index, status.stable_index)
         if is_busy or done > self._most.get((node_id, step), 0):
@@ -52,16 +52,16 @@ class CatchingUp:
         """Return a sentence for each problem that the nodes report."""
         found = []
         for node_id, status in self.statuses.items():
-            texts = [pulling["problem"]] if (pulling := _pulling(status)) else list(map(str, status.problems))
+            texts = [pulling.problem] if (pulling := _pulling(status)) else list(map(str, status.problems))
             found += [f" {node_id} reports: {text.rstrip('.')}." for text in texts if text]
         return "".join(found)
 
 
-def _pulling(status: NodeStatus) -> dict[str, Any] | None:
-    return (status.snapshots or {}).get("pulling")
+def _pulling(status: NodeStatus) -> PullStatus | None:
+    return status.snapshots.pulling if status.snapshots else None
 
 
 def _step(status: NodeStatus, index: int) -> tuple[str, int, int]:
     if pulling := _pulling(status):
-        return f"{pulling['step']} {pulling['from']}".strip(), pulling["bytes"], pulling["total"]
+        return f"{pulling.step} {pulling.source}".strip(), pulling.bytes, pulling.total
     return "applying entries", status.last_applied, index

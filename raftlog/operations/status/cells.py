@@ -20,11 +20,11 @@ def role_word(role: Any) -> str:
 
 def snapshot_of(row: MemberReport) -> dict[str, Any] | None:
     """Return {"text", "percent" (or None)} for the snapshot that a member is fetching or creating, if any."""
-    snapshots = row.snapshots or {}
-    if pulling := snapshots.get("pulling"):
-        text = f"{pulling.get('step', 'pulling a snapshot')} {pulling.get('from', '')}".strip()
-        return {"text": text, "percent": pulling.get("percent")}
-    if making := (snapshots.get("serving") or {}).get("making"):
-        done, total = making.get("bytes", 0), making.get("total", 0)
+    if row.snapshots is None:
+        return None
+    if pulling := row.snapshots.pulling:
+        return {"text": f"{pulling.step} {pulling.source}".strip(), "percent": pulling.percent}
+    if making := row.snapshots.serving.making:
+        done, total = making.bytes, making.total
         return {"text": "making a snapshot", "percent": round(100 * done / total, 1) if total else None}
     return None

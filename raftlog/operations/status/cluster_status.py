@@ -60,7 +60,7 @@ def cluster_status(timeout: float = 2.0) -> ClusterStatus:
     report = collect(settings, partial(fetch_status, settings, timeout=timeout), timeout)
 
     def problems_of(node_id: str) -> tuple[str, ...]:
-        return tuple(f"{node_id} {each['text']}".strip() for each in report.conditions if each["node_id"] == node_id)
+        return tuple(f"{node_id} {each.text}".strip() for each in report.conditions if each.node_id == node_id)
 
     members = tuple(
         Member(row.node_id, row.address, row.kind in ("voter", "leaving", ""), row.up, problems_of(row.node_id))

@@ -14,6 +14,8 @@ from typing import Any, Final, NamedTuple
 from django.conf import settings as django_settings
 
 from raftlog.conf import parse_address
+from raftlog.operations.status.sections import Found, Step
+from raftlog.raft.server.problems import WarningCode
 
 READABLE: Final = "W012"  # the system check for unencrypted traffic
 HOW_TO_ENCRYPT: Final = (
@@ -199,8 +201,9 @@ CONDITIONS: Final[dict[str, Condition]] = {
     ),
     "apply_fails": Condition("{detail}", "It retries automatically."),
     "problem": Condition("{detail}"),
-    # Warnings about nodes that are up
-    "warning": Condition("{detail}", is_up=True),
+    # Warnings that a node reports itself, about itself or the cluster
+    **{code.value: Condition("{detail}", is_up=True) for code in WarningCode},
+    # Other warnings about nodes that are up
     "behind": Condition("is {detail} entries behind", "It catches up automatically while it runs.", is_up=True),
     "disk_nearly_full": Condition(
         "has a disk that is over 95 % full", "Free some disk space, or compact the log sooner.", is_up=True
@@ -236,6 +239,13 @@ CONDITIONS: Final[dict[str, Condition]] = {
         "Each one interrupts writes. If you cannot remove the cause, raise RAFTLOG['ELECTION_TIMEOUT'].",
         is_up=True,
     ),
+    "nothing_runs_calls": Condition(
+        "Nothing will run {detail}, because neither a node process nor `runserver` is running.",
+        "Start the node, and keep it running:",
+        (f"{{member}}$ {RAFT} run",),
+        is_up=True,
+    ),
+    "calls_unknown": Condition("The scheduled calls cannot be read: {detail}.", is_up=True),
     "election": Condition("An election is in progress.", "It takes a second or two.", is_up=True),
     "readable": Condition(
         "Traffic is not encrypted, so anyone on the network can read every row that is written: {detail}.",
@@ -245,41 +255,40 @@ CONDITIONS: Final[dict[str, Condition]] = {
 }
 
 
-def raft_step(node_id: str, arguments: str) -> dict[str, str]:
+def raft_step(node_id: str, arguments: str) -> Step:
     """Return a step in the format of describe_condition(), for use outside a condition."""
     return {"on": node_id, "run": f"{RAFT} {arguments}"}
 
 
-def steps_for_temporary_learner(steps: list[dict[str, str]]) -> list[dict[str, str]]:
+def steps_for_temporary_learner(steps: list[Step]) -> list[Step]:
     """Adapt the steps that fix a node to one that starts with --temporary, and that nobody adds or replaces."""
     run, add, replace = (f"{RAFT} {subcommand}" for subcommand in ("run", "add", "replace"))
     needed = [step for step in steps if not step["run"].startswith((add, replace))]
-    return [step | {"run": f"{run} --temporary"} if step["run"] == run else step for step in needed]
+    return [Step(on=step["on"], run=f"{run} --temporary") if step["run"] == run else step for step in needed]
 
 
 def describe_condition(
-    name: str, node_id: str = "", *, topic: str = "", catalog: Mapping[str, Condition] = CONDITIONS, **fields: Any
-) -> dict[str, Any]:
+    name: str, node_id: str = "", *, catalog: Mapping[str, Condition] = CONDITIONS, **fields: Any
+) -> Found:
     """Describe a condition in the format of `raft status --json`. `node_id` is "" for cluster-wide conditions.
 
-    Only a node's warning has a `topic`, which is a WarningTopic. An optional part passes its own `catalog`.
+    An optional part passes its own `catalog`.
     """
     condition = catalog[name]
     fields = {"node": node_id, "address": "", "member": node_id, "detail": ""} | fields
     steps = []
     for step in condition.steps:
         on, _, run = step.format_map(fields).partition("$ ")
-        steps.append({"on": on, "run": run})
-    return {
-        "name": name,
-        "node_id": node_id,
-        "topic": topic,
-        "text": condition.text.format_map(fields),
-        "advice": condition.advice.format_map(fields),
-        "steps": steps,
-        "is_up": condition.is_up,
-        "exit_code": condition.exit_code,
-    }
+        steps.append(Step(on=on, run=run))
+    return Found(
+        name=name,
+        node_id=node_id,
+        text=condition.text.format_map(fields),
+        advice=condition.advice.format_map(fields),
+        steps=steps,
+        is_up=condition.is_up,
+        exit_code=condition.exit_code,
+    )
 
 
 def readable_on_the_wire(addresses: Iterable[str]) -> list[str]:

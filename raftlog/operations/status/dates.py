@@ -1,9 +1,9 @@
-"""The age of the newest backup and the expiry of certificates, for the cluster report (status.py)."""
+"""The expiry of certificates and the dates of the optional parts, for the cluster report (status.py)."""
 
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Any, Final
+from typing import Final
 
 from django.utils import translation
 from django.utils.timesince import timesince
@@ -11,22 +11,19 @@ from django.utils.timesince import timesince
 from raftlog.conf import load_settings
 from raftlog.operations.status.diagnosis import status_modules
 from raftlog.operations.status.report import ClusterReport, MemberReport
+from raftlog.operations.status.sections import CertificateExpiry
 
 NEVER: Final = datetime(9999, 1, 1, tzinfo=UTC).timestamp()  # RFC 5280 §4.1.2.5
 
 
-def dates_of(rows: list[MemberReport]) -> dict[str, Any]:
-    """Return the newest backup that any member has seen, and the first certificate to expire. Either may be None."""
-    backups = [row.last_backup for row in rows if row.last_backup]
-    certificates: list[dict[str, Any]] = [
-        {"node_id": row.node_id, "certificate": name, "expires_at": expires_at}
+def first_expiry(rows: list[MemberReport]) -> CertificateExpiry | None:
+    """Return the first certificate to expire, if any."""
+    certificates = [
+        CertificateExpiry(node_id=row.node_id, certificate=name, expires_at=expires_at)
         for row in rows
         for name, expires_at in (row.certificate_expiry or {}).items()
     ]
-    return {
-        "last_backup": max(backups, key=lambda each: (each["made_at"], not each["error"]), default=None),
-        "first_expiry": min(certificates, key=lambda each: each["expires_at"], default=None),
-    }
+    return min(certificates, key=lambda each: each.expires_at, default=None)
 
 
 def date_sentences(report: ClusterReport, now: float) -> list[str]:
@@ -34,8 +31,8 @@ def date_sentences(report: ClusterReport, now: float) -> list[str]:
     modules = status_modules(report, load_settings())
     sentences = [each for module in modules if hasattr(module, "sentences") for each in module.sentences(report, now)]
     if first := report.first_expiry:
-        at = first["expires_at"]
-        which = f"the {first['certificate']} certificate of {first['node_id']}"
+        at = first.expires_at
+        which = f"the {first.certificate} certificate of {first.node_id}"
         expiry = (
             "none expires"
             if at >= NEVER

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from types import ModuleType
 from typing import Any, Final
+
+from django.utils.text import capfirst
+from msgspec.structs import replace
 
 from raftlog import parts
 from raftlog.conf import Settings, load_settings
@@ -13,9 +16,10 @@ from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.operations.status.conditions import CONDITIONS, describe_condition, readable_on_the_wire
 from raftlog.operations.status.reach import Errors
 from raftlog.operations.status.report import ClusterReport, HeldEntry, MemberReport
+from raftlog.operations.status.sections import Found
 from raftlog.raft.consensus import extension
 from raftlog.raft.consensus.durations import describe_clock_error, format_duration
-from raftlog.raft.server.problems import Problem, ProblemCode
+from raftlog.raft.server.problems import Problem, ProblemCode, WarningCode
 from raftlog.raft.transport.connection_failures import ConnectionFailure, FailureCause
 
 # Seconds without contact to the leader after which a member is not up, even if it responds to us.
@@ -28,6 +32,19 @@ LIKELY_CAUSES: Final[dict[str, str]] = {
     extension.Cause.SILENCE: "the network loses or delays messages, or the leaders' hosts freeze",
     extension.Cause.LOST_CONNECTION: "the leaders' processes are killed, or their connections are reset",
 }
+# The warnings that are not blamed on the node that reports them.
+OF_CLUSTER: Final = frozenset(
+    {
+        WarningCode.FAILED_CALLS,
+        WarningCode.RETRYING_CALLS,
+        WarningCode.OVERDUE_CALLS,
+        WarningCode.SCHEDULE_SUSPENDED,
+        WarningCode.SCHEDULE_HELD_BACK,
+        WarningCode.SLOW_COMMAND,
+        WarningCode.DATABASES_DIFFER,
+        WarningCode.DRILL,
+    }
+)
 _OF_RUNNING_NODE: Final = (
     FailureCause.HANGS,
     FailureCause.WRONG_SECRET,
@@ -36,13 +53,13 @@ _OF_RUNNING_NODE: Final = (
     FailureCause.WRONG_CERTIFICATE,
 )
 
-Found = dict[str, Any]  # as describe_condition() returns it
 Cause = tuple[str, str]  # a key of CONDITIONS, and the {detail} for its texts
 
 
 def status_modules(report: ClusterReport, settings: Settings) -> Iterator[ModuleType]:
     """Return the module `status` of each optional part that this host uses, or on which a member reports."""
-    return parts.modules("status", settings, reports=[report, *report.members])
+    reported = set(report.parts).union(*(row.parts for row in report.members))
+    return parts.modules("status", settings, reported=reported)
 
 
 def diagnose(report: ClusterReport, here: str, settings: Settings) -> list[Found]:
@@ -51,13 +68,14 @@ def diagnose(report: ClusterReport, here: str, settings: Settings) -> list[Found
     found = [condition for row in rows for condition in _of_node(row, report, here)]
     if any(_replaced_by_restore(row) for row in rows if row.cluster_id == report.cluster_id):
         # Any other advice would repair the old cluster, for example by emptying the restored host.
-        return [each if each["name"] == "cluster_replaced" else each | {"advice": "", "steps": []} for each in found]
+        return [each if each.name == "cluster_replaced" else replace(each, advice="", steps=[]) for each in found]
     for name in ("wrong_secret", "wrong_certificate"):
         found = _whose_fault(name, found, report, here)
     alive = ("wrong_secret", "wrong_certificate", "wrong_name", "hangs", "partitioned")
-    is_any_alive = any(condition["name"] in alive for condition in found)
+    is_any_alive = any(condition.name in alive for condition in found)
     # These nodes are running even though they do not respond, so recovering without them would split the cluster.
-    found += [each for each in _of_cluster(report) if not (is_any_alive and each["name"] == "no_majority")]
+    found += [each for each in _of_cluster(report) if not (is_any_alive and each.name == "no_majority")]
+    found += of_cluster_warnings(each for row in rows if row.cluster_id == report.cluster_id for each in row.warnings)
     for module in status_modules(report, settings):
         found += module.conditions(report, settings)
     found += _of_elections(report)
@@ -67,17 +85,22 @@ def diagnose(report: ClusterReport, here: str, settings: Settings) -> list[Found
     return found
 
 
+def of_cluster_warnings(warnings: Iterable[Problem]) -> list[Found]:
+    """Return a condition for each warning about the whole cluster, however many nodes report it."""
+    distinct = dict.fromkeys((str(each.code), each.text) for each in warnings if each.code in OF_CLUSTER)
+    return [describe_condition(code, detail=f"{capfirst(text).removesuffix('.')}.") for code, text in distinct]
+
+
 def _of_node(row: MemberReport, report: ClusterReport, here: str) -> Iterator[Found]:
     node_id, leader_id = row.node_id, report.leader_id
     able = [each.node_id for each in report.members if each.reachable and each.kind == "voter"]
     others = [each for each in able if each != node_id]
     fields: dict[str, Any] = {"address": row.address, "member": leader_id or next(iter(others), node_id)}
     if row.held_entry:
-        fields |= _ways_past(row.held_entry, row.cluster_id or "")
+        fields |= _ways_past(row.held_entry, row.cluster_id)
     for name, detail in _causes(row, report, fields["member"], here):
-        reported: dict[str, Any] = next((each.fields for each in row.problems or [] if each.code == name), {})
-        topic = (row.warning_topics or {}).get(detail, "")
-        yield describe_condition(name, node_id, topic=topic, detail=detail, **(fields | reported))
+        reported: dict[str, Any] = next((each.fields for each in row.problems if each.code == name), {})
+        yield describe_condition(name, node_id, detail=detail, **(fields | reported))
 
 
 def _ways_past(held: HeldEntry, cluster_id: str) -> dict[str, str]:
@@ -108,7 +131,7 @@ def _causes(row: MemberReport, report: ClusterReport, member: str, here: str) ->
 
 def _replaced_by_restore(row: MemberReport) -> Problem | None:
     """Return the node's report that a restore has replaced its cluster, if any."""
-    return next((each for each in row.problems or [] if each.code == ProblemCode.CLUSTER_REPLACED), None)
+    return next((each for each in row.problems if each.code == ProblemCode.CLUSTER_REPLACED), None)
 
 
 def _seen_by_others(row: MemberReport) -> Iterator[Cause]:
@@ -129,7 +152,7 @@ def _reported_by_itself(row: MemberReport, leader_id: str | None) -> Iterator[Ca
     if row.held_entry:
         yield "entry_held", row.held_entry.reason
         names.add("apply_fails")
-    for problem in row.problems or []:
+    for problem in row.problems:
         if problem.code != ProblemCode.NO_LEADER:
             name = problem.code if problem.code in CONDITIONS else ProblemCode.OTHER
             if name not in names:  # a node may report one problem in two ways
@@ -137,12 +160,12 @@ def _reported_by_itself(row: MemberReport, leader_id: str | None) -> Iterator[Ca
             names.add(name)
         elif leader_id not in (None, row.node_id) and not (row.silent or row.runs):  # else that is the reason
             yield "cut_off", ""
-    for warning in row.warnings or []:
-        yield "warning", warning
+    for warning in row.warnings:
+        if warning.code not in OF_CLUSTER:
+            yield str(warning.code if warning.code in CONDITIONS else WarningCode.OTHER), warning.text
     if (row.behind or 0) > FAR_BEHIND:
         yield "behind", f"{row.behind:,}"
-    disk = row.disk or {}
-    if disk.get("free", 1) < disk.get("total", 0) / 20:
+    if row.disk.get("free", 1) < row.disk.get("total", 0) / 20:
         yield "disk_nearly_full", ""
 
 
@@ -195,29 +218,29 @@ def _why_unknown(row: MemberReport, report: ClusterReport) -> str:
 def _whose_fault(name: str, found: list[Found], report: ClusterReport, here: str) -> list[Found]:
     """Blame this host's secret or certificate if most other nodes reject it, or if some do and it finds no leader."""
     silent = {row.node_id: row for row in report.members if not row.reachable}
-    refusing = [each["node_id"] for each in found if each["name"] == name and each["node_id"] in silent]
+    refusing = [each.node_id for each in found if each.name == name and each.node_id in silent]
     if not refusing or (report.leader_id is not None and len(refusing) <= len(report.members) // 2):
         return found
     reason = f" ({error.text})" if (error := silent[refusing[0]].error) and name == "wrong_certificate" else ""
     own = describe_condition(name, here, detail=" and ".join(refusing) + reason)
-    return [own, *(condition for condition in found if condition["name"] != name)]
+    return [own, *(condition for condition in found if condition.name != name)]
 
 
 def merge_diverged(found: list[Found], report: ClusterReport) -> list[Found]:
     """Report a diverged database once. If all have diverged, none can repair another, which is a single condition."""
-    diverged = {each["node_id"] for each in found if each["name"] == "diverged"}
+    diverged = {each.node_id for each in found if each.name == "diverged"}
     voters = {row.node_id for row in report.members if row.kind in ("voter", "leaving")}
     if len(voters) < 2 or not voters <= diverged:
         return [each for each in found if not _repeats_divergence(each, diverged, report)]
     condition = describe_condition("all_diverged", member=report.leader_id or min(voters))
-    return [condition, *(each for each in found if each["node_id"] not in diverged)]
+    return [condition, *(each for each in found if each.node_id not in diverged)]
 
 
 def _repeats_divergence(condition: Found, diverged: set[str], report: ClusterReport) -> bool:
     """Whether this is a node's warning about a peer that reports its divergence itself."""
-    differing = next((row.differing_peers for row in report.members if row.node_id == condition["node_id"]), None) or {}
+    differing = next((row.differing_peers for row in report.members if row.node_id == condition.node_id), None) or {}
     about_them = tuple(text for peer, text in differing.items() if peer in diverged)
-    return condition["name"] == "warning" and str(condition["text"]).endswith(about_them)
+    return condition.name == WarningCode.MAY_DIFFER and condition.text.endswith(about_them)
 
 
 def _of_elections(report: ClusterReport) -> Iterator[Found]:

@@ -14,8 +14,8 @@ LONG_HELD: Final = 1.0  # seconds, from which the holder of the write lock is na
 
 def long_held_lock(report: ClusterReport) -> str:
     """Name the holder of the write lock and its waiters, or return "" unless it has held the lock for long."""
-    holder = (report.write_lock or {}).get("holder")
-    return write_lock_sentence(report) if holder and holder["seconds"] >= LONG_HELD else ""
+    holder = report.write_lock.holder if report.write_lock else None
+    return write_lock_sentence(report) if holder and holder.seconds >= LONG_HELD else ""
 
 
 def withheld_leases(report: ClusterReport) -> str:

@@ -8,15 +8,28 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+import msgspec
 from msgspec import Struct
 
+from raftlog.operations.divergence.result import Divergence
+from raftlog.operations.status.sections import (
+    CallQueueStatus,
+    CertificateExpiry,
+    ConfigurationStatus,
+    FingerprintStatus,
+    Found,
+    PrimaryStatus,
+    ThreadStatus,
+    VacuumStatus,
+    WriteLockStatus,
+)
+from raftlog.raft.consensus.configuration import Configuration, configuration_from_data
 from raftlog.raft.server.problems import Problem
+from raftlog.raft.server.scrub_status import ScrubStatus
+from raftlog.raft.server.snapshot_status import SnapshotStatus
 from raftlog.raft.transport.connection_failures import ConnectionFailure
 
 UNKNOWN: Final = "unknown"
-
-# A part of the status whose keys are defined by the component that reports the part.
-Section = dict[str, Any]
 
 
 class WithheldLease(Struct):
@@ -79,122 +92,84 @@ class HeldEntry(Struct, frozen=True):
     cluster_id: str  # of the cluster that has committed the entry
 
 
-class NodeStatus(Struct, kw_only=True):
-    """A node's response to the request "status"."""
+class CommonStatus(Struct, kw_only=True):
+    """The fields of a node's status that are also in its row of the report."""
 
     node_id: str = ""
+    address: str = ""
     cluster_id: str = ""
     incarnation: str = ""
     role: str = UNKNOWN
     current_term: int = 0
-    voted_for: str = ""
     leader_id: str = ""
-    ineligible: str = ""  # why this node may not lead
     commit_index: int = 0
     last_applied: int = 0
     last_index: int = 0
-    stable_index: int = 0
     first_index: int = 0
-    configuration_index: int = 0
-    configuration: Section = {}  # as configuration_as_data() returns it
-    configuration_committed: bool = False
-    log_time: int = 0  # microseconds since the epoch
-    # On a leader, how far log time is ahead of a majority's clocks, if log time is far ahead.
-    log_time_ahead: float = 0.0
     timeout_extension: float = 0.0  # the seconds that recent delays add to the election timeout
     elections: dict[str, int] = {}  # those of the last hour that no leader has requested, by likely cause
-    protocol_violations: int = 0
     waiting_proposals: int = 0
-    has_read_lease: bool = False
-    write_lock: Section | None = None
-    members: dict[str, MemberStatus] = {}
-    former_members: dict[str, MemberStatus] = {}
-    temporary_learners: dict[str, TemporaryLearnerStatus] = {}  # they are not among the `members`
-    is_temporary: bool = False  # whether this node runs as one
     problems: list[Problem] = []
-    warnings: list[str] = []
-    warning_topics: dict[str, str] = {}  # a warning -> its WarningTopic, if it has one
-    paused_schedules: list[str] = []  # the names of their commands, on a leader
+    warnings: list[Problem] = []  # with these, the node is still up
     database: str = ""  # the release of SQLite or PostgreSQL
-    threads: dict[str, Section] = {}
     # The process.
-    overdue: list[str] = []
     healthy: bool = False
-    cluster: str = ""
     version: str = ""
-    pid: int = 0
     uptime: float = 0.0
-    address: str = ""
     certificate_expiry: dict[str, float] | None = None
     disk: dict[str, int] = {}
     # The components. A node has only the ones that its settings and its database require.
     drained: bool = False
     feature_version: int | None = None
     supported_feature_version: int | None = None
-    call_queue: Section | None = None  # "lengths" by command, and the seconds of the longest "wait"
-    primary: Section | None = None
     commit_failure: CommitFailure | None = None
-    # Why the node has handed over the role of the primary, and may not have that role again yet.
-    server_failure: str = ""
-    snapshots: Section | None = None
-    scrub: Section | None = None
-    vacuum: Section | None = None
-    fingerprint: Section | None = None
-    divergence: Section | None = None
+    snapshots: SnapshotStatus | None = None
+    scrub: ScrubStatus | None = None
+    divergence: Divergence | None = None
     differing_peers: dict[str, str] = {}
-    backup: Section | None = None
-    last_backup: Section | None = None
-    backup_keys: list[str] | None = None  # the fingerprints of BACKUP_ENCRYPTION_KEYS, in their order
     held_entry: HeldEntry | None = None
+    parts: dict[str, dict[str, Any]] = {}  # by the name of an optional part, which converts it to its own struct
 
 
-class SelfReported(Struct, kw_only=True):
-    """The fields of a MemberReport that are copied from the member's NodeStatus.
+class NodeStatus(CommonStatus, kw_only=True):
+    """A node's response to the request "status"."""
 
-    All are None if it is unreachable.
-    """
+    voted_for: str = ""
+    ineligible: str = ""  # why this node may not lead
+    stable_index: int = 0
+    configuration_index: int = 0
+    configuration: ConfigurationStatus | None = None
+    configuration_committed: bool = False
+    log_time: int = 0  # microseconds since the epoch
+    # On a leader, how far log time is ahead of a majority's clocks, if log time is far ahead.
+    log_time_ahead: float = 0.0
+    protocol_violations: int = 0
+    has_read_lease: bool = False
+    write_lock: WriteLockStatus | None = None
+    members: dict[str, MemberStatus] = {}
+    former_members: dict[str, MemberStatus] = {}
+    temporary_learners: dict[str, TemporaryLearnerStatus] = {}  # they are not among the `members`
+    is_temporary: bool = False  # whether this node runs as one
+    paused_schedules: list[str] = []  # the names of their commands, on a leader
+    threads: dict[str, ThreadStatus] = {}
+    # The process.
+    overdue: list[str] = []
+    cluster: str = ""
+    pid: int = 0
+    # The components.
+    call_queue: CallQueueStatus | None = None
+    primary: PrimaryStatus | None = None
+    vacuum: VacuumStatus | None = None
+    fingerprint: FingerprintStatus | None = None
 
-    role: str | None = None
-    current_term: int | None = None
-    leader_id: str | None = None
-    commit_index: int | None = None
-    last_applied: int | None = None
-    last_index: int | None = None
-    first_index: int | None = None
-    healthy: bool | None = None
-    drained: bool | None = None
-    problems: list[Problem] | None = None
-    warnings: list[str] | None = None
-    warning_topics: dict[str, str] | None = None
-    divergence: Section | None = None
-    differing_peers: dict[str, str] | None = None
-    held_entry: HeldEntry | None = None
-    commit_failure: CommitFailure | None = None
-    server_failure: str | None = None
-    disk: dict[str, int] | None = None
-    snapshots: Section | None = None
-    scrub: Section | None = None
-    waiting_proposals: int | None = None
-    uptime: float | None = None
-    version: str | None = None
-    cluster_id: str | None = None
-    incarnation: str | None = None
-    database: str | None = None
-    timeout_extension: float | None = None
-    elections: dict[str, int] | None = None
-    backup: Section | None = None
-    last_backup: Section | None = None
-    backup_keys: list[str] | None = None
-    certificate_expiry: dict[str, float] | None = None
-    feature_version: int | None = None
-    supported_feature_version: int | None = None
+    def to_configuration(self) -> Configuration:
+        """Raises InvalidEntry if the status has no valid configuration."""
+        return configuration_from_data(msgspec.to_builtins(self.configuration) or {})
 
 
-class MemberReport(SelfReported, kw_only=True):
+class MemberReport(CommonStatus, kw_only=True):
     """A member's row of the report: the member's own status, and what the other nodes know about that member."""
 
-    node_id: str
-    address: str = ""
     logged_address: str = ""
     logged_incarnation: str = ""
     reachable: bool = False
@@ -219,6 +194,15 @@ class MemberReport(SelfReported, kw_only=True):
     backlog: int | None = None  # entries that the member knows to be committed and has not applied
     log_bytes: int | None = None
 
+    @property
+    def shown(self) -> dict[str, Any]:
+        """The fields as they are displayed: None for what only the member could tell, if it has not responded."""
+        fields, defaults = msgspec.structs.asdict(self), msgspec.structs.asdict(CommonStatus())
+        if self.reachable:
+            return fields
+        del defaults["node_id"], defaults["address"]
+        return fields | {name: None for name, default in defaults.items() if fields[name] == default}
+
 
 class ClusterReport(Struct, kw_only=True):
     """What `raft status`, the admin and the metrics show about the cluster."""
@@ -234,19 +218,24 @@ class ClusterReport(Struct, kw_only=True):
     runs_in_clients: bool = False
     commit_index: int | None = None
     log_time_ahead: float | None = None
-    write_lock: Section | None = None
-    primary: Section | None = None
-    configuration: Section | None = None
+    write_lock: WriteLockStatus | None = None
+    primary: PrimaryStatus | None = None
+    configuration: ConfigurationStatus | None = None
     members: list[MemberReport] = []
     temporary_learners: dict[str, TemporaryLearnerStatus] = {}  # only this host's own node has a row in `members` too
     feature_version: int | None = None
-    last_backup: Section | None = None
-    first_expiry: Section | None = None
+    parts: dict[str, dict[str, Any]] = {}  # what each optional part says about the whole cluster
+    first_expiry: CertificateExpiry | None = None
     outdated_members: list[str] = []  # in this host's MEMBERS, although the cluster does not have them any more
     paused_schedules: list[str] = []  # the names of their commands
     unapplied_migrations: list[str] = []  # of this host's code. Only `raft status` looks for them
-    conditions: list[Section] = []  # as describe_condition() returns them
+    conditions: list[Found] = []
     majority: bool = False
     can_write: bool = False
     exit_code: int = 0
     health: str = ""
+
+    def as_data(self) -> dict[str, Any]:
+        """Return the output of `raft status --json`."""
+        data: dict[str, Any] = msgspec.to_builtins(self)
+        return data | {"members": msgspec.to_builtins([row.shown for row in self.members])}

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 from concurrent.futures import Future, wait
 from functools import partial
 from operator import attrgetter
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -20,19 +20,26 @@ from raftlog.operations.status.conditions import (
     UNREACHABLE,
     steps_for_temporary_learner,
 )
-from raftlog.operations.status.dates import dates_of
-from raftlog.operations.status.diagnosis import FAR_BEHIND, SILENT, diagnose, merge_diverged, shows_process
+from raftlog.operations.status.dates import first_expiry
+from raftlog.operations.status.diagnosis import (
+    FAR_BEHIND,
+    SILENT,
+    diagnose,
+    merge_diverged,
+    shows_process,
+    status_modules,
+)
 from raftlog.operations.status.reach import Errors, Probe
 from raftlog.operations.status.report import (
     UNKNOWN,
     ClusterReport,
+    CommonStatus,
     MemberReport,
     MemberStatus,
     NodeStatus,
-    SelfReported,
 )
+from raftlog.operations.status.sections import ConfigurationStatus, PrimaryStatus
 from raftlog.operations.status.without_node import NO_NODE_NEEDED, runs_without_node, status_without_node
-from raftlog.raft.consensus.configuration import configuration_as_data
 from raftlog.raft.consensus.entries import FIRST_WRITE
 from raftlog.raft.consensus.state import LeaseState
 from raftlog.raft.log.data_directory import read_last_end
@@ -43,8 +50,10 @@ from raftlog.utils.lazy import LazyModule
 
 if TYPE_CHECKING:
     from raftlog.operations.recovery import survivors
-else:  # the log's files are read only if no node answers
+    from raftlog.operations.status import scheduled_without_node
+else:  # the log's files and the database are read only if no node answers
     survivors = LazyModule("raftlog.operations.recovery.survivors")
+    scheduled_without_node = LazyModule("raftlog.operations.status.scheduled_without_node")
 
 WAITERS_SHOWN: Final = 5  # for the write lock; --json lists all
 LOCAL_TIMEOUT: Final = 0.5  # seconds to wait for the local node's member list before reading its data directory
@@ -119,20 +128,24 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
         answers = {node_id: answer._replace(reaches=found.get(node_id)) for node_id, answer in answers.items()}
     report = summarize(answers, here, _newest(answers, known), settings)
     if report.runs_in_clients and runs_without_node(settings):
-        _describe_from_directory(report, settings)
+        _describe_from_directory(report, settings, timeout)
     for condition in report.conditions:
-        if settings.is_temporary and condition["node_id"] == here:
-            condition["steps"] = steps_for_temporary_learner(condition["steps"])
+        if settings.is_temporary and condition.node_id == here:
+            condition.steps = steps_for_temporary_learner(condition.steps)
     return report
 
 
-def _describe_from_directory(report: ClusterReport, settings: Settings) -> None:
+def _describe_from_directory(report: ClusterReport, settings: Settings, timeout: float) -> None:
     """A single member that needs no node process is not down, unless a condition says that something is wrong."""
-    if report.conditions:
-        return
     try:
         status = status_without_node(settings)
     except survivors.SurvivorError:
+        return
+    is_down = bool(report.conditions)
+    scheduled = scheduled_without_node.inspect(settings, status, timeout)
+    report.conditions += scheduled.conditions
+    report.paused_schedules = scheduled.paused_schedules
+    if is_down:
         return
     [row] = [row for row in report.members if row.node_id == report.here]
     row.up, row.error, row.role, row.kind, row.address = True, None, status.role, "voter", settings.address
@@ -159,7 +172,7 @@ def in_directory(settings: Settings) -> NodeStatus:
     }
     if not members:
         return NodeStatus()
-    data = configuration_as_data(configuration)
+    data = ConfigurationStatus.of(configuration)
     return NodeStatus(
         node_id=survivor.node_id, cluster_id=configuration.cluster_id, members=members, configuration=data
     )
@@ -205,10 +218,10 @@ def _newest(answers: dict[str, StatusAnswer], known: NodeStatus) -> NodeStatus:
     return _leader(statuses) or max(statuses, key=attrgetter("current_term"), default=known)
 
 
-def _primary(statuses: Iterable[NodeStatus]) -> dict[str, Any] | None:
+def _primary(statuses: Iterable[NodeStatus]) -> PrimaryStatus | None:
     """Return the primary of the newest epoch that any of these nodes has applied. There is none on SQLite."""
     primaries = [status.primary for status in statuses if status.primary]
-    return max(primaries, key=lambda primary: primary["epoch"], default=None)
+    return max(primaries, key=lambda primary: primary.epoch, default=None)
 
 
 def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, settings: Settings) -> ClusterReport:
@@ -243,17 +256,20 @@ def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, se
         log_time_ahead=leader.log_time_ahead if leader else None,
         write_lock=leader.write_lock if leader else None,
         primary=_primary(statuses.values()),
-        configuration=newest.configuration or None,
+        configuration=newest.configuration,
         members=rows,
         outdated_members=outdated,
         paused_schedules=leader.paused_schedules if leader else [],
         temporary_learners=newest.temporary_learners,
         feature_version=max(filter(None, (row.feature_version for row in rows)), default=None),
-        **dates_of(rows),
+        first_expiry=first_expiry(rows),
     )
+    for module in status_modules(report, settings):
+        if hasattr(module, "summary"):
+            report.parts |= module.summary(report)
     found = diagnose(report, here, settings)
     report.conditions = merge_diverged(found, report)
-    not_up = {condition["node_id"] for condition in found if not condition["is_up"]}
+    not_up = {condition.node_id for condition in found if not condition.is_up}
     for row in rows:
         row.up = row.reachable and row.node_id not in not_up
     report.voters_up = sum(row.up for row in rows if row.node_id in voters)
@@ -263,7 +279,7 @@ def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, se
     is_healthy = has_writer and report.majority
     report.exit_code = UNREACHABLE if not statuses else HAS_LEADER if is_healthy else NO_LEADER
     if is_healthy:
-        report.exit_code = max((condition["exit_code"] for condition in found), default=HAS_LEADER)
+        report.exit_code = max((condition.exit_code for condition in found), default=HAS_LEADER)
     report.health = health(report)
     return report
 
@@ -275,7 +291,7 @@ def _may_have_been_removed(node_id: str, newest: NodeStatus) -> bool:
 
 def _failing_primary(report: ClusterReport) -> str:
     """Return the primary if no majority can commit on its server, or else ""."""
-    return next((str(each["node_id"]) for each in report.conditions if each["exit_code"] == NO_LEADER), "")
+    return next((each.node_id for each in report.conditions if each.exit_code == NO_LEADER), "")
 
 
 def _row(
@@ -318,11 +334,11 @@ def _row(
         return row
     return replace(
         row,
-        **{name: getattr(status, name) for name in SelfReported.__struct_fields__},
+        **{name: getattr(status, name) for name in CommonStatus.__struct_fields__} | {"address": row.address},
         links={peer: each.connected for peer, each in status.members.items() if peer != node_id},
         behind=max(0, leader.commit_index - status.last_applied) if leader else None,
         backlog=max(0, status.commit_index - status.last_applied),
-        log_bytes=((status.snapshots or {}).get("compaction") or {}).get("log_bytes"),
+        log_bytes=status.snapshots.compaction.log_bytes if status.snapshots else None,
     )
 
 
@@ -332,19 +348,19 @@ def _lease_of(node_id: str, status: NodeStatus | None, seen_by_leader: MemberSta
     return seen_by_leader.lease if seen_by_leader.lease_withheld else own or seen_by_leader.lease
 
 
-def kind_of(node_id: str, configuration: dict[str, Any]) -> str:
+def kind_of(node_id: str, configuration: ConfigurationStatus | None) -> str:
     """Return "voter", "learner", "joining" (becoming a voter), "leaving" or "waiting" (to be added).
 
     Returns "" if there is no configuration.
     """
     if not configuration:
         return ""
-    goal, voters = configuration.get("goal_voters", ()), configuration.get("voters", ())
+    goal, voters = configuration.goal_voters, configuration.voters
     if goal and node_id in goal and node_id not in voters:
         return "joining"
-    if node_id in voters or node_id in configuration.get("outgoing", ()):
+    if node_id in voters or node_id in configuration.outgoing:
         return "leaving" if goal and node_id not in goal else "voter"
-    return "learner" if node_id in configuration.get("learners", ()) else "waiting"
+    return "learner" if node_id in configuration.learners else "waiting"
 
 
 def health(report: ClusterReport) -> str:
@@ -377,7 +393,7 @@ def health(report: ClusterReport) -> str:
 def sentence(report: ClusterReport) -> str:
     """One sentence that names the leader."""
     if report.runs_in_clients:
-        if any(not condition["node_id"] for condition in report.conditions):  # something needs a node
+        if any(not condition.node_id for condition in report.conditions):  # something may need a node
             return "No node process runs, so each process that writes acts as the node."
         return NO_NODE_NEEDED
     if report.exit_code == UNREACHABLE:
@@ -416,7 +432,7 @@ def primary_sentence(report: ClusterReport) -> str:
     """Name the member whose PostgreSQL server runs the transactions, or return "" if there is none."""
     if not (primary := report.primary):
         return ""
-    return f"{primary['node_id']} is the primary since entry {primary['epoch']}: {primary['address']}"
+    return f"{primary.node_id} is the primary since entry {primary.epoch}: {primary.address}"
 
 
 def temporary_learners_sentence(report: ClusterReport) -> str:
@@ -465,12 +481,12 @@ def lease_sentence(report: ClusterReport) -> str:
 
 def write_lock_sentence(report: ClusterReport) -> str:
     """Name the holder of the write lock and the waiters, or return "" if there is none or the holder is unknown."""
-    write_lock = report.write_lock or {}
-    if not (holder := write_lock.get("holder")):
+    write_lock = report.write_lock
+    if write_lock is None or not (holder := write_lock.holder):
         return ""
-    purpose = " for a schema change" if holder["schema_lock"] else ""
-    held = f"has held the write lock{purpose} for {holder['seconds']:.1f} s."
-    waiting = [f"{each['program']} (node {each['node']}, {each['seconds']:.1f} s)" for each in write_lock["waiting"]]
+    purpose = " for a schema change" if holder.schema_lock else ""
+    held = f"has held the write lock{purpose} for {holder.seconds:.1f} s."
+    waiting = [f"{each.program} (node {each.node}, {each.seconds:.1f} s)" for each in write_lock.waiting]
     more = f" and {len(waiting) - WAITERS_SHOWN} more" if len(waiting) > WAITERS_SHOWN else ""
     queue = f" Waiting: {', '.join(waiting[:WAITERS_SHOWN])}{more}." if waiting else ""
-    return f"{holder['program']} (node {holder['node']}) {held}{queue}"
+    return f"{holder.program} (node {holder.node}) {held}{queue}"

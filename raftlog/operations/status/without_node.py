@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Final
 from raftlog.conf import Settings
 from raftlog.operations.ask import is_listening
 from raftlog.operations.status.report import MemberStatus, NodeStatus
-from raftlog.raft.consensus.configuration import Configuration, Server, configuration_as_data
+from raftlog.operations.status.sections import ConfigurationStatus
+from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.markers import ALONE, is_marked
 from raftlog.utils.lazy import LazyModule
@@ -41,7 +42,7 @@ def status_without_node(settings: Settings) -> NodeStatus:
         status.current_term, status.log_time = stored.current_term, stored.last_log_time
         status.commit_index = status.last_index = stored.last_index
         status.configuration_index = stored.configuration_index
-    status.cluster_id, status.configuration = configuration.cluster_id, configuration_as_data(configuration)
+    status.cluster_id, status.configuration = configuration.cluster_id, ConfigurationStatus.of(configuration)
     status.members = {
         name: MemberStatus(address=each.address, priority=each.priority, voter=True, may_lead=True, clock_error=0.0)
         for name, each in configuration.servers.items()

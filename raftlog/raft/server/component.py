@@ -107,7 +107,7 @@ class Component:
         return [thread.name for thread in self.threads if not thread.join(deadline - clock.monotonic())]
 
     def status(self) -> dict[str, Any]:
-        """Return fields of NodeStatus. The node merges all components' problems, warnings and their topics."""
+        """Return fields of NodeStatus. The node merges all components' problems, warnings and parts."""
         return {}
 
     def requests(self) -> dict[str, Request]:

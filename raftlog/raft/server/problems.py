@@ -26,8 +26,32 @@ class ProblemCode(StrEnum):
     OTHER = "problem"
 
 
+class WarningCode(StrEnum):
+    """Problems with which a node is still up. Each value names a condition of `raft status`."""
+
+    DRAINED = "drained"
+    SEPARATE_CLUSTER = "separate_cluster"
+    CANNOT_JOIN = "cannot_join"
+    FETCHING_SNAPSHOT = "fetching_snapshot"
+    MAY_DIFFER = "may_differ"  # this host's database, or that of a peer
+    UNREADABLE_ROWS = "unreadable_rows"
+    FAILED_ENTRY = "failed_entry"
+    JOB_FAILED = "job_failed"  # a background job
+    JOB_STUCK = "job_stuck"
+    OTHER = "warning"
+    # The rest concern the whole cluster, whichever node reports them.
+    FAILED_CALLS = "failed_calls"
+    RETRYING_CALLS = "retrying_calls"
+    OVERDUE_CALLS = "overdue_calls"
+    SCHEDULE_SUSPENDED = "schedule_suspended"
+    SCHEDULE_HELD_BACK = "schedule_held_back"
+    SLOW_COMMAND = "slow_command"  # it fills the queue of calls, or was blocked
+    DATABASES_DIFFER = "databases_differ"
+    DRILL = "drill"
+
+
 class Problem(Struct, frozen=True, omit_defaults=True):
-    """`code` is a ProblemCode, or one that only a newer node knows."""
+    """`code` is a ProblemCode or a WarningCode, or one that only a newer node knows."""
 
     code: str
     text: str

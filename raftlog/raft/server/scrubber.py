@@ -12,6 +12,7 @@ from typing import Any, Final
 from raftlog.raft.log.storage import Storage
 from raftlog.raft.log.verify import Finding, check_directory, still_found, total_bytes
 from raftlog.raft.server.component import Component
+from raftlog.raft.server.scrub_status import ScrubPass, ScrubStatus
 from raftlog.utils import clock
 from raftlog.utils.backoff import RateLimit
 
@@ -42,18 +43,18 @@ class Scrubber(Component):
         self._on_finding = on_finding
         self._read_bytes = self._total_bytes = 0  # of the present pass, or between passes of the last one
         # The end time and results of the last complete pass, or None before the first.
-        self._last_pass: dict[str, Any] | None = None
+        self._last_pass: ScrubPass | None = None
         self.add_thread("scrub", self._main)
 
     def status(self) -> dict[str, Any]:
-        scrub = {
-            "bytes_per_second": self._rate,
-            "read_bytes": self._read_bytes,
-            "total_bytes": self._total_bytes,
-            "passes": self.passes,
-            "last_pass": self._last_pass,
-            "findings": [str(finding) for finding in self.findings],
-        }
+        scrub = ScrubStatus(
+            bytes_per_second=self._rate,
+            read_bytes=self._read_bytes,
+            total_bytes=self._total_bytes,
+            passes=self.passes,
+            last_pass=self._last_pass,
+            findings=[str(finding) for finding in self.findings],
+        )
         return {"scrub": scrub}
 
     def _main(self, set_status: Callable[[str], None]) -> None:
@@ -65,12 +66,12 @@ class Scrubber(Component):
                 return
             seconds = clock.monotonic() - began_at
             self.passes += 1
-            self._last_pass = {
-                "ended_at": clock.wall_microseconds() / 1e6,
-                "seconds": round(seconds, 3),
-                "read_bytes": self._read_bytes,
-                "findings": len(self.findings),
-            }
+            self._last_pass = ScrubPass(
+                ended_at=clock.wall_microseconds() / 1e6,
+                seconds=round(seconds, 3),
+                read_bytes=self._read_bytes,
+                findings=len(self.findings),
+            )
             set_status("waiting for its next pass")
             delay = max(0.0, PASS_INTERVAL - seconds)
 

@@ -7,12 +7,13 @@ from raftlog.admin.cluster import fragment_context
 from tests.operations.status.reports import report_of, settings, status
 
 PRIMARY = {"node_id": "b", "epoch": 7, "address": "host=db-b"}
+PART = {"parts": {"postgresql": {}}}
 NO_SPACE = "No space left on device"
 
 
 def report_with(failing, *, server="b", down="", **changes):
     """Node b is the leader and the primary, and the nodes in `failing` cannot commit on `server`."""
-    answers = {name: status(name, primary=PRIMARY) | changes.get(name, {}) for name in "abc" if name not in down}
+    answers = {name: status(name, primary=PRIMARY) | PART | changes.get(name, {}) for name in "abc" if name not in down}
     answers["b"]["role"] = "leader"
     for name in failing:
         answers[name]["commit_failure"] = {"server": server, "cause": "disk_full", "text": NO_SPACE}
@@ -20,7 +21,7 @@ def report_with(failing, *, server="b", down="", **changes):
 
 
 def texts(report):
-    return [f"{each['node_id']} {each['text']}" for each in report.conditions if each["name"] != "readable"]
+    return [f"{each.node_id} {each.text}" for each in report.conditions if each.name != "readable"]
 
 
 @pytest.mark.parametrize("failing", ["ac", "abc"])
@@ -33,7 +34,7 @@ def test_a_primary_on_which_no_majority_can_commit_is_named(failing):
 
 def test_a_host_that_is_down_cannot_commit_either():
     report = report_with("a", down="c")
-    assert [each["name"] for each in report.conditions] == ["unreachable", "primary_fails"]
+    assert [each.name for each in report.conditions] == ["unreachable", "primary_fails"]
     assert report.exit_code == 1
 
 
@@ -49,7 +50,8 @@ def test_a_failure_on_an_earlier_primary_is_ignored():
 
 
 def test_a_host_that_has_handed_over_says_why():
-    report = report_with("", a={"server_failure": "b and c cannot commit on its database server: refused"})
+    part = {"server_failure": "b and c cannot commit on its database server: refused"}
+    report = report_with("", a={"parts": {"postgresql": part}})
     assert texts(report) == ["a may not be the primary, because b and c cannot commit on its database server: refused"]
     assert (report.exit_code, report.voters_up) == (0, 3)
 

@@ -24,7 +24,7 @@ def start_node(settings, keys, **answers):
     def ask_peer(peer, name, arguments):
         if answers[peer] is DOWN:
             raise NodeUnavailable(peer)
-        return {"backup_keys": answers[peer]}
+        return {"parts": {"backups": {"keys": answers[peer] or []}}}
 
     node = FakeNode(settings)
     node.configuration = Configuration(CLUSTER_ID, {name: Server(f"ws://{name}") for name in ("a", *answers)}, ("a",))
@@ -60,12 +60,14 @@ def test_the_keys_of_another_member_count_until_all_members_say_that_they_have_n
 def differences(shop, *keys):
     def status(node_id, own):
         fingerprints = key_fingerprints(dataclasses.replace(shop, backup_encryption_keys=own))
-        return reports.status(node_id, role="leader" if node_id == "b" else "follower", backup_keys=fingerprints)
+        return reports.status(
+            node_id, role="leader" if node_id == "b" else "follower", parts={"backups": {"keys": fingerprints or []}}
+        )
 
     statuses = {node_id: status(node_id, own) for node_id, own in zip("abc", keys, strict=False)}
     report = reports.report_of(reports.settings(), **statuses)
     assert "AGE-SECRET" not in repr(report)
-    return [each["text"].partition(": ")[2] for each in report.conditions if each["name"] == "backup_keys_differ"]
+    return [each.text.partition(": ")[2] for each in report.conditions if each.name == "backup_keys_differ"]
 
 
 @pytest.mark.parametrize(

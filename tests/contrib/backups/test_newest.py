@@ -4,6 +4,7 @@ import dataclasses
 import threading
 from datetime import UTC, datetime
 
+import msgspec
 import pytest
 from django.core.files.storage import FileSystemStorage
 
@@ -12,8 +13,9 @@ from raftlog.conf import load_settings
 from raftlog.contrib.backups import archiver
 from raftlog.contrib.backups import newest as module
 from raftlog.contrib.backups.newest import NewestBackup
+from raftlog.contrib.backups.status import summary
 from raftlog.contrib.backups.store import BackupStore
-from raftlog.operations.status.dates import date_sentences, dates_of
+from raftlog.operations.status.dates import date_sentences, first_expiry
 from raftlog.operations.status.report import ClusterReport, MemberReport
 from raftlog.utils import clock
 from tests.contrib.backups.fakes import CLUSTER_ID, FakeNode, store_backup
@@ -28,7 +30,7 @@ def newest(shop, monkeypatch):
     monkeypatch.setattr(module, "SEARCH_INTERVAL", 0)
     component = NewestBackup(shop, FakeNode(shop, 20).committed_log, lambda name, error: None)
     component.start()
-    wait_until(lambda: not component.status()["last_backup"]["error"])
+    wait_until(lambda: not component.status()["parts"]["backups"]["last_backup"].error)
     yield component
     component.ask_to_stop()
     assert component.threads[0].join(60)
@@ -37,16 +39,18 @@ def newest(shop, monkeypatch):
 def listed(newest, field):
     """Return the status once `field` is set."""
     newest.list_now()
-    wait_until(lambda: newest.status()["last_backup"][field])
-    return newest.status()["last_backup"]
+    wait_until(lambda: getattr(newest.status()["parts"]["backups"]["last_backup"], field))
+    return newest.status()["parts"]["backups"]["last_backup"]
 
 
 def conditions(stored, schedule=None):
     """The exit code and the conditions of `raft status`, if the leader reports this."""
-    leader = status("b", role="leader", last_backup=stored, backup=schedule)
+    leader = status(
+        "b", role="leader", parts=msgspec.to_builtins({"backups": {"last_backup": stored, "schedule": schedule}})
+    )
     report = report_of(load_settings({"NODE_ID": "a", "MEMBERS": ADDRESSES}), a=status("a"), b=leader, c=status("c"))
     assert (report.voters_up, report.can_write) == (3, True)
-    return report.exit_code, [each["name"] for each in report.conditions if each["name"] != "readable"]
+    return report.exit_code, [each.name for each in report.conditions if each.name != "readable"]
 
 
 def test_it_finds_the_newest_whole_backup_of_this_cluster_and_remembers_it_if_the_storage_fails(
@@ -59,15 +63,15 @@ def test_it_finds_the_newest_whole_backup_of_this_cluster_and_remembers_it_if_th
     store_backup(store, 8, made_at=at(12))  # by a host that was behind
     store_backup(store, 10, made_at=at(13), is_complete=False)
     store_backup(BackupStore(store.storage, "shop", "other"), 11, made_at=at(14))
-    assert listed(newest, "made_at")["made_at"] == NOON
+    assert listed(newest, "made_at").made_at == NOON
     monkeypatch.setattr(FileSystemStorage, "listdir", lambda storage, path: 1 / 0)
     stored = listed(newest, "error")
-    assert "ZeroDivisionError" in stored["error"]
-    assert stored["made_at"] == NOON
+    assert "ZeroDivisionError" in stored.error
+    assert stored.made_at == NOON
 
 
 def test_scheduled_backups_that_cannot_be_found_are_an_error_of_the_status(newest, monkeypatch):
-    stored = newest.status()["last_backup"]
+    stored = newest.status()["parts"]["backups"]["last_backup"]
     assert conditions(stored, {"has_failed": False}) == (0, [])
     assert conditions(stored, {"has_failed": True}) == (3, ["backups_missing"])
     monkeypatch.setattr(FileSystemStorage, "listdir", lambda storage, path: 1 / 0)
@@ -89,7 +93,9 @@ def test_an_archive_that_cannot_be_written_is_an_error_of_the_status(newest, sho
         raise PermissionError("the quota is exceeded")
 
     def reported():
-        return conditions(newest.status()["last_backup"], node.schedule.status()["backup"])
+        return conditions(
+            newest.status()["parts"]["backups"]["last_backup"], node.schedule.status()["parts"]["backups"]["schedule"]
+        )
 
     with monkeypatch.context() as patched:
         patched.setattr(FileSystemStorage, "save", save)
@@ -112,7 +118,7 @@ def test_an_archive_that_is_catching_up_is_an_error_only_while_a_piece_takes_too
     def save_slowly(*arguments):
         nonlocal now
         now += durations.pop(0)
-        is_error.append(node.schedule.status()["backup"]["cannot_archive"])
+        is_error.append(node.schedule.status()["parts"]["backups"]["schedule"].cannot_archive)
         return save_piece(*arguments)
 
     monkeypatch.setattr(clock, "monotonic", lambda: now)
@@ -132,7 +138,10 @@ def test_other_clusters_are_reported_and_unrelated_ones_are_a_warning(newest, st
     store_backup(other, 5)
     stored = listed(newest, "other_clusters")
     assert conditions(stored) == (0, expected)
-    assert "the files of other, which are never deleted" in date_sentences(ClusterReport(last_backup=stored), NOON)[1]
+    assert (
+        "the files of other, which are never deleted"
+        in date_sentences(ClusterReport(parts=msgspec.to_builtins({"backups": {"last_backup": stored}})), NOON)[1]
+    )
 
 
 def test_a_gap_and_a_copy_are_warnings(newest, store):
@@ -152,23 +161,29 @@ def test_a_storage_that_hangs_delays_neither_the_status_nor_the_stop(newest, mon
     monkeypatch.setattr(FileSystemStorage, "listdir", hang)
     newest.list_now()
     assert entered.wait(60)
-    assert newest.status()["last_backup"]["made_at"] == 0
+    assert newest.status()["parts"]["backups"]["last_backup"].made_at == 0
     newest.ask_to_stop()
     assert newest.join(3600) == []
     released.set()
 
 
+def report_with(rows):
+    return ClusterReport(parts=summary(ClusterReport(members=rows)), first_expiry=first_expiry(rows))
+
+
 def test_the_report_names_the_newest_backup_and_the_first_expiry_among_the_members():
     def row(node_id, made_at=None, **expiry):
         backup = None if made_at is None else {"made_at": made_at, "error": "", "other_clusters": []}
-        return MemberReport(node_id=node_id, last_backup=backup, certificate_expiry=expiry or None)
+        return MemberReport(
+            node_id=node_id, parts={"backups": {"last_backup": backup}}, certificate_expiry=expiry or None
+        )
 
     rows = [row("a", 0, host=NOON + 9e6), row("b", NOON - 7200, host=NOON + 9e6, authority=NOON + 86400), row("c")]
-    assert date_sentences(ClusterReport(**dates_of(rows)), NOON) == [
+    assert date_sentences(report_with(rows), NOON) == [
         "Last backup: 2 hours ago, at 2026-03-01 10:00 UTC.",
         "Certificates: the authority certificate of b expires in 1 day, at 2026-03-02 12:00 UTC.",
     ]
-    none, expired = date_sentences(ClusterReport(**dates_of([row("a", 0, host=NOON - 60)])), NOON)
+    none, expired = date_sentences(report_with([row("a", 0, host=NOON - 60)]), NOON)
     assert "none found" in none
     assert "expired 1 minute ago" in expired
-    assert date_sentences(ClusterReport(**dates_of([row("a")])), NOON) == []
+    assert date_sentences(report_with([row("a")]), NOON) == []

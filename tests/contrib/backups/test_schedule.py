@@ -33,7 +33,7 @@ def test_each_entry_is_archived_once_despite_restarts_and_new_leaders(shop, stor
     node.role = Role.LEADER
     node.schedule.archive(store.storage)
     assert ranges(store.pieces()[3:]) == ranges(store.listing().heads) == [(10, 10)]
-    assert node.schedule.status()["backup"]["archived_index"] == 10
+    assert node.schedule.status()["parts"]["backups"]["schedule"].archived_index == 10
 
 
 @pytest.mark.parametrize("arrived", [0, 12, 100, None])
@@ -150,7 +150,7 @@ def test_the_log_is_kept_until_it_is_archived_but_not_for_ever(shop, store, monk
     (shop.data_dir / "log-0000000001-00000000000000000001.segment").write_bytes(b"x" * 100)
     monkeypatch.setattr(schedule, "MAX_KEPT_BYTES", 99)
     assert node.schedule.log_must_keep_after() == schedule.NOTHING
-    assert "entries may be removed before they are archived" in node.schedule.status()["warnings"][0]
+    assert "entries may be removed before they are archived" in node.schedule.status()["warnings"][0].text
 
 
 def test_a_storage_that_is_down_at_the_start_shows_in_the_status_until_it_works(shop, store, monkeypatch, request):
@@ -163,7 +163,7 @@ def test_a_storage_that_is_down_at_the_start_shows_in_the_status_until_it_works(
         node.schedule.start()
         request.addfinalizer(node.stop)
         [warning] = wait_until(lambda: node.schedule.status()["warnings"])
-    assert "no route to the object store" in warning
+    assert "no route to the object store" in warning.text
     wait_until(lambda: not node.schedule.status()["warnings"])
     assert ranges(store.pieces()) == [(1, 5)]
 

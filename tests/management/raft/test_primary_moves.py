@@ -7,10 +7,11 @@ from django.core.management.base import CommandError
 
 from raftlog.management.raft import drain, transfer
 from raftlog.operations.status.report import NodeStatus
+from raftlog.operations.status.sections import PrimaryStatus
 
 
 def primary(node_id):
-    return node_id and {"node_id": node_id, "epoch": 5, "address": ""}
+    return node_id and PrimaryStatus(node_id=node_id, epoch=5)
 
 
 class ScriptedCluster:

@@ -2,6 +2,7 @@
 
 import types
 
+import msgspec
 import pytest
 
 from raftlog.apply.held import EntryPrimary, Held, Watch
@@ -10,6 +11,7 @@ from raftlog.apply.transactions.results import Unexplained
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.apply import NeedsSnapshot
 from raftlog.operations.divergence.compare import ACCEPT_ENTRY, Comparison
+from raftlog.raft.server.problems import Problem, WarningCode
 from tests.operations.divergence.nodes import START, A, B, C, Service, made
 
 
@@ -189,11 +191,13 @@ def test_a_peer_that_was_healed_is_in_sync_again(monkeypatch):
     comparison, _ = made("abc", peers, monkeypatch=monkeypatch)
     comparison.compare()
     assert list(comparison.differing) == ["b"]
-    assert comparison.status()["warnings"] == ["b: differs from the majority at entry 11"]
+    assert comparison.status()["warnings"] == [
+        Problem(WarningCode.MAY_DIFFER, "b: differs from the majority at entry 11")
+    ]
     peers["b"] = (A, {})
     comparison.compare()
     assert comparison.differing == {}
-    assert comparison.status()["fingerprint"] == {
+    assert msgspec.to_builtins(comparison.status()["fingerprint"]) == {
         "index": 11,
         "value": A.hex(),
         "in_sync": {"b": 11, "c": 11},

@@ -116,7 +116,7 @@ def test_without_a_majority_nobody_is_condemned(hosts):
         host.run_round()
     for host in (a, b):
         assert host.proposals == host.edits == []
-        assert "rows of t differ between hosts" in host.scanner.status()["warnings"][0]
+        assert "rows of t differ between hosts" in host.scanner.status()["warnings"][0].text
 
 
 def test_an_edit_after_the_first_read_is_found_without_peers(hosts):
@@ -201,7 +201,7 @@ def test_an_unreadable_key_is_reported_and_the_scan_is_not_repeated_at_once(host
     a.watch.changed_elsewhere(1, is_certain=False)
     run_main(a, lambda: None)
     assert a.open_reader.call_count == 1
-    assert "not UTF-8" in a.scanner.status()["warnings"][0]
+    assert "not UTF-8" in a.scanner.status()["warnings"][0].text
 
     a.raw.execute("DELETE FROM pair WHERE x = 404")
     a.scanner.stopping.clear()

@@ -3,6 +3,7 @@
 import types
 from unittest.mock import Mock
 
+import msgspec
 import pytest
 
 from raftlog.exceptions.proposals import ConfigurationChangeRefused, NodeUnavailable
@@ -10,7 +11,9 @@ from raftlog.exceptions.transport import RequestFailed
 from raftlog.operations.membership import members
 from raftlog.operations.membership.members import ChangeUnconfirmed, Cluster
 from raftlog.operations.status.report import NodeStatus
+from raftlog.operations.status.sections import ConfigurationStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, configuration_as_data
+from raftlog.raft.server.snapshot_status import SnapshotStatus
 from raftlog.utils import clock
 
 
@@ -56,10 +59,16 @@ class Joining:
         if address:
             pulling = next(iter(self.steps[int(self.now) // 10 :]), None)
             pulling = pulling and {"step": "installing", "from": "a", "total": 99, "problem": ""} | pulling
-            return NodeStatus(**status, last_applied=0 if pulling else 9, snapshots={"pulling": pulling})
+            return NodeStatus(
+                **status,
+                last_applied=0 if pulling else 9,
+                snapshots=msgspec.convert({"pulling": pulling}, SnapshotStatus),
+            )
         data = configuration_as_data(self.configuration)
         leading = {"role": "leader", "node_id": "a", "snapshots": {}, "configuration_committed": True}
-        return NodeStatus(**status, **leading, configuration=data, configuration_index=9)
+        return NodeStatus(
+            **status, **leading, configuration=msgspec.convert(data, ConfigurationStatus), configuration_index=9
+        )
 
     def ask(self, settings, name, arguments, **options):
         self.asked.append((options["target"], name))

@@ -15,7 +15,7 @@ WAITING_NODE = {"NODE_ID": "d", "ADDRESS": "ws://h:4"}
 CONFIGURATION = {"voters": ["a", "b", "c"], "outgoing": [], "learners": [], "goal_voters": []}
 REFUSED = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
 ALL_CONDITIONS = dict(CONDITIONS)
-for module in parts.modules("status", reports=[NodeStatus(primary={"epoch": 1}, backup_keys=["key"])]):
+for module in parts.modules("status", reported=["postgresql", "backups"]):
     ALL_CONDITIONS |= module.CONDITIONS
 
 

@@ -46,7 +46,7 @@ from tests.operations.status.reports import (
 
 
 def steps_of(condition):
-    return [f"{step['on']}$ {step['run'].removeprefix('python manage.py raft ')}" for step in condition["steps"]]
+    return [f"{step['on']}$ {step['run'].removeprefix('python manage.py raft ')}" for step in condition.steps]
 
 
 RUN = ["c$ run"]
@@ -111,8 +111,8 @@ def test_a_node_with_this_condition_is_not_up_whatever_its_wording(answer, name,
     answer = answer(text) if callable(answer) else answer
     answer = status("c", **answer) if isinstance(answer, dict) and "node_id" not in answer else answer
     report = report_of(settings(), a=status("a"), b=status("b", role="leader"), c=answer)
-    first = next(condition for condition in report.conditions if condition["name"] == name)
-    assert (first["node_id"], steps_of(first)) == ("c", steps)
+    first = next(condition for condition in report.conditions if condition.name == name)
+    assert (first.node_id, steps_of(first)) == ("c", steps)
     assert (report.voters_up, report.exit_code) == (2, 0)
     assert health(report) == "2 of 3 up; none may fail."
     assert [row.up for row in report.members] == [True, True, False]
@@ -133,42 +133,46 @@ def test_the_exit_code_is_1_if_a_majority_writes_but_is_not_up():
 
 def test_a_diverged_database_is_reported_once_and_by_its_peers_only_while_its_node_is_silent():
     peers = {
-        "a": status("a", warnings=["on c, a row differs"], differing_peers={"c": "a row differs"}),
+        "a": status(
+            "a",
+            warnings=[{"code": "may_differ", "text": "on c, a row differs"}],
+            differing_peers={"c": "a row differs"},
+        ),
         "b": status("b", role="leader"),
     }
     report = report_of(settings(), **peers, c=status("c", problems=[DIVERGED]))
-    assert [(each["node_id"], each["name"]) for each in report.conditions] == [("c", "diverged")]
-    assert "warning" in [each["name"] for each in report_of(settings(), **peers).conditions]
+    assert [(each.node_id, each.name) for each in report.conditions] == [("c", "diverged")]
+    assert "may_differ" in [each.name for each in report_of(settings(), **peers).conditions]
 
 
 def test_a_cluster_whose_databases_have_all_diverged_starts_over_with_one_of_them():
-    diverged = {"problems": [DIVERGED], "warnings": ["c: diverged, too"]}
+    diverged = {"problems": [DIVERGED], "warnings": [{"code": "may_differ", "text": "c: diverged, too"}]}
     report = report_of(
         settings(), a=status("a", **diverged), b=status("b", role="leader", **diverged), c=status("c", **diverged)
     )
     (condition,) = report.conditions
-    assert (condition["name"], steps_of(condition)) == ("all_diverged", [f"b$ {STOP}", "b$ init --adopt", "b$ run"])
+    assert (condition.name, steps_of(condition)) == ("all_diverged", [f"b$ {STOP}", "b$ init --adopt", "b$ run"])
     assert health(report) == "0 of 3 up: fix the problems below."
 
 
 def test_a_refused_host_without_a_leader_has_the_wrong_secret():
     report = report_of(settings(NODE_ID="c"), a=WRONG_SECRET, c=status("c", leader_id=""))
-    assert [each["node_id"] for each in report.conditions if each["name"] == "wrong_secret"] == ["c"]
+    assert [each.node_id for each in report.conditions if each.name == "wrong_secret"] == ["c"]
 
 
 @pytest.mark.parametrize("here", ["b", "c"])
 def test_both_sides_name_the_host_with_the_wrong_secret(here):
     answers = {"c": status("c", leader_id="")} if here == "c" else {"b": status("b", role="leader"), "a": status("a")}
     report = report_of(settings(NODE_ID=here), **(dict.fromkeys("abc", WRONG_SECRET) | answers))
-    assert [each["node_id"] for each in report.conditions if each["name"] == "wrong_secret"] == ["c"]
-    assert "no_majority" not in [each["name"] for each in report.conditions]  # nobody is gone
+    assert [each.node_id for each in report.conditions if each.name == "wrong_secret"] == ["c"]
+    assert "no_majority" not in [each.name for each in report.conditions]  # nobody is gone
 
 
 def test_a_node_that_waits_to_be_added_is_shown_with_the_command_that_adds_it():
     alone = status("d", cluster_id="", members={}, configuration=CONFIGURATION | {"voters": []}, leader_id="")
     report = report_of(settings(**WAITING_NODE), d=alone, a=status("a"), b=status("b", role="leader"), c=status("c"))
     (waits,) = report.conditions
-    assert (waits["name"], steps_of(waits)) == ("waits_to_be_added", ["b$ add d ws://h:4"])
+    assert (waits.name, steps_of(waits)) == ("waits_to_be_added", ["b$ add d ws://h:4"])
     assert health(report) == "3 of 3 up; one more may fail."
 
 
@@ -177,17 +181,17 @@ def test_a_node_that_does_not_run_is_shown_with_the_reason_in_its_directory(tmp_
     here = settings(NODE_ID="c", DATA_DIR=str(tmp_path))
     report = report_of(here, a=status("a"), b=status("b", role="leader"))
     (down,) = report.conditions
-    assert (down["name"], steps_of(down)) == ("log_lost", ["c$ recover --rejoin", "c$ run", "b$ replace c ws://h:3"])
-    assert "the log ends at 0" in down["text"]
+    assert (down.name, steps_of(down)) == ("log_lost", ["c$ recover --rejoin", "c$ run", "b$ replace c ws://h:3"])
+    assert "the log ends at 0" in down.text
     write_last_end(tmp_path, LastEnd("of a later version", "something new", 0))
-    assert [each["name"] for each in report_of(here, b=status("b")).conditions][-2:] == ["ended", "no_majority"]
+    assert [each.name for each in report_of(here, b=status("b")).conditions][-2:] == ["ended", "no_majority"]
     write_last_end(tmp_path, LastEnd("removed", "it was removed from the cluster", 0))
     report = report_of(
         settings(**WAITING_NODE, DATA_DIR=str(tmp_path)), a=status("a"), b=status("b", role="leader"), c=status("c")
     )
     assert steps_of(report.conditions[0]) == ["d$ recover --rejoin", "d$ run", "b$ add d ws://h:4"]
     forget_last_end(tmp_path)
-    assert report_of(here, a=status("a"), b=status("b", role="leader")).conditions[0]["name"] == "unreachable"
+    assert report_of(here, a=status("a"), b=status("b", role="leader")).conditions[0].name == "unreachable"
 
 
 def test_a_voter_with_a_wrong_clock_is_up_and_named_with_what_sets_it():
@@ -196,8 +200,8 @@ def test_a_voter_with_a_wrong_clock_is_up_and_named_with_what_sets_it():
     leader["members"]["a"] |= {"clock_error": 0.2, "has_wrong_clock": False}
     report = report_of(settings(), a=status("a"), b=leader, c=status("c"))
     (wrong,) = report.conditions
-    assert (wrong["name"], wrong["node_id"], report.voters_up) == ("wrong_clock", "c", 3)
-    assert wrong["text"] == "has a clock that is 60 minutes behind the median of the voters' clocks"
+    assert (wrong.name, wrong.node_id, report.voters_up) == ("wrong_clock", "c", 3)
+    assert wrong.text == "has a clock that is 60 minutes behind the median of the voters' clocks"
     assert steps_of(wrong) == ["c$ timedatectl set-ntp true"]
 
 
@@ -205,14 +209,14 @@ def test_a_member_that_runs_twice_is_shown_with_both_processes():
     leader = status("b", role="leader")
     leader["members"]["c"] |= {"runs": ["process 1 on x", "process 1 on y"]}
     (twice,) = report_of(settings(), a=status("a"), b=leader, c=status("c")).conditions
-    assert twice["name"] == "runs_twice"
-    assert "process 1 on x and process 1 on y" in twice["text"]
+    assert twice.name == "runs_twice"
+    assert "process 1 on x and process 1 on y" in twice.text
     assert steps_of(twice) == [f"the copy of c$ {STOP}", "the copy of c$ recover --rejoin"]
 
 
 def test_a_lost_majority_is_shown_with_the_commands_that_recover_the_cluster():
     report = report_of(settings(), a=status("a", leader_id="", problems=[NO_LEADER]))
-    assert [each["name"] for each in report.conditions] == ["unreachable", "unreachable", "no_majority"]
+    assert [each.name for each in report.conditions] == ["unreachable", "unreachable", "no_majority"]
     assert steps_of(report.conditions[-1]) == [f"a$ {STOP}", "a$ recover --execute", "a$ run"]
 
 
@@ -220,7 +224,7 @@ def test_a_lost_majority_is_shown_with_the_commands_that_recover_the_cluster():
 def test_a_node_that_another_host_reaches_is_partitioned_and_is_not_to_be_started(error):
     reaches = {"a": {"b": None, "c": failure_of(error)}, "b": {"a": None, "c": None}}
     report = report_of(settings(), reaches, a=status("a"), b=status("b", role="leader"), c=error)
-    assert [(each["name"], each["node_id"], each["steps"]) for each in report.conditions] == [("partitioned", "c", [])]
+    assert [(each.name, each.node_id, each.steps) for each in report.conditions] == [("partitioned", "c", [])]
     show(report, Output(text := io.StringIO()))
     assert re.search(r"from a +– +ok +(no route|refused)\nfrom b +ok +– +ok\n", text.getvalue())
 
@@ -228,7 +232,7 @@ def test_a_node_that_another_host_reaches_is_partitioned_and_is_not_to_be_starte
 def test_a_partition_between_two_other_hosts_is_shown():
     reaches = {"a": {"b": None, "c": None}, "b": {"a": None, "c": None}, "c": {"a": None, "b": failure_of(TIMED_OUT)}}
     report = report_of(settings(), reaches, a=status("a", role="leader"), b=status("b"), c=status("c"))
-    assert [(each["node_id"], each["text"]) for each in report.conditions] == [
+    assert [(each.node_id, each.text) for each in report.conditions] == [
         ("b", "is running, but cannot be reached from c (timed out)")
     ]
 
@@ -236,12 +240,12 @@ def test_a_partition_between_two_other_hosts_is_shown():
 def test_a_host_whose_certificate_all_refuse_blames_itself_and_offers_no_recovery():
     refused = ssl.SSLError(1, "tlsv1 alert unknown ca")
     report = report_of(settings(), a=status("a", leader_id=""), b=refused, c=refused)
-    assert [(each["name"], each["node_id"]) for each in report.conditions] == [("wrong_certificate", "a")]
+    assert [(each.name, each.node_id) for each in report.conditions] == [("wrong_certificate", "a")]
 
 
 def test_no_recovery_is_offered_while_a_node_only_hangs():
     report = report_of(settings(), a=status("a", leader_id=""), b=HANGS)
-    assert [each["name"] for each in report.conditions] == ["hangs", "unreachable"]
+    assert [each.name for each in report.conditions] == ["hangs", "unreachable"]
     assert "no majority" in health(report)
 
 
@@ -252,7 +256,7 @@ def test_a_node_is_asked_at_each_of_its_known_addresses(monkeypatch):
         member["address"] += "9"
     report = report_of(settings(), a=old, b=status("b", members=old["members"]), c=status("c", members=old["members"]))
     assert [row.address for row in report.members] == list(ADDRESSES.values())
-    assert {each["name"] for each in report.conditions} == {"moved", "election"}
+    assert {each.name for each in report.conditions} == {"moved", "election"}
 
 
 def test_the_directory_names_the_members_while_the_local_node_is_down(tmp_path):
@@ -284,7 +288,7 @@ def test_each_command_of_a_condition_exists_and_has_its_own_line(name):
     text = io.StringIO()
     report = report_of(settings(), a=status("a"), b=status("b", role="leader"), c=status("c"))
     show(replace(report, conditions=[found]), Output(text))
-    for step in found["steps"]:
+    for step in found.steps:
         printed = [line.strip() for line in text.getvalue().splitlines()]
         assert (f"# {STOP}" if step["run"] == STOP else step["run"]) in printed
         if step["run"].startswith("python "):
@@ -307,10 +311,10 @@ def test_a_narrow_terminal_does_not_break_a_command():
 def test_status_shows_each_database_release_and_warns_if_they_differ():
     old, new = {"database": "SQLite 3.40.1"}, {"database": "SQLite 3.53.4"}
     answers = {"a": status("a", **old), "b": status("b", role="leader", **old), "c": status("c")}
-    assert "mixed_releases" not in [each["name"] for each in report_of(settings(), **answers).conditions]
+    assert "mixed_releases" not in [each.name for each in report_of(settings(), **answers).conditions]
     report = report_of(settings(), **answers | {"c": status("c", **new)})
     (condition,) = report.conditions
-    assert condition["text"].endswith("a has SQLite 3.40.1, b has SQLite 3.40.1, c has SQLite 3.53.4.")
+    assert condition.text.endswith("a has SQLite 3.40.1, b has SQLite 3.40.1, c has SQLite 3.53.4.")
     assert report.voters_up == 3
     output = Output(io.StringIO())
     show(report, output, is_verbose=True)
@@ -332,8 +336,8 @@ def test_unencrypted_traffic_is_reported_if_nothing_else_is_wrong():
     well = {node_id: status(node_id, role="leader" if node_id == "b" else "follower") for node_id in ADDRESSES}
     report = report_of(settings(), **well)
     (readable,) = report.conditions
-    assert (readable["name"], report.voters_up, report.exit_code) == ("readable", 3, 0)
-    assert "ws://h:1, ws://h:2, ws://h:3" in readable["text"]
+    assert (readable.name, report.voters_up, report.exit_code) == ("readable", 3, 0)
+    assert "ws://h:1, ws://h:2, ws://h:3" in readable.text
     with override_settings(SILENCED_SYSTEM_CHECKS=["raftlog.W012"]):
         assert report_of(settings(), **well).conditions == []
 
@@ -351,7 +355,7 @@ def test_a_single_voter_needs_a_node_process_for_its_scheduled_backups(interval)
     report = report_of(conf.load_settings({"NODE_ID": "a", "BACKUP_STORAGE": "backups", interval: 60}))
     assert "none is needed" not in sentence(report)
     [condition] = report.conditions
-    assert (condition["name"], steps_of(condition), report.exit_code) == ("backups_stopped", ["a$ run"], 2)
+    assert (condition.name, steps_of(condition), report.exit_code) == ("backups_stopped", ["a$ run"], 2)
 
 
 def test_the_report_does_not_wait_for_a_question_that_hangs():
@@ -366,7 +370,7 @@ def test_the_report_does_not_wait_for_a_question_that_hangs():
     report = collect(settings(), ask, timeout=0.1)
     release.set()
     assert clock.monotonic() - asked_at < 10
-    assert [each["name"] for each in report.conditions] == ["hangs"]
+    assert [each.name for each in report.conditions] == ["hangs"]
 
 
 def test_a_replaced_cluster_does_not_advise_emptying_the_restored_host():
@@ -390,5 +394,20 @@ def test_frequent_elections_are_a_warning_that_names_the_likely_cause(count, tex
     silence = {"silence": count}
     leader = status("b", role="leader", elections={"slow_disk": count})
     report = report_of(settings(), a=status("a", elections=silence), b=leader, c=status("c", elections=silence))
-    found = [each["text"].partition(": ")[2] for each in report.conditions if each["name"] == "frequent_elections"]
+    found = [each.text.partition(": ")[2] for each in report.conditions if each.name == "frequent_elections"]
     assert (found, report.exit_code, report.voters_up) == (texts, 0, 3)
+
+
+@pytest.mark.parametrize("code", ["failed_calls", "schedule_suspended", "slow_command", "databases_differ", "drill"])
+def test_a_warning_about_the_cluster_is_reported_once_and_names_no_member(code):
+    warnings = [{"code": code, "text": "something is wrong"}]
+    leader = status("b", role="leader", warnings=warnings)
+    report = report_of(settings(), a=status("a", warnings=warnings), b=leader, c=status("c"))
+    assert [(each.name, each.node_id, each.text) for each in report.conditions] == [(code, "", "Something is wrong.")]
+    assert (report.voters_up, report.exit_code) == (3, 0)
+
+
+def test_the_json_has_null_for_what_a_member_that_is_down_would_report():
+    a, _, c = report_of(settings(), a=status("a"), b=status("b", role="leader")).as_data()["members"]
+    assert (a["role"], a["last_index"], a["problems"]) == ("follower", 0, [])
+    assert (c["node_id"], c["role"], c["last_index"], c["problems"]) == ("c", None, None, None)

@@ -8,6 +8,7 @@ import pytest
 from raftlog.admin.diagram import picture
 from raftlog.node.live import group, quantiles
 from raftlog.operations.status.report import ClusterReport, MemberReport
+from raftlog.operations.status.sections import ConfigurationStatus
 from raftlog.operations.status.status import health, kind_of
 from raftlog.raft.server.measures import BUCKETS, Histogram, StageTimer
 
@@ -33,7 +34,7 @@ def test_health_says_how_much_more_may_fail(voters, up, leader, text):
     ("node_id", "kind"), [("a", "voter"), ("c", "leaving"), ("d", "joining"), ("e", "learner"), ("x", "waiting")]
 )
 def test_each_member_has_a_kind_while_one_replaces_another(node_id, kind):
-    configuration = {"voters": ["a", "b", "c"], "outgoing": [], "goal_voters": ["a", "b", "d"], "learners": ["e"]}
+    configuration = ConfigurationStatus(voters=["a", "b", "c"], goal_voters=["a", "b", "d"], learners=["e"])
     assert kind_of(node_id, configuration) == kind
 
 

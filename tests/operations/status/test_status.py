@@ -72,7 +72,7 @@ def test_the_report_names_the_newest_primary_even_without_a_leader(config):
     assert module.collect(config, asking(status_of("a"))).primary is None
     old, new = ({"node_id": name, "epoch": epoch, "address": f"host={name}"} for name, epoch in [("a", 2), ("b", 9)])
     report = module.collect(config, asking(status_of("a", primary=old), c=status_of("c", primary=new)))
-    assert report.primary == new
+    assert msgspec.to_builtins(report.primary) == new
     console = Console(file=io.StringIO(), width=200)
     console.print(module.rendered(report))
     assert "b is the primary since entry 9: host=b" in console.file.getvalue()
@@ -85,9 +85,9 @@ def test_a_host_of_the_settings_that_was_never_added_is_reported_even_if_it_is_d
     own, leader = (status_of(name, configuration=voters, **told) for name in members)
     report = module.collect(config, asking(own, b=leader | {"role": "leader"}))
     assert report.voters == report.voters_up == 2
-    (condition,) = (each for each in report.conditions if each["node_id"] == "c")
-    assert condition["name"] == "never_added"
-    assert condition["steps"][-1]["run"].endswith(f"raft add c {ADDRESSES['c']}")
+    (condition,) = (each for each in report.conditions if each.node_id == "c")
+    assert condition.name == "never_added"
+    assert condition.steps[-1]["run"].endswith(f"raft add c {ADDRESSES['c']}")
 
 
 @pytest.mark.parametrize("history", [{"former_members": {"c": {}}}, {"first_index": 500}], ids=["removed", "compacted"])
@@ -96,7 +96,7 @@ def test_a_removed_member_that_the_settings_still_list_gets_only_a_note(config, 
     members = {name: {"address": ADDRESSES[name], "voter": True} for name in "ab"}
     own, leader = (status_of(name, configuration=voters, members=members, **history) for name in members)
     report = module.collect(config, asking(own, b=leader | {"role": "leader"}))
-    assert [each["name"] for each in report.conditions if each["node_id"] == "c"] == []
+    assert [each.name for each in report.conditions if each.node_id == "c"] == []
     assert ([row.node_id for row in report.members], report.outdated_members) == (["a", "b"], ["c"])
     console = Console(file=io.StringIO(), width=200)
     console.print(module.rendered(report))

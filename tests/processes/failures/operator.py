@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import io
-import json
 import re
 import shlex
 import subprocess
-from typing import Any
 
 from raftlog.client.session import ClientSession
 from raftlog.commands import codec
@@ -16,6 +14,7 @@ from raftlog.management.raft.status import show
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.status.conditions import STOP
 from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.sections import Found
 from raftlog.operations.status.status import collect
 from raftlog.raft.server.ports import APPLIED
 from raftlog.utils import clock
@@ -52,18 +51,18 @@ class Operator:
         """Wait until `raft status` on that host says the words of the failure, with its steps."""
         deadline = clock.monotonic() + TIMEOUT
         while not self._is_told((report := self.report(node_id)).conditions, failure):
-            assert clock.monotonic() < deadline, json.dumps(report.conditions, indent=1)
+            assert clock.monotonic() < deadline, report.conditions
             clock.sleep(0.1)
         show(report, Output(written := io.StringIO()))
         printed = " ".join(written.getvalue().split())
         for text in (failure.words, *(run for _, run in failure.steps)):
             assert pattern(text).search(printed), f"{text!r} is not in:\n{printed}"
 
-    def _is_told(self, conditions: list[dict[str, Any]], failure: Failure) -> bool:
+    def _is_told(self, conditions: list[Found], failure: Failure) -> bool:
         """Keeps the steps that are below these words."""
         words = pattern(failure.words)
-        told = [each for each in conditions if words.search(f"{each['node_id']} {each['text']}")]
-        self.steps = [(step["on"], step["run"]) for each in told for step in each["steps"]]
+        told = [each for each in conditions if words.search(f"{each.node_id} {each.text}")]
+        self.steps = [(step["on"], step["run"]) for each in told for step in each.steps]
         if not told or len(self.steps) != len(failure.steps):
             return False
         # Where the page says a, any host will do that is well.
@@ -126,7 +125,7 @@ class Operator:
         deadline = clock.monotonic() + TIMEOUT
         while (report := self.report(self.members[0])).voters_up != len(self.members) or report.exit_code:
             self.cluster.refuse_dead()
-            assert clock.monotonic() < deadline, json.dumps(report.conditions, indent=1)
+            assert clock.monotonic() < deadline, report.conditions
             clock.sleep(0.1)
         self.write(self.cluster[self.members[-1]])
         self.cluster.wait_all_applied(TIMEOUT)

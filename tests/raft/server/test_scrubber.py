@@ -6,6 +6,7 @@ import collections
 import queue
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from raftlog.raft.log.filesystem import RealFile
@@ -73,7 +74,7 @@ def test_damage_is_reported_once_and_stays_in_the_status(storage, reports, scrub
     while scrubber.passes < 3:
         with pytest.raises(queue.Empty):
             reports.findings.get(timeout=0.05)
-    status = scrubber.status()["scrub"]
+    status = msgspec.to_builtins(scrubber.status()["scrub"])
     assert status["findings"] == [str(finding)]
     assert status["last_pass"]["findings"] == 1
     assert status["last_pass"]["read_bytes"] > 0.8 * status["total_bytes"] > 150_000
@@ -91,7 +92,7 @@ def test_damage_of_the_open_segment_is_reported_if_a_second_scan_finds_it(storag
 def test_a_slow_scrubber_stops_in_the_middle_of_a_pass(storage, scrub):
     """At this rate, the scrubber needs hours for the first pieces. It still ends at once."""
     scrubber = scrub(16, 0.0)
-    assert scrubber.status()["scrub"]["passes"] == 0
+    assert scrubber.status()["scrub"].passes == 0
     scrubber.ask_to_stop()
     assert scrubber.join(WAIT) == []
     assert scrubber.passes == 0

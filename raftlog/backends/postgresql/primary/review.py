@@ -89,7 +89,7 @@ class PrimaryReview(Component):
         self.add_thread("primary-review", self._main)
 
     def status(self) -> dict[str, Any]:
-        return {"server_failure": self._server_failure}
+        return {"parts": {"postgresql": {"server_failure": self._server_failure}}}
 
     @property
     def _server_failure(self) -> str:

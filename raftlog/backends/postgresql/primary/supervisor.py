@@ -27,6 +27,7 @@ from raftlog.backends.postgresql.own_objects.setup import own_schema
 from raftlog.client.server_log import ServerLog
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.status.sections import PrimaryStatus
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.log.running import marked_as_running
 from raftlog.raft.server.component import AskPeer, Component, request
@@ -114,7 +115,7 @@ class PrimarySupervisor(Component):
 
     def status(self) -> dict[str, Any]:
         primary = self.primary
-        return {"primary": None if primary is None else msgspec.structs.asdict(primary)}
+        return {"primary": None if primary is None else PrimaryStatus(**msgspec.structs.asdict(primary))}
 
     def on_event(self) -> None:
         self.wake()

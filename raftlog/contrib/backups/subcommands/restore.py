@@ -71,6 +71,7 @@ from raftlog.operations.recovery.cluster_ids import DRILL_NOTICE, find_metadata,
 from raftlog.operations.recovery.empty import move_directory, now_stamp
 from raftlog.operations.recovery.losses import Loss, rows_that_no_log_holds
 from raftlog.operations.status.conditions import STOP, raft_step
+from raftlog.operations.status.sections import Step
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.large_files import temporary_file
 from raftlog.snapshots.file import SnapshotHeader, check_signature, read_header
@@ -270,13 +271,13 @@ def show_result(settings: Settings, made: Restored, output: Output) -> None:
     )
 
 
-def next_steps(settings: Settings, *, drill: bool) -> list[dict[str, str]]:
+def next_steps(settings: Settings, *, drill: bool) -> list[Step]:
     here = settings.node_id
     others = [node_id for node_id in settings.members if node_id != here]
     if drill or not others:
         return [raft_step(here, "run")]
-    steps = []
+    steps: list[Step] = []
     for node_id in others:
-        steps += [{"on": node_id, "run": STOP}, raft_step(node_id, "recover --rejoin")]
+        steps += [Step(on=node_id, run=STOP), raft_step(node_id, "recover --rejoin")]
     steps += [raft_step(node_id, "run") for node_id in (here, *others)]
     return [*steps, raft_step(here, "add")]

@@ -59,7 +59,7 @@ def test_an_index_from_another_release_is_reported_and_rebuilt_by_a_snapshot(
     comparison.open_reader = replicated.connection.table_reader
     scanner = Scanner(comparison._service, comparison._watch, comparison, None, None)
     assert scanner.scan(rest=0.0, with_indexes=True)
-    assert "an index of price differs from what this host now computes" in scanner.status()["warnings"][0]
+    assert "an index of price differs from what this host now computes" in scanner.status()["warnings"][0].text
 
     snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
 
