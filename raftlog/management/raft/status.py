@@ -95,7 +95,8 @@ def run(options: dict[str, Any], output: Output) -> int:
     def poll() -> ClusterReport:
         report = collect(settings, partial(fetch_status, settings, timeout=timeout), timeout, probe)
         # The database of a host that is down, behind or not yet a member may lack what the cluster has.
-        if any(row.node_id == report.here and row.up and (row.behind or 0) <= FAR_BEHIND for row in report.members):
+        current = [row.node_id for row in report.members if row.up and (row.behind or 0) <= FAR_BEHIND]
+        if report.here in current and report.can_write:  # `migrate` needs a majority
             report.unapplied_migrations = unapplied_migrations(settings.database)
         return report
 

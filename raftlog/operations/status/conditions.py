@@ -112,7 +112,12 @@ CONDITIONS: Final[dict[str, Condition]] = {
         _ENDED, "Truncate the log before the damage; the other nodes have the lost entries:", (_REPAIR_LOG, _RUN)
     ),
     "log_lost": Condition(_ENDED, "Rejoin the cluster with an empty database:", (_REJOIN, _RUN, _REPLACE)),
-    "only_log_lost": Condition(_ENDED, "Only the database is left. Create a new cluster from it:", (_ADOPT, _RUN)),
+    "only_log_lost": Condition(
+        _ENDED,
+        "This database has only ever had one member, so it may be the only copy. Create a new cluster from it, on this "
+        "host only:",
+        (_ADOPT, _RUN),
+    ),
     "not_adopted": Condition(
         _ENDED,
         "Create the cluster from this data, on one host only; the output says what to do on the others. (If another "
@@ -129,6 +134,9 @@ CONDITIONS: Final[dict[str, Condition]] = {
     "removed": Condition(_ENDED, "To add it again with an empty database:", (_REJOIN, _RUN, _ADD)),
     # Nodes that are not members, or do not match the log's record of them
     "waits_to_be_added": Condition("is waiting to be added to the cluster", steps=(_ADD,)),
+    "no_longer_member": Condition(
+        "was removed from the cluster", "Stop it. To add it again with an empty database:", (_STOP, _REJOIN, _RUN, _ADD)
+    ),
     "never_added": Condition(
         "is in this host's RAFTLOG['MEMBERS'] but does not respond, and was never added",
         "Start and add it, or remove it from MEMBERS:",
@@ -209,12 +217,20 @@ CONDITIONS: Final[dict[str, Condition]] = {
         "has a disk that is over 95 % full", "Free some disk space, or compact the log sooner.", is_up=True
     ),
     # The cluster
-    "not_formed": Condition("The first election requires all initial members: start {detail} too."),
+    "not_formed": Condition(
+        "The first election requires all initial members: start {detail} too.",
+        "If the cluster is not new, and a majority has lost its data, run `raft recover` on a host that still has it.",
+    ),
+    # lost_majority.py adds the steps of these two.
     "no_majority": Condition(
-        "No majority: bring back {detail}.",
+        "No majority: bring back {detail}. If that is impossible, run `raft recover` on {member}.",
         'If hosts have new addresses, update RAFTLOG["MEMBERS"] on each host and restart the nodes. '
         "Only if {detail} will never come back, continue without them as a new cluster:",
-        (f"{{member}}$ {STOP}", f"{{member}}$ {RAFT} recover --execute", f"{{member}}$ {RAFT} run"),
+    ),
+    "majority_lost": Condition(
+        "The majority is lost with the data directories of {detail}. Run `raft recover` on {member}.",
+        "Unless you can put those directories back, continue as a new cluster. `raft status` then shows how to add "
+        "the other hosts:",
     ),
     "all_diverged": Condition(
         "Every database has diverged from the log, because something other than raftlog has written to them.",

@@ -14,6 +14,7 @@ from raftlog import parts
 from raftlog.conf import Settings, load_settings
 from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.operations.status.conditions import CONDITIONS, describe_condition, readable_on_the_wire
+from raftlog.operations.status.lost_majority import missing_majority, without_steps_that_need_majority
 from raftlog.operations.status.reach import Errors
 from raftlog.operations.status.report import ClusterReport, HeldEntry, MemberReport
 from raftlog.operations.status.sections import Found
@@ -73,6 +74,8 @@ def diagnose(report: ClusterReport, here: str, settings: Settings) -> list[Found
         found = _whose_fault(name, found, report, here)
     alive = ("wrong_secret", "wrong_certificate", "wrong_name", "hangs", "partitioned")
     is_any_alive = any(condition.name in alive for condition in found)
+    if missing_majority(report):
+        found = [without_steps_that_need_majority(each) for each in found]
     # These nodes are running even though they do not respond, so recovering without them would split the cluster.
     found += [each for each in _of_cluster(report) if not (is_any_alive and each.name == "no_majority")]
     found += of_cluster_warnings(each for row in rows if row.cluster_id == report.cluster_id for each in row.warnings)
@@ -210,6 +213,8 @@ def _why_unknown(row: MemberReport, report: ClusterReport) -> str:
         return "other_cluster"
     if row.kind == "waiting" and not row.cluster_id:
         return "waits_to_be_added"
+    if row.kind == "waiting" and report.leader_id not in (None, row.node_id):
+        return "no_longer_member"
     if row.logged_incarnation and row.incarnation not in ("", row.logged_incarnation):
         return "emptied"
     return ""
@@ -269,7 +274,7 @@ def _of_cluster(report: ClusterReport) -> Iterator[Found]:
     if reachable and not report.cluster_id:
         if lost:
             yield describe_condition("not_formed", detail=" and ".join(lost))
-    elif reachable and len(reachable) <= len(voters) // 2:
-        yield describe_condition("no_majority", member=reachable[0], detail=" and ".join(lost))
+    elif condition := missing_majority(report):
+        yield condition
     elif reachable:
         yield describe_condition("election")

@@ -29,6 +29,7 @@ from raftlog.operations.status.diagnosis import (
     shows_process,
     status_modules,
 )
+from raftlog.operations.status.lost_majority import abandoned_cluster
 from raftlog.operations.status.reach import Errors, Probe
 from raftlog.operations.status.report import (
     UNKNOWN,
@@ -126,7 +127,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     if probe is not None:
         found = probe({node_id: answer.address or None for node_id, answer in answers.items() if answer.status})
         answers = {node_id: answer._replace(reaches=found.get(node_id)) for node_id, answer in answers.items()}
-    report = summarize(answers, here, _newest(answers, known), settings)
+    report = summarize(answers, here, known, settings)
     if report.runs_in_clients and runs_without_node(settings):
         _describe_from_directory(report, settings, timeout)
     for condition in report.conditions:
@@ -215,6 +216,8 @@ def _leader(statuses: Iterable[NodeStatus]) -> NodeStatus | None:
 def _newest(answers: dict[str, StatusAnswer], known: NodeStatus) -> NodeStatus:
     """Return the most current member list: the leader's status, or else the one with the highest term, or `known`."""
     statuses = [answer.status for answer in answers.values() if answer.status and answer.status.members]
+    if known.cluster_id or any(status.cluster_id for status in statuses):
+        statuses = [status for status in statuses if status.cluster_id]  # an emptied node only knows its settings
     return _leader(statuses) or max(statuses, key=attrgetter("current_term"), default=known)
 
 
@@ -227,8 +230,9 @@ def _primary(statuses: Iterable[NodeStatus]) -> PrimaryStatus | None:
 def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, settings: Settings) -> ClusterReport:
     """Build the report: the leader, the voters that are up, a row for each member, and the conditions that apply."""
     statuses = {node_id: answer.status for node_id, answer in answers.items() if answer.status is not None}
-    leader = _leader(statuses.values())
-    newest = leader or _newest(answers, known)
+    abandoned = abandoned_cluster(statuses, known)
+    leader = None if abandoned else _leader(statuses.values())
+    newest = abandoned or leader or _newest(answers, known)
     members = newest.members or known.members or dict.fromkeys(settings.members, MemberStatus(voter=True))
     voters = [node_id for node_id, member in members.items() if member.voter]
     # Include non-members that do not respond, if they are this host or are listed in the settings.
@@ -381,7 +385,9 @@ def health(report: ClusterReport) -> str:
         return f"{up} of {voters} up: the cluster is not formed yet, which needs all of them."
     if spare < 0:
         more = "one more" if spare == -1 else f"{-spare} more"
-        return f"{up} of {voters} up: no majority, nothing can be written; bring {more} back."
+        is_lost = any(condition.name == "majority_lost" for condition in report.conditions)
+        remedy = "recover the cluster" if is_lost else f"bring {more} back"
+        return f"{up} of {voters} up: no majority, nothing can be written; {remedy}."
     if report.leader_id is None:
         return f"{up} of {voters} up, and an election is in progress."
     loss = "none may fail" if spare == 0 else "one more may fail" if spare == 1 else f"{spare} more may fail"
