@@ -47,6 +47,14 @@ def inspect_database(alias: str) -> Found:
     return Found(tables, *(applied[0] if applied else ()))
 
 
+def members_ever(alias: str) -> list[str]:
+    """Return the IDs of all members that the database has recorded. Raises DatabaseError."""
+    database = administration_of(connections[alias])
+    with database.querying() as query:
+        tables = [f"{quoted(schema)}.raftlog_member" for schema in database.own_schemas(query)]
+        return sorted(node_id for table in tables for (node_id,) in query(f"SELECT node_id FROM {table}"))
+
+
 def count_rows(alias: str, tables: list[tuple[str, str]], on_progress: Progress = ignore_progress) -> int:
     """Return the total number of rows in these tables. The progress counts tables. Raises Django's database errors."""
     total = 0

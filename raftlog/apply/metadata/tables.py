@@ -17,6 +17,7 @@ from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.applied import ROW, SCHEMA_VERSION
 from raftlog.apply.metadata.assigned_keys import ASSIGNED_KEY_TABLE
 from raftlog.apply.metadata.former_clusters import FORMER_CLUSTER_TABLE
+from raftlog.apply.metadata.members import MEMBER_TABLE
 from raftlog.apply.metadata.rejections import REJECTION_TABLE
 from raftlog.apply.metadata.sessions import SESSION_TABLES
 from raftlog.exceptions.apply import ApplyStopped
@@ -190,7 +191,8 @@ def ensure_tables(alias: str) -> None:
     """
     connection = connections[alias]
     with transaction.atomic(using=alias), connection.cursor() as cursor:
-        for statement in (*ROW, *SESSION_TABLES, REJECTION_TABLE, ASSIGNED_KEY_TABLE, FORMER_CLUSTER_TABLE):
+        tables = (*ROW, *SESSION_TABLES, REJECTION_TABLE, ASSIGNED_KEY_TABLE, FORMER_CLUSTER_TABLE, MEMBER_TABLE)
+        for statement in tables:
             cursor.execute(statement.format(**dialect_of(connection.vendor)))
         cursor.execute("SELECT schema_version FROM raftlog_appliedindex")
         if (row := cursor.fetchone())[0] != SCHEMA_VERSION:

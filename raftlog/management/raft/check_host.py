@@ -40,15 +40,15 @@ from raftlog.checks.commands import check_waiting_calls
 from raftlog.conf import Settings, load_settings
 from raftlog.conf.weak_keys import check_keys
 from raftlog.exceptions import RaftlogError
-from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.management.output import Output, table
-from raftlog.operations.ask import fetch_status
+from raftlog.management.start_refusal import refusal, refusal_message
+from raftlog.node.run import server_tls
+from raftlog.node.start_checks import check_start
+from raftlog.operations.ask import fetch_status, is_listening
 from raftlog.operations.host_checks import FAILED, OK, WARNING, MissingLines, Row
-from raftlog.operations.recovery.elsewhere import find_member
 from raftlog.operations.recovery.local_state import find_local_state
 from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
 from raftlog.operations.status.report import NodeStatus
-from raftlog.snapshots.unreplicated import refuse_unreplicated
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -62,11 +62,13 @@ def run(options: dict[str, Any], output: Output) -> int:
     missing: MissingLines = {}
     if not any(row[1] == FAILED for row in rows):
         settings = load_settings()
-        rows += key_rows(settings)
-        rows += [directory_row(settings), database_row(settings), port_row(settings)]
+        rows += key_rows(settings) + certificate_rows(settings)
+        database = database_row(settings)
+        rows += [directory_row(settings), database, port_row(settings)]
         rows += [("not replicated", WARNING, each) for each in find_local_state(settings)]
-        rows += migration_rows(settings)
-        rows += message_rows(check_waiting_calls(databases=[settings.database]))
+        if database[1] == OK:
+            rows += migration_rows(settings)
+            rows += message_rows(check_waiting_calls(databases=[settings.database]))
         rows += peer_rows(settings, lambda address: fetch_status(settings, address, timeout=options["timeout"]))
         for module in parts.modules("host_checks", settings):
             found = module.check_host(settings, options)
@@ -84,7 +86,10 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 
 def settings_rows() -> list[Row]:
-    return message_rows(checks.run_checks(tags=[TAG])) or [("settings", OK, "RAFTLOG is valid")]
+    messages = checks.run_checks(tags=[TAG])
+    # An error of any other system check stops `raft run` too.
+    messages += [each for each in checks.run_checks(databases=[]) if each.is_serious() and each not in messages]
+    return message_rows(messages) or [("settings", OK, "RAFTLOG is valid")]
 
 
 def message_rows(messages: list[checks.CheckMessage]) -> list[Row]:
@@ -102,6 +107,15 @@ def key_rows(settings: Settings) -> list[Row]:
         return [("secret key", FAILED, str(error))]
 
 
+def certificate_rows(settings: Settings) -> list[Row]:
+    try:
+        if settings.uses_tls:
+            server_tls(settings)
+    except RaftlogError as error:
+        return [("certificate", FAILED, str(error))]
+    return []
+
+
 def directory_row(settings: Settings) -> Row:
     """The data directory, or its nearest existing ancestor, must be writable."""
     directory: Path = settings.data_dir.absolute()
@@ -112,22 +126,16 @@ def directory_row(settings: Settings) -> Row:
 
 
 def database_row(settings: Settings) -> Row:
-    """Fails when `raft run` would: on unreplicated rows. Also fails if Litestream writes to the file."""
+    """Fails if `raft run` would refuse the database or the log, or if Litestream writes to the file."""
     alias = settings.database
     try:
         if problem := litestream_problem(alias):
             return ("database", FAILED, problem)
-        refuse_unreplicated(settings)
-    except DatabaseNotAdopted as error:
-        member = find_member(settings)
-        if member is None:
-            return ("database", FAILED, str(error))
-        advice = (
-            f"{member.node_id} has already created the cluster. To join it with an empty database, run "
-            "`manage.py raft recover --rejoin`."
-        )
-        return ("database", FAILED, f"{error.found}. {advice}")
-    except (CommandError, DatabaseError) as error:
+        if not is_listening(settings):  # a running node has passed, and may apply an entry before it has stored it
+            check_start(settings)
+    except (RaftlogError, OSError, DatabaseError) as error:
+        return ("database", FAILED, refusal_message(settings, *refusal(settings, error)))
+    except CommandError as error:
         return ("database", FAILED, str(error))
     return ("database", OK, f"{alias}: all changes go through the log")
 

@@ -38,7 +38,7 @@ import shutil
 import signal
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 from django.apps import apps
 from django.conf import settings as django_settings
@@ -50,39 +50,24 @@ from django.utils.module_loading import import_string
 import raftlog
 from raftlog import conf
 from raftlog.admin.links import LinkedPages
-from raftlog.apply.failures import is_damage
 from raftlog.client.this_process import current_node
 from raftlog.conf import load_settings
 from raftlog.conf.weak_keys import check_keys
 from raftlog.exceptions import RaftlogError
-from raftlog.exceptions.apply import DatabaseNotAdopted
-from raftlog.exceptions.storage import DatabaseExchanged, DirectoryInUse, IdentityMismatch, LogDamaged, LogLost
-from raftlog.exceptions.transport import AddressInUse
+from raftlog.exceptions.storage import DirectoryInUse
 from raftlog.management.node_and_program import run_with_program
-from raftlog.management.output import Output, in_plain_text, render_condition
+from raftlog.management.output import Output, render_condition
+from raftlog.management.start_refusal import refusal, refusal_message
 from raftlog.management.supervisor import NOT_STARTED
 from raftlog.node.node import Node
 from raftlog.node.run import keep_last_end, run_node
 from raftlog.node.temporary_identity import become_temporary
-from raftlog.operations.recovery.elsewhere import find_member
-from raftlog.operations.status.conditions import describe_condition, steps_for_temporary_learner
-from raftlog.raft.log.data_directory import METADATA
+from raftlog.operations.status.conditions import describe_condition
 from raftlog.raft.server.component import requests_of
 from raftlog.utils import loggers
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
-
-# Maps each startup error to the condition in operations/status/conditions.py that explains how to fix that error.
-CONDITIONS: Final[dict[type, str]] = {
-    AddressInUse: "address_in_use",
-    DatabaseExchanged: "database_unusable",
-    DatabaseNotAdopted: "not_adopted",
-    IdentityMismatch: "wrong_directory",
-    LogDamaged: "log_unusable",
-    LogLost: "log_lost",
-}
-
 
 JSON_HELP = ""  # no --json option
 FRESH_READS = True  # this subcommand serves the project's ASGI application
@@ -175,35 +160,6 @@ def serve(settings: conf.Settings, output: Output, on_listening: Callable[[Node]
             fields = log_fields("start_refused", node=settings.node_id, reason=str(error))
             logger.critical("%s could not start: %s", settings.node_id, error, extra=fields)
         raise CommandError(refusal_message(settings, condition, reason, member)) from error
-
-
-def refusal_message(settings: conf.Settings, condition: str, reason: str, member: str) -> str:
-    found = describe_condition(condition, settings.node_id, address=settings.address, member=member, detail=reason)
-    if settings.is_temporary:
-        found.steps = steps_for_temporary_learner(found.steps)
-    return in_plain_text(found)
-
-
-def refusal(settings: conf.Settings, error: Exception) -> tuple[str, str, str]:
-    """Explain why the node did not start. Returns the condition's name, the reason, and a member that can help."""
-    condition, reason = condition_of(error), f"{type(error).__name__}: {error}"
-    member = next((each for each in settings.members if each != settings.node_id), settings.node_id)
-    if condition == "log_lost" and member == settings.node_id:
-        condition = "only_log_lost"
-    if isinstance(error, DatabaseNotAdopted):
-        reason, founder = error.found, find_member(settings)
-        if founder is not None:
-            return "not_adopted_here", reason, founder.node_id
-    return condition, reason, member
-
-
-def condition_of(error: Exception) -> str:
-    """Return the condition (operations/status/conditions.py) that explains how to fix this error."""
-    if isinstance(error, DatabaseError) and is_damage(error):
-        return "database_unusable"
-    if isinstance(error, LogDamaged) and error.path.endswith(f"/{METADATA}"):
-        return "log_lost"  # without the metadata, the directory's owner is unknown
-    return next((CONDITIONS[kind] for kind in type(error).__mro__ if kind in CONDITIONS), "ended")
 
 
 def site_application() -> Any:

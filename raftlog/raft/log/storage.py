@@ -143,6 +143,15 @@ def open_for_reading(directory: str | os.PathLike[str], filesystem: FileSystem |
     return SegmentedLog(disk, path, SEGMENT_BYTES, writable=False)
 
 
+def is_unused(disk: FileSystem, path: str) -> bool:
+    """Whether open_storage() would create the directory's files. Raises LogDamaged if only the metadata is missing."""
+    if disk.exists(f"{path}/{METADATA}"):
+        return False
+    if disk.exists(path):
+        _leftovers(disk, path)
+    return True
+
+
 def _create(disk: FileSystem, path: str, metadata: Metadata, segment_bytes: int) -> None:
     """Remove what an interrupted attempt left behind, then create a node's files, writing the metadata last."""
     for name in _leftovers(disk, path):
