@@ -45,6 +45,12 @@ def log_is_lost(operator):
     node = operator.cluster["c"]
     node.kill()
     shutil.rmtree(node.settings.data_dir)
+    operator.cluster.kill("ab")  # so that only the database can tell that it is not the only copy
+    code, output = operator.run(node, "python manage.py raft check-host")
+    assert (code, "--rejoin" in output, "--adopt" in output) == (1, True, False), output
+    assert not node.settings.data_dir.exists()
+    for other in "ab":
+        operator.cluster[other].start()
     operator.start_in_vain(node)
     yield "c"
 

@@ -6,6 +6,8 @@ from raftlog.testing.processes import free_ports
 from tests.hosts import Host
 from tests.processes.failures.operator import TIMEOUT
 from tests.processes.failures.provoked import provokes
+from tests.processes.failures.table import Failure
+from tests.processes.recipes import change_settings
 
 
 @provokes("A removed host needs to rejoin")
@@ -58,3 +60,49 @@ def new_host_waits(operator):
     operator.wait_until_up(node)
     yield "c"
     operator.members = "abc"
+
+
+@provokes("A majority has lost its disks")
+def majority_is_emptied(operator):
+    operator.cluster.kill("ab")
+    for node_id in "ab":
+        node = operator.cluster[node_id]
+        shutil.rmtree(node.directory)
+        node.start()
+        operator.wait_until_up(node)
+    yield "a"
+    for node_id in "ac":
+        code, output = operator.run(operator.cluster[node_id], "python manage.py raft status")
+        assert (code, "raft recover --execute" in output) == (1, True), output
+        assert not any(text in output for text in ("raft replace", "raft add", "migrate", "not formed")), output
+    yield
+    for node_id in "ab":
+        add = Failure("", f"{node_id} is waiting to be added", [("c", f"python manage.py raft add {node_id} …")])
+        operator.wait_until_told("c", add)
+        operator.carry_out()
+
+
+@provokes("A single host's database has no log")
+def development_database_gets_members(operator):
+    operator.cluster.kill("abc")
+    for each in operator.cluster:
+        shutil.rmtree(each.directory)
+    node = operator.cluster["c"]
+    members = node.options["MEMBERS"]
+    change_settings(node, MEMBERS={"c": members["c"]})
+    node.start()
+    operator.wait_until_up(node)
+    node.manage("migrate", "--run-syncdb", timeout=TIMEOUT)
+    operator.written.clear()
+    operator.write(node)
+    node.stop()
+    shutil.rmtree(node.settings.data_dir)
+    change_settings(node, MEMBERS=members)
+    operator.start_in_vain(node)
+    assert "may be the only copy" in node.output()
+    yield "c"
+    yield
+    for node_id in "ab":
+        operator.cluster[node_id].start()
+        operator.wait_until_up(operator.cluster[node_id])
+    node.manage("raft", "add", timeout=TIMEOUT)

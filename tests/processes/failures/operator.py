@@ -77,7 +77,9 @@ class Operator:
         self.cluster.wait_for(lambda found: found[node.node_id], TIMEOUT, f"{node.node_id} answers")
 
     def start_in_vain(self, node: Host) -> None:
-        """Start a node that ends at once, and says why."""
+        """Start a node that ends at once, and says why. `raft check-host` predicts that."""
+        code, output = self.run(node, "python manage.py raft check-host")
+        assert (code, "Traceback" in output) == (1, False), output
         node.start()
         assert node.wait(TIMEOUT) == 1, node.output()
         node.stop()  # it has ended: it is not missed from here on
