@@ -44,7 +44,7 @@ START = 1_700_000_000_000_000  # microseconds
 TABLES = (
     *("warehouse_item", "warehouse_order", "warehouse_shelf"),
     *("raftlog_appliedindex", "raftlog_clientsession", "raftlog_sessionresult", "raftlog_rejection"),
-    "raftlog_assignedkey",
+    *("raftlog_assignedkey", "raftlog_member"),
 )
 
 
