@@ -6,7 +6,8 @@ import socket
 import ssl
 
 from raftlog.conf import Settings, parse_address
-from raftlog.raft.transport.certificates import Certificates, make_certificates, member_context
+from raftlog.exceptions.transport import TransportError
+from raftlog.raft.transport.certificates import HOW_TO_MAKE, Certificates, TlsFiles, make_certificates, member_context
 
 
 def made_certificates(settings: Settings) -> Certificates | None:
@@ -31,3 +32,15 @@ def client_tls(settings: Settings) -> ssl.SSLContext:
     if settings.tls_certificate is not None:
         context.load_cert_chain(settings.tls_certificate, settings.tls_key)
     return context
+
+
+def server_tls(settings: Settings) -> TlsFiles:
+    """Return the files for wss:// and https. Raises TransportError if there is no certificate.
+
+    Clients need a certificate only if TLS_CA is set. Members are authenticated by the handshake.
+    """
+    if made := made_certificates(settings):
+        return TlsFiles(str(made.certificate), str(made.key))
+    if settings.tls_certificate is None or settings.tls_key is None:
+        raise TransportError(f"{settings.address} needs a certificate: {HOW_TO_MAKE}")
+    return TlsFiles(str(settings.tls_certificate), str(settings.tls_key), str(settings.tls_ca or ""))

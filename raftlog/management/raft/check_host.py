@@ -42,9 +42,9 @@ from raftlog.conf.weak_keys import check_keys
 from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output, table
 from raftlog.management.start_refusal import refusal, refusal_message
-from raftlog.node.run import server_tls
 from raftlog.node.start_checks import check_start
 from raftlog.operations.ask import fetch_status, is_listening
+from raftlog.operations.certificates import server_tls
 from raftlog.operations.host_checks import FAILED, OK, WARNING, MissingLines, Row
 from raftlog.operations.recovery.local_state import find_local_state
 from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
