@@ -22,7 +22,7 @@ REFERENCE = (ROOT / "docs/reference/logs.md").read_text()
 SOURCES = [path for path in sorted(PACKAGE.rglob("*.py")) if "testing" not in path.parts and may_log(path)]
 # Attributes of events that have no field of their own. Only the message shows them.
 ONLY_IN_WORDS = {"last_log_term", "commit_index", "pre_vote", "last_index", "configuration", "expected", "found"}
-ONLY_IN_WORDS |= {"snapshot_index", "kept_log", "delay", "seconds"}
+ONLY_IN_WORDS |= {"snapshot_index", "kept_log", "delay", "seconds", "is_for_transfer"}
 FIELDS = {f"{PREFIX}{name}" for name in ("event", *Fields.__annotations__)}
 
 

@@ -37,7 +37,7 @@ def steps(report):
     return [
         f"{step['on']}$ {step['run'].removeprefix('python manage.py raft ')}"
         for condition in report.conditions
-        for step in condition["steps"]
+        for step in condition.steps
     ]
 
 
@@ -72,9 +72,9 @@ CASES = {
 def test_each_host_says_where_to_recover(running, name, expected):
     for here in running:
         report = report_on(here, *running)
-        (condition,) = [each for each in report.conditions if not each["node_id"]]
-        assert (condition["name"], steps(report)) == (name, expected)
-        assert "`raft recover` on c" in condition["text"]
+        (condition,) = [each for each in report.conditions if not each.node_id]
+        assert (condition.name, steps(report)) == (name, expected)
+        assert "`raft recover` on c" in condition.text
         assert not report.can_write
         assert "no majority" in report.health
 
@@ -86,16 +86,16 @@ def test_a_survivor_whose_node_is_stopped_knows_from_its_directory():
 
 def test_one_emptied_voter_is_replaced_even_during_an_election():
     report = report_on(SURVIVOR, emptied("a", "abc"), node("b", "abc"), SURVIVOR)
-    assert [each["name"] for each in report.conditions] == ["emptied", "election"]
+    assert [each.name for each in report.conditions] == ["emptied", "election"]
 
 
 @pytest.mark.parametrize("origin", [{"incarnation": "old-a"}, {"first_index": 2}], ids=["recovered", "adopted"])
 def test_a_host_that_returns_to_a_successor_of_its_cluster_rejoins(origin):
     leader = emptied("a", "ab", role="leader", **(OWN_CLUSTER | origin))
     report = report_on(SURVIVOR, leader, emptied("b", "ab", **OWN_CLUSTER), SURVIVOR)
-    assert [(each["name"], each["node_id"]) for each in report.conditions if each["steps"]] == [("other_cluster", "c")]
+    assert [(each.name, each.node_id) for each in report.conditions if each.steps] == [("other_cluster", "c")]
 
 
 def test_a_removed_node_that_runs_again_does_not_blame_the_network():
     report = report_on(SURVIVOR, node("a", "ab", role="leader"), node("b", "ab"), SURVIVOR)
-    assert [each["name"] for each in report.conditions if each["steps"]] == ["no_longer_member"]
+    assert [each.name for each in report.conditions if each.steps] == ["no_longer_member"]
