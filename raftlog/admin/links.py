@@ -29,7 +29,7 @@ from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import ask
 from raftlog.operations.status import probe_paths
 from raftlog.raft.server.component import request
-from raftlog.utils import clock
+from raftlog.utils import clock, hints
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.live")
@@ -173,7 +173,9 @@ class LinkedPages:
 
 
 def refused() -> HttpResponse:
-    return HttpResponse(gettext(REFUSED), status=403, content_type="text/plain; charset=utf-8", headers=HEADERS)
+    return HttpResponse(
+        hints.for_playground(gettext(REFUSED)), status=403, content_type="text/plain; charset=utf-8", headers=HEADERS
+    )
 
 
 @cache

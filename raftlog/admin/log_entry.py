@@ -36,6 +36,7 @@ from raftlog.operations.divergence.secrets import database_message
 from raftlog.operations.inspection.entries import SUCCEEDED, Visibility, change_line
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import APPLIED, FAILED
+from raftlog.utils import hints
 
 MAX_CHANGES: Final = 200  # that the page lists
 MAX_VALUE: Final = 2_000  # characters of an argument or a result
@@ -74,7 +75,7 @@ def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpRespo
         ],
         "unlisted": max(len(changes) - MAX_CHANGES, 0),
         "calls": [(each["call"], each["command"]) for each in items if len(items) > 1],
-        "json_command": f"manage.py raft log --from {index} --limit 1 --json",
+        "json_command": hints.for_playground(f"manage.py raft log --from {index} --limit 1 --json"),
     }
     return render(request, "log_entry", context)
 

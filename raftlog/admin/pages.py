@@ -15,6 +15,7 @@ from raftlog.conf import Settings, load_settings
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.status import collect
+from raftlog.utils import hints
 
 TIMEOUT: Final = 1.0  # seconds for each node's answer
 # The permissions on which the content of a live page depends.
@@ -45,7 +46,7 @@ def refuse_unless(request: HttpRequest, permission: str) -> None:
 
 def node_not_responding(error: Exception) -> str:
     message = _("This host's node is not responding (%(error)s). Is `manage.py raft run` running?")
-    return message % {"error": error}
+    return hints.for_playground(message % {"error": error})
 
 
 def path_of(scope: dict[str, Any]) -> str:

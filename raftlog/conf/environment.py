@@ -19,6 +19,7 @@ _BOOLEANS: Final = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromke
 
 # The variables that ignore_current() found, with their values.
 _ignored: set[tuple[str, str]] = set()
+_ignores_all = False
 
 
 def _items(text: str) -> list[str]:
@@ -71,6 +72,14 @@ def ignore_current() -> None:
     _ignored.update(_variables())
 
 
+def ignore_all() -> None:
+    """Like ignore_current(), but also ignore the variables that are set later."""
+    global _ignores_all
+    _ignores_all = True
+
+
 def _variables() -> list[tuple[str, str]]:
+    if _ignores_all:
+        return []
     names = sorted(name for name in os.environ if name.startswith(PREFIX))
     return [(name, text) for name in names if (text := os.environ.get(name, "").strip())]

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 from django.core.management.base import CommandError, CommandParser
 
 from raftlog.conf import Settings
-from raftlog.management.output import Output, escape_controls
+from raftlog.management.output import Output, for_terminal
 from raftlog.operations.ask import is_listening
 
 if TYPE_CHECKING:
@@ -85,6 +85,6 @@ def confirm_loss(output: Output, question: str, loss: Loss, options: dict[str, A
 
 def _answer(question: str, no_input_message: str) -> str:
     try:
-        return input(escape_controls(question)).strip().lower()
+        return input(for_terminal(question)).strip().lower()
     except EOFError:
         raise CommandError(no_input_message) from None

@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import io
 import json
-import re
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
@@ -31,7 +30,8 @@ from rich.text import Text
 from raftlog.django_internals.management import raw_stream
 from raftlog.operations.status.conditions import STOP
 from raftlog.operations.status.sections import Found, Step
-from raftlog.utils import clock
+from raftlog.utils import clock, hints
+from raftlog.utils.terminal import escape_controls
 from raftlog.utils.times import format_log_time
 
 UNLIMITED_WIDTH: Final = 1_000  # columns; enough to measure any table at its natural width
@@ -45,13 +45,10 @@ BYTES: Final[Counts] = (DownloadColumn, TimeRemainingColumn)
 ITEMS: Final[Counts] = (MofNCompleteColumn,)
 PERCENT: Final[Counts] = (TaskProgressColumn, TimeElapsedColumn)
 
-# The C0 and C1 controls except tab and newline, and the characters that reorder bidirectional text.
-_CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]")
 
-
-def escape_controls(text: str) -> str:
-    """Write control characters as in a Python string, because stored text may come from a visitor of the site."""
-    return _CONTROL.sub(lambda found: repr(found[0])[1:-1], text)
+def for_terminal(text: str) -> str:
+    """Return a text as subcommands print it: without control characters, and with the program that fits."""
+    return escape_controls(hints.for_playground(text))
 
 
 class EscapingConsole(Console):
@@ -59,7 +56,7 @@ class EscapingConsole(Console):
 
     def render(self, renderable: RenderableType, options: ConsoleOptions | None = None) -> Iterator[Segment]:
         for segment in super().render(renderable, options):
-            yield segment if segment.control else Segment(escape_controls(segment.text), segment.style)
+            yield segment if segment.control else Segment(for_terminal(segment.text), segment.style)
 
 
 class Output:
@@ -93,7 +90,7 @@ class Output:
 
     def note(self, text: str) -> None:
         """Write to standard error, for subcommands that leave standard output to a child process."""
-        self.errors.write(escape_controls(text))
+        self.errors.write(for_terminal(text))
 
     @contextlib.contextmanager
     def progress(self, what: str, *, counts: Counts = BYTES) -> Iterator[Callable[..., None]]:
@@ -123,7 +120,7 @@ class Output:
     def result(self, value: Any) -> None:
         """Print the complete result as JSON."""
         if self.as_json:
-            self.stream.write(json.dumps(value, default=str) + "\n")
+            self.stream.write(hints.for_playground(json.dumps(value, default=str)) + "\n")
             self.stream.flush()
 
 
@@ -173,7 +170,7 @@ def shown(value: Any) -> str:
     if isinstance(value, float):
         return f"{value:,.3g}" if abs(value) < 100 else f"{value:,.0f}"
     # A table measures its cells before the console would escape them.
-    return f"{value:,}" if isinstance(value, int) else escape_controls(str(value))
+    return f"{value:,}" if isinstance(value, int) else for_terminal(str(value))
 
 
 # Conditions (operations/status/conditions.py): the description, followed by the commands that fix the problem

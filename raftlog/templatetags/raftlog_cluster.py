@@ -13,10 +13,12 @@ from django.utils.safestring import SafeString
 from rich.filesize import decimal
 
 from raftlog.operations.status import cells
+from raftlog.utils import hints
 
 register = template.Library()
 register.filter(cells.role_word)
 register.filter(cells.snapshot_of)
+register.filter(hints.for_playground)
 
 
 @register.filter
@@ -42,7 +44,7 @@ def milliseconds(value: Any) -> str | None:
 @register.filter
 def with_code(text: Any) -> SafeString:
     """Escape a message, and show what it has in backticks as code."""
-    return SafeString(re.sub(r"`([^`]+)`", r"<code>\1</code>", escape(text)))
+    return SafeString(re.sub(r"`([^`]+)`", r"<code>\1</code>", escape(hints.for_playground(str(text)))))
 
 
 @register.inclusion_tag("admin/raftlog/_breadcrumbs.html")

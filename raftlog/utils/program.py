@@ -17,6 +17,8 @@ from django.conf import settings as django_settings
 from django.core.management import get_commands
 from django.db import DEFAULT_DB_ALIAS
 
+from raftlog.utils import hints
+
 DEFAULT: Final = "manage.py"
 
 
@@ -37,7 +39,7 @@ def name() -> str:
 def migrate_command(alias: str, *arguments: str) -> str:
     """Return the command that migrates the database `alias`, for messages."""
     options = [] if alias == DEFAULT_DB_ALIAS else [f"--database={alias}"]
-    return " ".join([DEFAULT, "migrate", *arguments, *options])
+    return hints.for_playground(" ".join([DEFAULT, "migrate", *arguments, *options]))
 
 
 def _find() -> tuple[str, tuple[str, ...]]:

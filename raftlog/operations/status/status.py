@@ -46,7 +46,7 @@ from raftlog.raft.consensus.state import LeaseState
 from raftlog.raft.log.data_directory import read_last_end
 from raftlog.raft.server.threads import in_background
 from raftlog.raft.transport.connection_failures import ConnectionFailure, FailureCause, failure_of
-from raftlog.utils import clock
+from raftlog.utils import clock, hints
 from raftlog.utils.lazy import LazyModule
 
 if TYPE_CHECKING:
@@ -133,6 +133,8 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     for condition in report.conditions:
         if settings.is_temporary and condition.node_id == here:
             condition.steps = steps_for_temporary_learner(condition.steps)
+        for step in condition.steps:
+            step["run"] = hints.for_playground(step["run"], step["on"])
     return report
 
 

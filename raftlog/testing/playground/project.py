@@ -1,0 +1,92 @@
+"""Reads the project's real settings: what a playground takes from them, and which services it cannot replace.
+
+Nothing here connects to a service, because the settings may be production's.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import unquote, urlsplit
+
+from django.apps import apps
+from django.conf import settings
+from django.core.cache.backends.db import DatabaseCache
+from django.core.cache.backends.dummy import DummyCache
+from django.core.cache.backends.locmem import LocMemCache
+from django.core.files.storage import DefaultStorage, FileSystemStorage, InMemoryStorage
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.models import FileField
+from django.utils.module_loading import import_string
+
+from raftlog import conf
+
+_KEPT_KEYS: Final = ("DATABASE", "COMMAND_MIDDLEWARE", "BACKUP_STORAGE")  # settings.py replaces that storage
+_LOCAL_CACHES: Final = (DatabaseCache, DummyCache, LocMemCache)
+_LOCAL_STORAGES: Final = (FileSystemStorage, InMemoryStorage)
+
+
+def kept_options() -> dict[str, Any]:
+    """Return the keys of RAFTLOG that the nodes take over. A number or a boolean can be neither a host nor a secret."""
+    given = conf.given_settings()
+    return {key: value for key, value in given.items() if key in _KEPT_KEYS or isinstance(value, int | float)}
+
+
+def replicated_alias() -> str:
+    return str(kept_options().get("DATABASE", DEFAULT_DB_ALIAS))
+
+
+def sqlite_aliases() -> list[str]:
+    return [alias for alias in connections if connections[alias].vendor == "sqlite"]
+
+
+def file_of(alias: str) -> Path:
+    name = str(connections[alias].settings_dict["NAME"])
+    return Path(unquote(urlsplit(name).path) if name.startswith("file:") else name).absolute()
+
+
+def copy_database(source: Path, copy: Path) -> None:
+    """Copy a database that may be in use, or do nothing if it does not exist yet."""
+    if not source.is_file():
+        return
+    # A read-only connection would leave a new WAL file behind. Any other would move an old one into the database.
+    mode = "ro" if Path(f"{source}-wal").exists() else "rw"
+    with (
+        closing(sqlite3.Connection(f"{source.as_uri()}?mode={mode}", uri=True)) as original,
+        closing(sqlite3.Connection(copy)) as target,
+    ):
+        original.backup(target)
+
+
+def real_services() -> Iterator[str]:
+    """Name each database, shared cache, remote storage and task queue that the nodes would really use."""
+    for alias in connections:
+        if connections[alias].vendor not in ("sqlite", "unknown"):  # the latter is an empty `default`
+            yield f"DATABASES[{alias!r}]"
+    for alias, cache in settings.CACHES.items():
+        if not _is_one_of(cache["BACKEND"], _LOCAL_CACHES):
+            yield f"CACHES[{alias!r}]"
+    yield from _remote_storages()
+    if getattr(settings, "CELERY_BROKER_URL", None):
+        yield "CELERY_BROKER_URL"
+
+
+def _remote_storages() -> Iterator[str]:
+    replaced = ("staticfiles", kept_options().get("BACKUP_STORAGE"))
+    for alias, storage in settings.STORAGES.items():
+        if alias not in replaced and not _is_one_of(storage["BACKEND"], _LOCAL_STORAGES):
+            yield f"STORAGES[{alias!r}]"
+    for model in apps.get_models():
+        for field in model._meta.local_fields:
+            if isinstance(field, FileField) and not issubclass(type(field.storage), (DefaultStorage, *_LOCAL_STORAGES)):
+                yield f"the storage of {field}"
+
+
+def _is_one_of(backend: str, kinds: tuple[type, ...]) -> bool:
+    try:
+        return issubclass(import_string(backend), kinds)
+    except ImportError:
+        return False
