@@ -166,4 +166,4 @@ def test_the_tutorial_ends_with_a_site_that_survives_its_leader(tmp_path, engine
 def test_a_project_adds_replicated_state_beside_a_shared_postgresql_database(wheel, tmp_path, tmp_path_factory):
     python = install(f"{wheel}[testing]", tmp_path_factory.mktemp("venv"), "pytest-django", "psycopg[binary]")
     with tutorial_followed(tmp_path, "postgresql", python=python) as tutorial:
-        assert "site-packages" in tutorial.manage("a", "shell", "-c", "import raftlog; print(raftlog.__file__)")
+        assert "site-packages" in tutorial.manage("b", "shell", "-c", "import raftlog; print(raftlog.__file__)")

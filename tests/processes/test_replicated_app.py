@@ -39,6 +39,10 @@ client.post("/admin/flags/flag/beta/change/", {"name": "beta", "quota": 99})
 print(Flag.objects.filter(quota=99).count(), LogEntry.objects.count() - entries)
 """
 WITHOUT_NODE = """
+from django.conf import settings
+from django.test import override_settings
+
+override_settings(RAFTLOG=settings.RAFTLOG | {"PROPOSAL_TIMEOUT": 0.2}).enable()
 assert client.get("/admin/").status_code == 200
 assert client.post("/admin/auth/group/add/", {"name": "staff"}).status_code == 302
 assert client.get("/admin/auth/user/1/delete/").status_code == 200
@@ -101,7 +105,7 @@ def shell(tutorial, node_id, code):
 
 
 def test_the_page_ends_with_three_members(tutorial):
-    assert "voters a, b, d" in tutorial.printed[-1]
+    assert "voters b, c, d" in tutorial.manage("d", "raft", "members")
 
 
 def test_the_admin_saves_to_the_log_and_keeps_its_history_in_the_default_database(tutorial):
@@ -111,23 +115,24 @@ def test_the_admin_saves_to_the_log_and_keeps_its_history_in_the_default_databas
 
 def test_atomic_requests_roll_the_history_back_when_the_replicated_commit_fails(tutorial, default):
     has_atomic_requests = default == "postgresql"
-    assert shell(tutorial, "a", FAILED_COMMIT) == ("0 0\n" if has_atomic_requests else "0 1\n")
+    assert shell(tutorial, "c", FAILED_COMMIT) == ("0 0\n" if has_atomic_requests else "0 1\n")
 
 
-def test_other_pages_and_commands_work_on_a_host_whose_node_is_down(tutorial, monkeypatch):
-    monkeypatch.setitem(tutorial.environment, "RAFTLOG_PROPOSAL_TIMEOUT", "0.2")
-    shell(tutorial, "c", WITHOUT_NODE)
-    assert "No migrations to apply" in tutorial.manage("c", "migrate")
+def test_other_pages_and_commands_work_on_a_host_whose_node_is_down(tutorial):
+    shell(tutorial, "a", WITHOUT_NODE)
+    assert "No migrations to apply" in tutorial.manage("a", "migrate")
 
 
 def test_makemigrations_does_not_warn_before_the_first_node_has_created_its_database(tutorial, monkeypatch):
     monkeypatch.setitem(tutorial.environment, "PYTHONWARNINGS", "error::RuntimeWarning")
-    for path in tutorial.project.glob("replicated-c.sqlite3*"):
+    paths = list(tutorial.project.glob("raft-playground/data/a/*.sqlite3*"))
+    assert paths
+    for path in paths:
         path.unlink()
-    assert "No changes detected" in tutorial.manage("c", "makemigrations")
+    assert "No changes detected" in tutorial.manage("a", "makemigrations")
 
 
 def test_the_projects_own_tests_get_the_databases_that_they_need(tutorial):
     (tutorial.project / "flags/test_own.py").write_text(OWN_TESTS)
-    assert "Found 3 test(s)" in tutorial.manage("a", "test", "--noinput", "flags.test_own")
+    assert "Found 3 test(s)" in tutorial.manage("b", "test", "--noinput", "flags.test_own")
     assert "4 passed" in tutorial.bash("pytest --ds=mysite.settings flags/test_own.py")

@@ -13,7 +13,22 @@ OLD = "from catalog.models import Product; print('old', Product.objects.get(name
 COUNT = "from catalog.models import Picture; print('pictures', Picture.objects.count())"
 
 
-STEPS = ["run", "write", "write", "append", "run", "run", "append", "run", "terminals", "run", "shell"]
+STEPS = [
+    "run",
+    "write",
+    "write",
+    "append",
+    "run",
+    "run",
+    "append",
+    "run",
+    "runserver",
+    "append",
+    "run",
+    "terminals",
+    "run",
+    "shell",
+]
 
 
 def test_a_project_with_data_comes_from_startproject_to_three_equal_databases(tmp_path):

@@ -23,11 +23,13 @@ from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.testing.processes import ending_with_caller, free_ports
 from tests import services
 from tests.backends.sqlite3.fingerprints import scan
+from tests.processes.playground import Playground, consecutive_ports
 from tests.startup import STARTUP
 from tests.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
-BLOCK = re.compile(r"<!-- (\w+)(?:: ([\w/.]+))? -->\n```\w+\n(.*?)```", re.DOTALL)
+BLOCK = re.compile(r"<!-- (\w+)(?:: ([\w/. ]+))? -->\n```\w+\n(.*?)```", re.DOTALL)
+LEADER = re.compile(r"\w leads in term \d+")  # these differ from run to run
 LOG_IN = """
 from django.contrib.auth.models import User
 from django.test import Client
@@ -68,7 +70,8 @@ class Tutorial:
             section: The title of the only section to follow. The default is the whole page.
         """
         self.directory, self.python = directory, str(python or sys.executable)
-        self.ports = dict(zip(PORTS, free_ports(len(PORTS)), strict=True))
+        self.playground: Playground | None = None
+        self._exits = contextlib.ExitStack()
         self.nodes: dict[str, subprocess.Popen] = {}  # node id -> its newest process
         self.commands: dict[str, str] = {}  # node id -> the page's line that starts it
         self.printed: list[str] = []  # the output of each block of commands
@@ -76,6 +79,10 @@ class Tutorial:
         if python is None:
             self.environment["PYTHONPATH"] = os.pathsep.join(map(str, filter(None, (installed, ROOT, STARTUP))))
         text = (ROOT / page).read_text().replace("mysite_", DATABASE_PREFIX)
+        if "<!-- playground -->" in text:
+            self.ports = {node_id: port for port, node_id in enumerate(PORTS, consecutive_ports(len(PORTS)))}
+        else:
+            self.ports = dict(zip(PORTS, free_ports(len(PORTS)), strict=True))
         if section:
             text = text.partition(f"\n## {section}\n")[2].partition("\n## ")[0]
         if postgresql is None:
@@ -107,6 +114,7 @@ class Tutorial:
         return self
 
     def __exit__(self, *exc_info: object) -> None:
+        self._exits.close()
         for node in self.nodes.values():
             node.send_signal(signal.SIGTERM)
         for node in self.nodes.values():
@@ -139,9 +147,6 @@ class Tutorial:
         found = self.printed[-1]
         assert all(line in found for line in text.splitlines()), f"the page says\n{text}and it printed\n{found}"
 
-    def _kill(self, node_id: str, _: str) -> None:
-        self.kill(node_id)  # also for a page that sends SIGQUIT, which a shell's background jobs ignore
-
     def _append(self, path: str, text: str) -> None:
         with (self.project / path).open("a") as file:
             file.write("\n" + text)
@@ -154,8 +159,8 @@ class Tutorial:
         assert not (self.project / path).exists()
         (self.project / path).write_text(text)
 
-    def _runserver(self, _: str, text: str) -> None:
-        """The server runs until the admin's log has shown the page's first command."""
+    def _runserver(self, logged: str, text: str) -> None:
+        """The server runs until the admin's log has shown `logged`."""
         self.commands["a"] = f"NODE=a {text.strip()} --noreload"
         self.start("a")
         session = self.manage("a", "shell", "-v", "0", "-c", LOG_IN).strip()
@@ -167,7 +172,7 @@ class Tutorial:
             ).stdout
 
         try:
-            assert "flags.set_quota" in wait_until(log_page, "runserver listens")
+            assert logged in wait_until(log_page, "runserver listens")
         finally:
             self.kill("a")
             (self.directory / "a.log").unlink()
@@ -181,10 +186,27 @@ class Tutorial:
             wait_until(lambda node_id=node_id: "listening on" in self.output(node_id), f"{node_id} runs")
         wait_until(self._has_leader, "a leader")
 
-    def _terminal(self, node_id: str, text: str) -> None:
-        self.commands[node_id] = text
-        self.start(node_id)
-        wait_until(lambda: "listening on" in self.output(node_id), f"{node_id} runs")
+    def _playground(self, _: str, text: str) -> None:
+        line, _, shown = text.partition("\n")
+        arguments = shlex.split(line.removeprefix("$ python "))
+        command = [self.python, *arguments, f"--port={self.ports['a']}"]
+        self.playground = self._exits.enter_context(Playground(command, self.project, self.environment))
+        self._exits.callback(self.playground.end)
+        if "PGHOST" in self.environment:
+            self.playground.expect(r"the real DATABASES\['default'\].*Type 'yes'")
+            self.playground.type("yes")
+        self._type("", shown)
+
+    def _type(self, _: str, text: str) -> None:
+        """Type what follows a prompt or a question, and wait for each other line."""
+        for line in text.splitlines():
+            if line.startswith("> "):
+                self.playground.type(line.removeprefix("> "))
+            elif line.endswith(": yes"):
+                self.playground.expect(re.escape(line.removesuffix("yes")))
+                self.playground.type("yes")
+            else:
+                self.playground.expect(LEADER.pattern.join(map(re.escape, LEADER.split(line))))
 
     def _shell(self, node_id: str, text: str) -> None:
         self.printed.append(self.manage(node_id, "shell", "-v", "0", "-c", text))
@@ -209,6 +231,8 @@ class Tutorial:
         self.nodes[node_id].wait()
 
     def manage(self, node_id: str, *arguments: str) -> str:
+        if self.playground:
+            return self._check([f"raft-playground/{node_id}", *arguments], self.project)
         return self._check([self.python, "manage.py", *arguments], self.project, {"NODE": node_id})
 
     def popen(self, node_id: str, *arguments: str) -> subprocess.Popen[str]:
@@ -279,7 +303,7 @@ class Tutorial:
 
 @contextlib.contextmanager
 def tutorial_followed(directory, default, **options):
-    """Follow the page with a default database of this vendor. It ends with the nodes a, b and d running."""
+    """Follow the page with a default database of this vendor. It ends with b, c and d running in the playground."""
     services.program("curl")
     with contextlib.ExitStack() as stack:
         if default == "postgresql":
@@ -289,6 +313,6 @@ def tutorial_followed(directory, default, **options):
             stack.callback(subprocess.run, drop, env=os.environ | options["postgresql"], check=True)
         tutorial = stack.enter_context(Tutorial(directory, "docs/tutorial-state.md", **options))
         kinds = [kind for kind, _, _ in tutorial.blocks]
-        assert (kinds.count("prints"), kinds.count("kill"), kinds.count("terminal")) == (4, 1, 1)
+        assert (kinds.count("prints"), kinds.count("playground"), kinds.count("type")) == (4, 1, 2)
         tutorial.follow()
         yield tutorial

@@ -11,7 +11,7 @@ import urllib.request
 from pathlib import Path
 
 from raftlog.testing.processes import ending_with_caller
-from tests.processes.tutorial import ROOT, Tutorial
+from tests.processes.tutorial import NODES, ROOT, Tutorial
 from tests.recipes import recipe
 from tests.waiting import wait_until
 
@@ -26,6 +26,21 @@ PACKAGES = (
     "sentry-sdk",
 )
 PAGE = "docs/tutorial-state.md"
+# The page continues in the playground, which would replace the backup storage, and could not be restored.
+HOSTS = """
+import os
+
+NODE = os.environ.get("NODE", "a")
+ADDRESSES = {addresses!r}
+DATABASES["replicated"]["NAME"] = BASE_DIR / f"replicated-{{NODE}}.sqlite3"
+RAFTLOG |= {{
+    "NODE_ID": NODE,
+    "ADDRESS": ADDRESSES[NODE],
+    "DATA_DIR": BASE_DIR / f"raft-{{NODE}}",
+    "MEMBERS": {{node_id: ADDRESSES[node_id] for node_id in "abc"}},
+}}
+"""
+RUN = "NODE={} python manage.py raft run"
 
 
 def install(directory: Path) -> Path:
@@ -68,6 +83,17 @@ class UsualProject(Tutorial):
         instrument = Path(self.python).with_name("opentelemetry-instrument")
         self.environment["PYTHONPATH"] = self.bash(f"{instrument} printenv PYTHONPATH").strip()
         self.blocks = [(*step, text.replace("mysite.settings", "mysite.usual_settings")) for *step, text in self.blocks]
+
+    def start_nodes(self) -> None:
+        """Give a, b, c and d settings of their own, and start the first three as a new cluster."""
+        addresses = {node_id: f"ws://127.0.0.1:{port}" for node_id, port in self.ports.items()}
+        self._append("mysite/settings.py", HOSTS.format(addresses=addresses))
+        self._terminals("", "\n".join(map(RUN.format, NODES)))
+
+    def start_spare_node(self, node_id: str) -> None:
+        self.commands[node_id] = RUN.format(node_id)
+        self.start(node_id)
+        wait_until(lambda: "listening on" in self.output(node_id), f"{node_id} runs")
 
     def follow_recipe(self, name: str, replacements: dict[str, str] | None = None, marker: str = "recipe") -> str:
         """Run a console block of the pages on operations, each line on the host in its prompt. Returns the output."""

@@ -93,7 +93,7 @@ def develop(project):
     project.environment["DEVELOPMENT"] = "1"
     assert "site-packages" in shell(project, "a", "import raftlog; print(raftlog.__file__)")
     project.manage("a", "makemigrations", "wallet")
-    project.follow_until("raft run")  # this includes the tutorial's own first steps under runserver, and its test
+    project.follow_until("raft playground")  # this includes the tutorial's first steps under runserver, and its test
     project.follow_recipe("migrate-both", marker="on each host")
     with project.running("runserver", "manage.py", "runserver", "--noreload", str(project.ports["a"])):
         wait_until(lambda: project.request("a", "/admin/login/")[0], "runserver listens")
@@ -105,7 +105,10 @@ def develop(project):
 
 
 def serve_from_three_nodes(project):
-    project.follow_until("raft transfer")
+    project.start_nodes()
+    project.manage("a", "migrate", "--database=replicated")
+    shell(project, "a", "from flags.commands import set_quota; set_quota.propose(name='beta', quota=3)")
+    assert project.request("b", "/enroll/beta/ada/", "POST") == (200, "ada is enrolled, 2 left\n")
     assert [book(project, node_id, 1) for node_id in "abc"] == [(200, "1"), (200, "2"), (200, "3")]
     assert book(project, "b", -4)[0] == 409
     assert_balance(project, "abc", 3)
@@ -141,7 +144,12 @@ def migrate_data(project):
 
 
 def replace_a_member(project):
-    project.follow()  # the rest of the tutorial kills c, and adds d
+    project.manage("a", "raft", "transfer", "c")
+    project.kill("c")
+    assert project.request("a", "/enroll/beta/bob/", "POST") == (200, "bob is enrolled, 1 left\n")
+    project.start_spare_node("d")
+    project.manage("a", "raft", "add", "d", f"ws://127.0.0.1:{project.ports['d']}")
+    project.manage("a", "raft", "remove", "c")
     assert_balance(project, "abd", 500)
 
 
