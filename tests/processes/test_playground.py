@@ -66,6 +66,23 @@ def add(request, name):
 
 urlpatterns += [path("add/<name>/", add)]
 """
+BESIDE_DEFAULT = """
+import os
+DATABASES["replicated"] = DATABASES["default"] | {"NAME": BASE_DIR / "replicated.sqlite3"}
+DATABASES["default"]["ENGINE"] = "django.db.backends.sqlite3"
+DATABASES["replica"] = dict(DATABASES["default"])
+DATABASE_ROUTERS = ["raftlog.routers.ReplicatedRouter"]
+RAFTLOG = {"DATABASE": "replicated"}
+os.environ.update(DJANGO_SETTINGS_MODULE="mysite.settings", RAFTLOG_NODE_ID="one")  # as from a .env file
+"""
+READ_REPLICA = """
+from django.contrib.auth.models import Group
+print(Group.objects.using("replica").get())
+"""
+START_CHILD = """
+import subprocess, sys
+subprocess.run([sys.executable, "manage.py", "diffsettings"])
+"""
 LOG_IN = """
 from django.contrib.auth.models import User
 from django.test import Client
@@ -158,6 +175,22 @@ def test_with_the_settings_of_production_a_leader_is_replaced_and_nothing_real_i
 
 
 @pytest.mark.long("clusters")
+def test_beside_default_aliases_child_processes_and_hints_all_reach_the_copies(project):
+    project.append("settings", BESIDE_DEFAULT)
+    project.manage("migrate")
+    before = project.files()
+    with project.playground("--nodes=1") as playground:
+        playground.expect("1 of 1 up")
+        project.get("a", "/add/new/")
+        shell = ("raft-playground/a", "shell", "--verbosity=0", "-c")
+        assert project.run(*shell, READ_REPLICA) == "new"
+        assert "raft-playground/data/default.sqlite3" in project.run(*shell, START_CHILD)
+        assert "raft-playground/a raft status --json" in project.run("raft-playground/a", "raft", "status", "--help")
+        assert playground.end() == 0
+    assert project.files() == before
+
+
+@pytest.mark.long("clusters")
 def test_nothing_remains_of_a_killed_playground_and_no_second_one_starts_beside_a_first(project):
     with project.playground("--nodes=1") as first:
         first.expect(r"has \d+ unapplied migration.*`raft-playground/a migrate`")
@@ -204,6 +237,6 @@ def test_a_project_that_insists_on_its_own_settings_is_refused(project):
     script.write_text(script.read_text().replace("os.environ.setdefault", "os.environ.__setitem__"))
     before = project.files()
     with project.playground() as playground:
-        playground.expect("ignores DJANGO_SETTINGS_MODULE")
+        playground.expect(r"ignores DJANGO_SETTINGS_MODULE.* in manage\.py\.")
         assert playground.process.wait(TIMEOUT) == 1
     assert project.files() == before

@@ -15,7 +15,6 @@ import msgspec
 from django.conf import settings
 from django.core.management.base import CommandError
 
-from raftlog.conf.aliases import is_second_alias
 from raftlog.testing.playground import observer, project
 from raftlog.testing.playground.plan import CLUSTER, NODE_IDS, VARIABLE, Plan
 from raftlog.testing.processes import NodeProcess, ProcessCluster, ending_with_caller, is_free
@@ -35,8 +34,8 @@ class Nodes:
         """Raises CommandError if a port is in use."""
         replicated, data = project.replicated_alias(), directory / "data"
         databases = {
-            alias: "" if alias == replicated or is_second_alias(alias, replicated) else f"{data}/{alias}.sqlite3"
-            for alias in project.sqlite_aliases()
+            alias: "" if first == replicated else f"{data}/{first}.sqlite3"
+            for alias, first in project.first_aliases().items()
         }
         self.plan = Plan(settings.SETTINGS_MODULE, str(directory), first_port, databases)
         for node_id in NODE_IDS[:count]:

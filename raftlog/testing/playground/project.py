@@ -23,6 +23,7 @@ from django.db.models import FileField
 from django.utils.module_loading import import_string
 
 from raftlog import conf
+from raftlog.conf.aliases import is_second_alias
 
 _KEPT_KEYS: Final = ("DATABASE", "COMMAND_MIDDLEWARE", "BACKUP_STORAGE")  # settings.py replaces that storage
 _LOCAL_CACHES: Final = (DatabaseCache, DummyCache, LocMemCache)
@@ -41,6 +42,12 @@ def replicated_alias() -> str:
 
 def sqlite_aliases() -> list[str]:
     return [alias for alias in connections if connections[alias].vendor == "sqlite"]
+
+
+def first_aliases() -> dict[str, str]:
+    """Map each SQLite alias to the first one for the same database, beginning with the replicated alias."""
+    aliases = [replicated_alias(), *sqlite_aliases()]
+    return {alias: next(each for each in aliases if each == alias or is_second_alias(alias, each)) for alias in aliases}
 
 
 def file_of(alias: str) -> Path:

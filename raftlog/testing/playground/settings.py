@@ -5,17 +5,21 @@ from __future__ import annotations
 import json
 import os
 from importlib import import_module
-from typing import Any
+from typing import Any, Final
 
 from django.conf import global_settings
 
 from raftlog.conf import environment
 from raftlog.testing.playground.plan import VARIABLE, Plan
 
+_OWN_VARIABLES: Final = ("DJANGO_SETTINGS_MODULE", "RAFTLOG_NODE_ID")
+
 
 def _adapt(plan: Plan) -> dict[str, Any]:
     options, own_file = json.loads(os.environ["RAFTLOG_OPTIONS"]), os.environ["RAFTLOG_SQLITE_FILE"]
+    own_variables = {name: os.environ[name] for name in _OWN_VARIABLES}
     module = import_module(plan.settings_module)
+    os.environ.update(own_variables)  # the project may have assigned them, and a child would use the real database
     found = {key: getattr(module, key) for key in dir(module) if key.isupper()}
     environment.ignore_all()  # the shell may have production's variables, and any module may load them from a file
     databases = dict(found["DATABASES"])
