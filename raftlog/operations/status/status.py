@@ -130,12 +130,17 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     report = summarize(answers, here, known, settings)
     if report.runs_in_clients and runs_without_node(settings):
         _describe_from_directory(report, settings, timeout)
+    _adapt_steps(report, settings)
+    return report
+
+
+def _adapt_steps(report: ClusterReport, settings: Settings) -> None:
+    """A temporary learner and a playground need other commands than the conditions name."""
     for condition in report.conditions:
-        if settings.is_temporary and condition.node_id == here:
+        if settings.is_temporary and condition.node_id == settings.node_id:
             condition.steps = steps_for_temporary_learner(condition.steps)
         for step in condition.steps:
             step["run"] = hints.for_playground(step["run"], step["on"])
-    return report
 
 
 def _describe_from_directory(report: ClusterReport, settings: Settings, timeout: float) -> None:
