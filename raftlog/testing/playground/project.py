@@ -26,6 +26,7 @@ from raftlog import conf
 from raftlog.conf.aliases import is_second_alias
 
 _KEPT_KEYS: Final = ("DATABASE", "COMMAND_MIDDLEWARE", "BACKUP_STORAGE")  # settings.py replaces that storage
+_TASK_QUEUES: Final = ("CELERY_BROKER_URL", "DRAMATIQ_BROKER", "HUEY", "Q_CLUSTER", "RQ_QUEUES")
 _LOCAL_CACHES: Final = (DatabaseCache, DummyCache, LocMemCache)
 _LOCAL_STORAGES: Final = (FileSystemStorage, InMemoryStorage)
 
@@ -77,8 +78,7 @@ def real_services() -> Iterator[str]:
         if not _is_one_of(cache["BACKEND"], _LOCAL_CACHES):
             yield f"CACHES[{alias!r}]"
     yield from _remote_storages()
-    if getattr(settings, "CELERY_BROKER_URL", None):
-        yield "CELERY_BROKER_URL"
+    yield from (name for name in _TASK_QUEUES if getattr(settings, name, None))
 
 
 def _remote_storages() -> Iterator[str]:
