@@ -1,0 +1,112 @@
+"""A write reads only the definitions that concern it, and still finds every foreign key."""
+
+import itertools
+import sqlite3
+from contextlib import closing
+
+import pytest
+from django.db import IntegrityError, transaction
+
+from raftlog.backends.sqlite3 import idle_pool
+from raftlog.backends.sqlite3.schema.table_schema import Schema
+from tests.backends.cluster import SQLiteBackendCluster
+
+NAMES = ["plain", "MiXed", "two words", 'a"b', "it's", "back`tick", "Ärger", "表", "a*b?", "[c", "%", "references", "1"]
+QUOTINGS = [
+    lambda name: '"{}"'.format(name.replace('"', '""')),
+    lambda name: "'{}'".format(name.replace("'", "''")),
+    lambda name: "`{}`".format(name.replace("`", "``")),
+    lambda name: f"[{name}]",
+]
+KEYWORDS = ["REFERENCES ", "references\n", "ReFerences/* a comment */", "REFERENCES -- a comment\n"]
+
+
+def test_the_keys_to_a_table_are_found_however_they_spell_its_name():
+    with closing(sqlite3.connect(":memory:")) as connection:
+        expected = {name: set() for name in NAMES}
+        for name in NAMES:
+            connection.execute(f"CREATE TABLE {QUOTINGS[0](name)} (id integer PRIMARY KEY)")
+        for number, (name, quote, keyword) in enumerate(itertools.product(NAMES, QUOTINGS, KEYWORDS)):
+            spelled = name.encode().swapcase().decode() if number % 2 else name  # SQLite folds only ASCII
+            connection.execute(f"CREATE TABLE child{number} (parent integer {keyword}{quote(spelled)})")
+            expected[name].add(f"child{number}")
+        connection.execute("CREATE TABLE added (id integer)")
+        connection.execute("ALTER TABLE added ADD COLUMN parent integer REFERENCES PLAIN")
+        connection.execute("ALTER TABLE plain RENAME TO renamed")
+        expected["renamed"] = expected.pop("plain") | {"added"}
+        schema = Schema(connection)
+        assert {name: {key.table for key in schema.referring_to(name)} for name in expected} == expected
+
+
+@pytest.fixture
+def hosts(tmp_path, django_db_blocker):
+    with django_db_blocker.unblock():
+        cluster = SQLiteBackendCluster(tmp_path, 2)
+        cluster.hosts[0].script(
+            "CREATE TABLE item (id integer PRIMARY KEY); CREATE TABLE note (id integer PRIMARY KEY)"
+        )
+        yield cluster.hosts
+        cluster.assert_equal()
+        cluster.close()
+        idle_pool.close_all()
+
+
+def add_tables(host, numbers):
+    with transaction.atomic(host.name):
+        for number in numbers:
+            host.run(f"CREATE TABLE t{number} (id integer PRIMARY KEY, parent integer REFERENCES t0 (id))")
+
+
+def statements_of(host, work):
+    statements = []
+    host.raw.set_trace_callback(statements.append)
+    work()
+    host.raw.set_trace_callback(None)
+    return statements
+
+
+def test_the_first_write_after_a_migration_runs_no_statement_for_other_tables(hosts):
+    origin, follower = hosts
+    counts = []
+    for numbers in (range(10), range(10, 20), range(20, 200)):
+        add_tables(origin, numbers)
+        follower.catch_up()
+        writing = statements_of(origin, lambda: origin.run("INSERT INTO item VALUES ((SELECT count(*) FROM item))"))
+        counts.append((len(writing), len(statements_of(follower, follower.catch_up))))
+    assert counts[2] == counts[1]
+
+
+def test_a_rollback_to_a_savepoint_keeps_the_schema(hosts):
+    """As in a TestCase, whose tests each create the triggers again."""
+    host = hosts[0]
+
+    def write_and_roll_back():
+        with transaction.atomic(host.name):
+            host.run("INSERT INTO item VALUES (1)")
+            transaction.set_rollback(True, host.name)
+
+    with transaction.atomic(host.name):
+        host.run("INSERT INTO note VALUES (1)")
+        write_and_roll_back()
+        statements = statements_of(host, write_and_roll_back)
+    assert [each for each in statements if "CREATE TEMP TRIGGER" in each]
+    assert not [each for each in statements if "foreign_key_list" in each]
+
+
+def test_a_foreign_key_is_checked_after_a_savepoint_has_rolled_back_another_schema(hosts):
+    """Both schemas have the same schema_version."""
+    host = hosts[0]
+
+    @transaction.atomic(host.name)
+    def leave_an_orphan():
+        host.run("INSERT INTO item VALUES (1)")
+        with transaction.atomic(host.name):
+            host.run("CREATE TABLE child (parent integer)")
+            host.run("DELETE FROM item")
+            transaction.set_rollback(True, host.name)
+        host.run("CREATE TABLE child (parent integer REFERENCES item DEFERRABLE INITIALLY DEFERRED)")
+        host.run("INSERT INTO child VALUES (1)")
+        host.run("DELETE FROM item")
+
+    with pytest.raises(IntegrityError):
+        leave_an_orphan()
