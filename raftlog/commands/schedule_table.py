@@ -8,6 +8,7 @@ The functions use the calling thread's connection. Times are microseconds since 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from math import inf
 from typing import Final, NamedTuple
@@ -27,6 +28,7 @@ from raftlog.raft.server.calls import Call
 RETRY_PAUSES: Final = (1, 2, 4, 8, 15, 30, 60, 180) + (300,) * 11
 
 _TABLES: Final = tuple(model._meta.db_table.encode() for model in (Schedule, ScheduledCall))
+_SCHEDULES_TABLE: Final = re.compile(rb"raftlog_schedule(?!dcall)")  # the name of the calls' table begins alike
 
 
 class DueRow(NamedTuple):
@@ -103,6 +105,11 @@ def _delete_failed_periodic(alias: str, command: str) -> None:
 def may_change(payload: bytes) -> bool:
     """Return whether an entry may change the calls or the schedules. Every entry names the tables that it writes."""
     return payload[0] == TRANSACTION and any(table in payload for table in _TABLES)
+
+
+def may_change_schedules(payload: bytes) -> bool:
+    """Like may_change(), but False for an entry that changes only calls."""
+    return payload[0] == TRANSACTION and _SCHEDULES_TABLE.search(payload) is not None
 
 
 def next_time(alias: str) -> float:
