@@ -14,6 +14,9 @@ systems:
 steps:
   migrate                   the first `migrate`, with Django's contrib apps and 20 models
   test_database             a test database, with those apps and 50 models
+  create_tables             of an app with 300 models and no migrations, in one transaction
+  first_write               after that
+  test_cases                100 tests of TestCase in that app
   bulk_create               of all rows
   bulk_update               of about 1,000 rows
   update_some, delete_some  of 5,000 rows
@@ -43,9 +46,11 @@ from benchmarks.whole_site.systems import HOSTS, System, started_systems
 
 SYSTEMS: Final = "raftlog-sqlite,sqlite,raftlog-pg,postgresql-single"
 SETTINGS: Final = "benchmarks.large.settings"
+STEPS_WITH_MANY_MODELS: Final = ("create_tables", "first_write", "test_cases")
 STEPS: Final = (
     "migrate",
     "test_database",
+    *STEPS_WITH_MANY_MODELS,
     "bulk_create",
     "bulk_update",
     "update_some",
@@ -74,15 +79,17 @@ class Turn(NamedTuple):
 class Site:
     """A running system, with an application on each host."""
 
-    def __init__(self, system: System, stack: contextlib.ExitStack, rows: int, tables: int) -> None:
-        self.system, self._rows = system, rows
+    def __init__(self, system: System, stack: contextlib.ExitStack, rows: int, tables: int, models: int) -> None:
+        self.system, self._rows, self._models = system, rows, models
         self._apps = {step: write_app(system.directory, count) for step, count in MODEL_COUNTS.items()}
+        self._apps |= dict.fromkeys(STEPS_WITH_MANY_MODELS, "benchmarks.large.many")
         self._clients = {host: stack.enter_context(self._start_client(host)) for host in HOSTS}
         self._clients["a"].call("create")
         self._clients["a"].call("create_other_tables", tables)
 
     def _start_client(self, host: str, app: str = "") -> Client:
-        return Client(self.system.environment(host) | {"LARGE_APP": app}, self.system.directory)
+        variables = {"LARGE_APP": app, "LARGE_MODELS": str(self._models)}
+        return Client(self.system.environment(host) | variables, self.system.directory)
 
     def measure(self, step: str) -> Turn:
         if step in self._apps:  # these begin with a new process in real life too
@@ -147,7 +154,9 @@ def compare(names: list[str], options: Any) -> dict[str, dict[str, dict[str, Any
     """Return the summary of each step."""
     with contextlib.ExitStack() as stack:
         systems = started_systems(names, SETTINGS, stack)
-        sites = {name: Site(system, stack, options.rows, options.tables) for name, system in systems.items()}
+        sites = {
+            name: Site(system, stack, options.rows, options.tables, options.models) for name, system in systems.items()
+        }
         turns: dict[str, dict[str, list[Turn]]] = {step: {name: [] for name in sites} for step in options.steps}
         for number in range(options.rounds):
             for step in options.steps:
@@ -177,6 +186,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
     add("--steps", type=names, default=",".join(STEPS), help="default: all")
     add("--rows", type=int, default=50_000, help="of the large table (default: %(default)s)")
     add("--tables", type=int, default=20, help="other tables in the database (default: %(default)s)")
+    add("--models", type=int, default=300, help="of the app with many models (default: %(default)s)")
     add("--rounds", type=int, default=5, help="default: %(default)s")
     add("--json", action="store_true", help="print the result as a JSON object")
     options = parser.parse_args(arguments)

@@ -19,6 +19,7 @@ from django.db.migrations.state import ProjectState
 from django.utils import timezone
 
 import raftlog
+from benchmarks.large.many.suite import run_tests
 from benchmarks.large.schema import APP, FIRST, SCHEMA_CHANGES
 
 CUSTOMERS: Final = 1_000
@@ -127,9 +128,17 @@ class Application:
             self._work = partial(call_command, "migrate", verbosity=0, skip_checks=True)
             self._undo = _drop_migrated_tables
         elif step == "test_database":
-            name = connection.settings_dict["NAME"]
-            self._work = partial(connection.creation.create_test_db, verbosity=0, autoclobber=True, serialize=False)
-            self._undo = partial(connection.creation.destroy_test_db, name, verbosity=0)
+            self._work, self._undo = _test_database()
+        elif step == "create_tables":
+            self._work, self._undo = _create_many_tables, _drop_migrated_tables
+        elif step == "first_write":
+            _create_many_tables()
+            self.catch_up()
+            self._work, self._undo = _many_models()[-1].objects.create, _drop_migrated_tables
+        elif step == "test_cases":
+            create, self._undo = _test_database()
+            create()
+            self._work = partial(run_tests, _many_models())
         else:
             self._work = self._bulk_write(step, rows)
         gc.collect()
@@ -192,6 +201,23 @@ def _migrate(operations: list[Any], state: ProjectState, *, is_backwards: bool =
     migration.operations = operations
     with connection.schema_editor() as editor:
         (migration.unapply if is_backwards else migration.apply)(state.clone(), editor)
+
+
+def _test_database() -> tuple[Work, Work]:
+    """Return what creates it, and what destroys it."""
+    creation, name = connection.creation, connection.settings_dict["NAME"]
+    create = partial(creation.create_test_db, verbosity=0, autoclobber=True, serialize=False)
+    return create, partial(creation.destroy_test_db, name, verbosity=0)
+
+
+def _many_models() -> list[Any]:
+    return list(apps.get_app_config("many").get_models())
+
+
+def _create_many_tables() -> None:
+    with connection.schema_editor() as editor:
+        for model in _many_models():
+            editor.create_model(model)
 
 
 def _drop_migrated_tables() -> None:
