@@ -58,10 +58,15 @@ def add_tables(host, numbers):
 
 
 def statements_of(host, work):
+    """Return what the application's connection and the applier's run, including raftlog's own statements."""
     statements = []
-    host.raw.set_trace_callback(statements.append)
+    host.connection.ensure_connection()
+    connections = (host.connection.connection, host.raw)
+    for connection in connections:
+        sqlite3.Connection.set_trace_callback(connection, statements.append)
     work()
-    host.raw.set_trace_callback(None)
+    for connection in connections:
+        sqlite3.Connection.set_trace_callback(connection, None)
     return statements
 
 
