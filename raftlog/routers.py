@@ -120,14 +120,14 @@ class ReplicatedRouter:
         if app_label in self.app_labels or app_label not in apps.app_configs:
             return app_label in self.app_labels
         app = apps.get_app_config(app_label)
-        model = app.models.get(model_name.lower()) if model_name else None
-        if model is not None and not (model._meta.auto_created or model._meta.swapped):  # as in get_models()
-            return self.is_replicated(model)
+        known = {model._meta.model_name: model for model in app.get_models()}
+        if model_name and model_name.lower() in known:
+            return self.is_replicated(known[model_name.lower()])
         if model_name and (former := self._former_belongs(f"{app_label}.{model_name.lower()}")) is not None:
             return former
-        sides = {self.is_replicated(each) for each in app.get_models()}
-        if not sides and is_installed(app.path):  # you cannot add hints to a package's migrations
+        if not known and is_installed(app.path):  # you cannot add hints to a package's migrations
             return False
+        sides = {self.is_replicated(model) for model in known.values()}
         return sides.pop() if len(sides) == 1 else None
 
     def _former_belongs(self, label: str) -> bool | None:
