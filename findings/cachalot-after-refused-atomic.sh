@@ -6,9 +6,9 @@
 #
 # Seen: "before the error: 1 of 1 rows; after it: 1 of 2 rows" (Python 3.11, Django 5.2.20).
 set -euo pipefail
-folder=$(mktemp -d)
-trap 'rm -rf "$folder"' EXIT
-cd "$folder"
+directory=$(mktemp -d)
+trap 'rm -rf "$directory"' EXIT
+cd "$directory"
 python3 -m venv tools
 tools/bin/pip install --quiet --disable-pip-version-check django==5.2.20 django-cachalot==2.9.1
 

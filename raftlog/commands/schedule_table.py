@@ -28,7 +28,7 @@ from raftlog.raft.server.calls import Call
 RETRY_PAUSES: Final = (1, 2, 4, 8, 15, 30, 60, 180) + (300,) * 11
 
 _TABLES: Final = tuple(model._meta.db_table.encode() for model in (Schedule, ScheduledCall))
-_SCHEDULES_TABLE: Final = re.compile(rb"raftlog_schedule(?!dcall)")  # the name of the calls' table begins alike
+_SCHEDULES_TABLE: Final = re.compile(rb"raftlog_schedule(?!dcall)")  # the calls' table has the same prefix
 
 
 class DueRow(NamedTuple):

@@ -1,4 +1,4 @@
-"""The playground's prompt, below the output of the nodes and the status's verdicts."""
+"""The playground's prompt, below the output of the nodes and the summaries of the status."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Console(cmd.Cmd):
         self._nodes, self._cluster, self._terminal = nodes, nodes.cluster, terminal
         self._subcommands = sorted(subcommands)
 
-    def run(self, verdicts: Iterable[str]) -> None:
+    def run(self, summaries: Iterable[str]) -> None:
         """Return after `quit`, or after Ctrl-D on a terminal. Without one, only a signal ends the playground."""
         self._terminal.print("   ".join(f"{node.node_id}: {node.http_address}/" for node in self._cluster))
         self._terminal.print(
@@ -41,7 +41,7 @@ class Console(cmd.Cmd):
         )
         skipped = {node.node_id: node.log_file.stat().st_size for node in self._cluster}  # the start has gone well
         threading.Thread(target=self._relay_output, args=[skipped], name="playground-output", daemon=True).start()
-        threading.Thread(target=self._relay_verdicts, args=[verdicts], name="playground-status", daemon=True).start()
+        threading.Thread(target=self._relay_summaries, args=[summaries], name="playground-status", daemon=True).start()
         self._terminal.complete_with(self.complete)
         with suppress(EOFError):
             while not self._obey(self._terminal.read_line()):
@@ -142,9 +142,9 @@ class Console(cmd.Cmd):
 
     # Other threads
 
-    def _relay_verdicts(self, verdicts: Iterable[str]) -> None:
+    def _relay_summaries(self, summaries: Iterable[str]) -> None:
         with suppress(ValueError):  # the playground has ended, and has closed the pipe
-            for line in verdicts:
+            for line in summaries:
                 self._terminal.print(hints.for_playground(line.rstrip(), "a"))
 
     def _relay_output(self, positions: dict[str, int]) -> None:

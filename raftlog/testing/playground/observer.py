@@ -1,4 +1,4 @@
-"""The process that forms a playground's cluster, and then prints the status's verdict whenever it changes.
+"""The process that forms a playground's cluster, and then prints a summary of the status whenever it changes.
 
 It has node a's settings. The command's own process has the real ones, so it must use neither a database nor the status.
 """
@@ -87,6 +87,6 @@ def _watch(plan: Plan, settings: Settings) -> None:
         members = {each: plan.address_of(each) for each in NODE_IDS if plan.script_of(each).exists()}
         known = dataclasses.replace(settings, members=members)
         report = collect(known, partial(fetch_status, known, timeout=TIMEOUT), TIMEOUT)
-        if (verdict := f"{sentence(report)} {report.health}") != said:
-            _say(said := verdict)
+        if (summary := f"{sentence(report)} {report.health}") != said:
+            _say(said := summary)
         clock.sleep(INTERVAL)

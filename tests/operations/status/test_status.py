@@ -205,8 +205,8 @@ def test_a_healthy_status_has_only_the_verdict_and_seven_columns(config):
     answers = {"b": status_of("b", role="leader", **facts), "c": status_of("c", **facts)}
     text = io.StringIO()
     module.show(module.collect(config, asking(status_of("a", **facts), **answers)), Output(text))
-    verdict, columns, *rows = text.getvalue().splitlines()
-    assert verdict.endswith("3 of 3 up; one more may fail.")
+    summary, columns, *rows = text.getvalue().splitlines()
+    assert summary.endswith("3 of 3 up; one more may fail.")
     assert columns.split() == ["node", "role", "applied", "behind", "contact", "trip", "free"]
     assert [row[0] for row in rows] == ["a", "b", "c"]
 
