@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from raftlog.client.retry import retry_on_conflict
     from raftlog.commands.context import CommandContext
     from raftlog.commands.decorator import Command, command
-    from raftlog.commands.idempotent_transaction import IdempotentRequest, idempotent
+    from raftlog.commands.idempotency.idempotent_transaction import IdempotentRequest, idempotent
     from raftlog.commands.middleware.base import CommandMiddleware
     from raftlog.commands.outcome import aoutcome, outcome
     from raftlog.operations.inspection.history import History, RecordedCall, history
@@ -66,7 +66,7 @@ _EXPORTS = {
     "client.retry": ("retry_on_conflict",),
     "commands.context": ("CommandContext",),
     "commands.decorator": ("Command", "command"),
-    "commands.idempotent_transaction": ("IdempotentRequest", "idempotent"),
+    "commands.idempotency.idempotent_transaction": ("IdempotentRequest", "idempotent"),
     "commands.middleware.base": ("CommandMiddleware",),
     "commands.outcome": ("aoutcome", "outcome"),
     "operations.inspection.history": ("History", "RecordedCall", "history"),

@@ -17,7 +17,7 @@ from raftlog.admin.confirmed_actions import ConfirmedActionsAdmin, formatted_tim
 from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.commands.lazy import codec, named, registry, schedule, schedule_table
-from raftlog.commands.scheduled_states import ORDERING, in_state, state_of
+from raftlog.commands.scheduling.scheduled_states import ORDERING, in_state, state_of
 from raftlog.utils import clock
 
 LISTED_CHARACTERS: Final = 100  # of a call's arguments, in the list

@@ -147,7 +147,7 @@ class Failure(msgspec.Struct, array_like=True, frozen=True):
     name: str  # of the exception's class
     text: str
     traceback: str = ""
-    state: bytes = b""  # of a declared exception (commands/exception_state.py)
+    state: bytes = b""  # of a declared exception (commands/values/exception_state.py)
     is_transient: bool = False  # whether the cause may pass, so that a scheduled call is retried
     retry_at: int = 0  # the log time of a scheduled call's next attempt, or 0 if there is none
     has_ended_leader: bool = False  # whether the leader's process has died during the call (rule: suspect calls)

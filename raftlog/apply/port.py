@@ -122,7 +122,7 @@ class Blocked(BaseException):
 
 
 class GroupPort:
-    """The open transaction in which a worker runs a group of calls, each in a savepoint (commands/group.py).
+    """The open transaction in which a worker runs a group of calls, each in a savepoint (commands/running/group.py).
 
     Called by the connection's thread. Methods raise Django's database errors.
     """

@@ -7,7 +7,7 @@ from typing import Final
 
 from raftlog.exceptions.database import NotReplicable
 
-# commands/runner.py sets it in the context of each call. A command's hooks have another context.
+# commands/running/runner.py sets it in the context of each call. A command's hooks have another context.
 in_command: Final = ContextVar("raftlog_in_command", default=False)
 
 

@@ -1,5 +1,4 @@
 """Commands, from the `@command` decorator to their result, and idempotency keys.
 
-A caller uses decorator.py and propose.py. The leader's worker (node/worker/) uses group.py, which runs each call with
-runner.py and passes its `on_commit()` hooks to hooks.py.
+A caller uses decorator.py and propose.py. The leader's worker (node/worker/) uses running/.
 """

@@ -14,10 +14,10 @@ from typing import Any
 
 from asgiref.sync import iscoroutinefunction
 
-from raftlog.commands.codec import CannotEncode
 from raftlog.commands.context import CommandContext
-from raftlog.commands.named import Mismatch, is_same
-from raftlog.commands.values import ValueType
+from raftlog.commands.values.codec import CannotEncode
+from raftlog.commands.values.named import Mismatch, is_same
+from raftlog.commands.values.value_type import ValueType
 from raftlog.exceptions import InvalidArguments
 
 

@@ -19,9 +19,9 @@ from django.db import DataError, IntegrityError
 from msgspec.structs import replace
 
 from raftlog.apply.failures import MAX_TEXT, Failure, describe_failure, read_failure, storable, type_name
-from raftlog.commands.exception_state import encode_state, rebuild
-from raftlog.commands.incidental import message_to_store
 from raftlog.commands.transient import is_transient
+from raftlog.commands.values.exception_state import encode_state, rebuild
+from raftlog.commands.values.incidental import message_to_store
 from raftlog.conf import load_settings
 from raftlog.exceptions import CommandFailed, CommandNotSupported, CommandTimedOut, IdempotencyKeyReused
 from raftlog.exceptions.commands import CommandBlocked, CommandCrashed, NotMigrated

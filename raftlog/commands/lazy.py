@@ -26,16 +26,17 @@ __all__ = [
 ]
 
 if TYPE_CHECKING:
-    from raftlog.commands import codec, named, periodic, schedule, schedule_table
     from raftlog.commands.middleware import loading, wrapping
     from raftlog.commands.registry import idempotent_result_types, registry
+    from raftlog.commands.scheduling import periodic, schedule, schedule_table
+    from raftlog.commands.values import codec, named
 else:
-    codec = LazyModule("raftlog.commands.codec")
+    codec = LazyModule("raftlog.commands.values.codec")
     loading = LazyModule("raftlog.commands.middleware.loading")
-    named = LazyModule("raftlog.commands.named")
-    periodic = LazyModule("raftlog.commands.periodic")
-    schedule = LazyModule("raftlog.commands.schedule")
-    schedule_table = LazyModule("raftlog.commands.schedule_table")
+    named = LazyModule("raftlog.commands.values.named")
+    periodic = LazyModule("raftlog.commands.scheduling.periodic")
+    schedule = LazyModule("raftlog.commands.scheduling.schedule")
+    schedule_table = LazyModule("raftlog.commands.scheduling.schedule_table")
     wrapping = LazyModule("raftlog.commands.middleware.wrapping")
     _registry = LazyModule("raftlog.commands.registry")
     registry = SimpleLazyObject(lambda: _registry.registry)

@@ -169,7 +169,7 @@ def _recorded(key: str, scope: str) -> Any:
     """Return the result recorded under an idempotency key. Raises OutcomeUnknown."""
     # Imported here because models need the app registry.
     from raftlog.apply.metadata.tables import IdempotencyKey
-    from raftlog.commands.idempotency_table import row_id
+    from raftlog.commands.idempotency.idempotency_table import row_id
 
     rows = IdempotencyKey.objects.using(propose.limits().alias).filter(pk=row_id(scope, key, key_namespace()))
     found = rows.values_list("result", flat=True).first()

@@ -22,11 +22,11 @@ from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, inline_proposer, 
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.commands import overload
 from raftlog.commands.failures import decode_failure
-from raftlog.commands.hooks import in_hook
-from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.idempotency.idempotency_key import IdempotencyName
 from raftlog.commands.middleware.capturing import Captured, capture
 from raftlog.commands.middleware.loading import has_project_middleware
 from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, decode_result
+from raftlog.commands.running.hooks import in_hook
 from raftlog.conf.aliases import non_atomic_decorator
 from raftlog.django_internals.threads import calling_event_loop
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown, Overloaded

@@ -14,14 +14,15 @@ from typing import Any, Final
 from django.apps import apps
 from django.conf import settings
 
-from raftlog.commands import codec, failures
+from raftlog.commands import failures
 from raftlog.commands.arguments import Arguments, annotated_type, signature_of, without_defaults
 from raftlog.commands.cron import Cron, parse_cron
-from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.idempotency.idempotency_key import IdempotencyName
 from raftlog.commands.middleware import loading
 from raftlog.commands.middleware.capturing import Captured, capture
-from raftlog.commands.named import Mismatch
-from raftlog.commands.values import ValueType, encode_result
+from raftlog.commands.values import codec
+from raftlog.commands.values.named import Mismatch
+from raftlog.commands.values.value_type import ValueType, encode_result
 from raftlog.exceptions import PayloadTooLarge
 
 MAX_RESULT_BYTES: Final = 1 << 20  # every host stores a result until its caller has acknowledged the result

@@ -7,7 +7,7 @@ import threading
 
 from raftlog.client.this_process import current_node
 from raftlog.client.waits import reporter
-from raftlog.commands.hooks import hook_threads
+from raftlog.commands.running.hooks import hook_threads
 from raftlog.conf import load_settings
 from raftlog.node.one_voter import HostProposer
 from raftlog.raft.server.ports import Proposer

@@ -22,8 +22,8 @@ from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.client.node_log import log_for
 from raftlog.client.propose import limits
-from raftlog.commands import periodic, schedule_table
 from raftlog.commands.registry import registry
+from raftlog.commands.scheduling import periodic, schedule_table
 from raftlog.django_internals.handlers import stop_logging_queries
 from raftlog.exceptions import RaftlogError
 from raftlog.node.local_proposer import local_proposer

@@ -27,14 +27,14 @@ from raftlog.client import effects
 from raftlog.client.node_log import log_for, log_replaced
 from raftlog.client.propose import InlineProposer, limits, proposing_to
 from raftlog.client.transaction_log import InlineLog
-from raftlog.commands import periodic, schedule_table
 from raftlog.commands.context import datetime_of
 from raftlog.commands.decorator import Command
 from raftlog.commands.failures import decode_failure, encode_failure
-from raftlog.commands.hooks import Hook, run_hooks
-from raftlog.commands.named import plain
 from raftlog.commands.registry import decode_result, registry
-from raftlog.commands.runner import context_of, find_command, run_call
+from raftlog.commands.running.hooks import Hook, run_hooks
+from raftlog.commands.running.runner import context_of, find_command, run_call
+from raftlog.commands.scheduling import periodic, schedule_table
+from raftlog.commands.values.named import plain
 from raftlog.conf.platforms import require_unix
 from raftlog.django_internals.testing import is_testing
 from raftlog.django_internals.transactions import replacing_methods

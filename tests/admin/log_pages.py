@@ -12,8 +12,8 @@ from django.urls import path, resolve
 from raftlog.apply.failures import Failure
 from raftlog.apply.metadata.rejections import Rejections
 from raftlog.apply.transactions.write_set import FORMAT, CallGroup, CallRecord, EndOfCall, WriteSet, encode_write_set
-from raftlog.commands import codec
 from raftlog.commands.failures import encode_failure
+from raftlog.commands.values import codec
 from raftlog.operations.inspection.entries import Columns
 from raftlog.raft.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
 from raftlog.raft.server.ports import APPLIED, FAILED

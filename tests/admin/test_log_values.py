@@ -8,7 +8,7 @@ import pytest
 from raftlog.apply.failures import Failure
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_apply_result
 from raftlog.apply.transactions.write_set import FAST_PATH, Inserts, Updates
-from raftlog.commands import codec
+from raftlog.commands.values import codec
 from raftlog.operations.inspection.entries import Columns
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import FAILED

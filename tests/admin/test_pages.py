@@ -9,7 +9,7 @@ from django.db import OperationalError
 from django.urls import clear_script_prefix, set_script_prefix
 from msgspec.structs import replace
 
-from raftlog.commands import codec
+from raftlog.commands.values import codec
 from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.management.raft.status import size
 from raftlog.operations.inspection import read_log

@@ -12,8 +12,9 @@ from django.utils import timezone
 from django.utils.html import escape
 
 import raftlog
-from raftlog.commands import failures, periodic, schedule_table
+from raftlog.commands import failures
 from raftlog.commands.registry import registry
+from raftlog.commands.scheduling import periodic, schedule_table
 from raftlog.models import Schedule, ScheduledCall
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import OutOfStock, add_item, take

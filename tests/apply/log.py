@@ -20,9 +20,9 @@ from raftlog.apply.transactions.write_set import (
     WriteSet,
     encode_write_set,
 )
-from raftlog.commands import codec
 from raftlog.commands.decorator import Command
-from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.idempotency.idempotency_key import IdempotencyName
+from raftlog.commands.values import codec
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import (
     COMMAND,

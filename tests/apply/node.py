@@ -12,9 +12,9 @@ from django.db import connections
 from raftlog.apply.transactions.write_set import CHANGES_PRIMARY, FORMAT, Primary, WriteSet, encode_write_set
 from raftlog.client.node_log import log_for
 from raftlog.client.propose import proposing_directly
-from raftlog.commands.group import run_group
-from raftlog.commands.hooks import hook_threads
 from raftlog.commands.registry import registry
+from raftlog.commands.running.group import run_group
+from raftlog.commands.running.hooks import hook_threads
 from raftlog.conf import load_settings
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import COMMAND, KEY

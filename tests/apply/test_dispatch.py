@@ -7,7 +7,7 @@ import pytest
 from raftlog.apply.metadata.sessions import SESSION_TTL
 from raftlog.apply.transactions.results import ApplyStatus, decode_apply_result
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord
-from raftlog.commands import codec
+from raftlog.commands.values import codec
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, PLAIN
 from raftlog.raft.server.ports import APPLIED, FAILED, REFUSED
 from tests.apply.log import START, LogWriter, apply_all, batch, inserting, opened

@@ -4,7 +4,7 @@ import pytest
 
 from raftlog.client import propose
 from raftlog.client import session as client_session
-from raftlog.commands import codec
+from raftlog.commands.values import codec
 from raftlog.raft.consensus.entries import KEY, OPEN_SESSION
 from raftlog.raft.server.ports import APPLIED, Outcome, Proposer
 

@@ -4,8 +4,8 @@ import msgspec
 import pytest
 
 from raftlog.client import propose
-from raftlog.commands import codec
 from raftlog.commands.decorator import Command
+from raftlog.commands.values import codec
 from raftlog.exceptions import OutcomeUnknown, SessionExpired
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import client_header

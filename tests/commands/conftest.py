@@ -6,8 +6,8 @@ import pytest
 
 import raftlog
 from raftlog.apply.metadata.tables import IdempotencyKey
-from raftlog.commands import group
 from raftlog.commands.registry import registry
+from raftlog.commands.running import group
 from tests.apply.conftest import database, nails, node, project_database, replicated_sqlite, sqlite
 from tests.apply.warehouse.models import MODELS
 from tests.backends import postgresql

@@ -15,10 +15,11 @@ from django.db.models import ProtectedError
 from django.utils.translation import gettext_lazy, ngettext_lazy
 from rest_framework import exceptions as rest_exceptions
 
-from raftlog.commands import codec, failures
+from raftlog.commands import failures
 from raftlog.commands.decorator import Command
-from raftlog.commands.exception_state import MAX_STATE_BYTES, rebuild
 from raftlog.commands.registry import registry
+from raftlog.commands.values import codec
+from raftlog.commands.values.exception_state import MAX_STATE_BYTES, rebuild
 from raftlog.exceptions import CommandFailed
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item

@@ -8,9 +8,10 @@ from asgiref.sync import async_to_sync
 from django.db import connection, transaction
 
 import raftlog
-from raftlog.commands import codec, schedule_table
 from raftlog.commands.context import EPOCH
-from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.idempotency.idempotency_key import IdempotencyName
+from raftlog.commands.scheduling import schedule_table
+from raftlog.commands.values import codec
 from raftlog.exceptions import CommandFailed, InvalidArguments, OutcomeUnknown
 from raftlog.models import ScheduledCall
 from tests.apply.warehouse.models import Item

@@ -10,7 +10,7 @@ import raftlog
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_apply_result
 from raftlog.apply.transactions.write_set import FORMAT, WriteSet
 from raftlog.client.node_log import TRANSACTION_SUFFIX, NodeLog
-from raftlog.commands import codec
+from raftlog.commands.values import codec
 from raftlog.exceptions.database import DatabaseLocked, DatabaseMissing, DatabaseReplaced, UniqueConflict
 from raftlog.raft.server.ports import APPLIED, FAILED, NOT_PROPOSED, Outcome
 from tests.client.silent_node import node  # noqa: F401  (a fixture)

@@ -8,10 +8,10 @@ from typing import Any, Optional
 import pytest
 
 from raftlog import command
-from raftlog.commands import codec
 from raftlog.commands.context import CommandContext
 from raftlog.commands.decorator import Command, ContextCommand
 from raftlog.commands.registry import Registry, registry
+from raftlog.commands.values import codec
 from raftlog.exceptions import InvalidArguments, PayloadTooLarge
 from tests.apply.warehouse import commands
 

@@ -14,10 +14,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from raftlog.checks.commands import check_annotations, check_waiting_calls
-from raftlog.commands import codec, schedule_table
 from raftlog.commands.decorator import Command
-from raftlog.commands.idempotency_key import IdempotencyName
-from raftlog.commands.named import Mismatch
+from raftlog.commands.idempotency.idempotency_key import IdempotencyName
+from raftlog.commands.scheduling import schedule_table
+from raftlog.commands.values import codec
+from raftlog.commands.values.named import Mismatch
 from raftlog.models import ScheduledCall
 from raftlog.operations.inspection.entries import ALL_VALUES, describe
 from tests.apply.log import batch

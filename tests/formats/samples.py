@@ -16,7 +16,7 @@ from rest_framework.exceptions import ErrorDetail
 import raftlog
 from raftlog.apply import features
 from raftlog.apply.transactions import write_set
-from raftlog.commands import codec, named
+from raftlog.commands.values import codec, named
 from raftlog.operations.inspection.entries import ALL_VALUES, KIND_NAMES, describe_entry, plain
 from raftlog.raft.consensus import entries as kinds
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration

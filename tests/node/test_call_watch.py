@@ -7,7 +7,7 @@ from unittest import mock
 
 import pytest
 
-from raftlog.commands.runner import Interrupted
+from raftlog.commands.running.runner import Interrupted
 from raftlog.node.worker import child
 from raftlog.node.worker.progress import Progress
 

@@ -10,9 +10,10 @@ from django.db.models import F
 
 import raftlog
 from raftlog.client.node_log import log_for
-from raftlog.commands import codec, periodic, schedule_table, scheduled_states
 from raftlog.commands.registry import registry
-from raftlog.commands.schedule import cluster_time
+from raftlog.commands.scheduling import periodic, schedule_table, scheduled_states
+from raftlog.commands.scheduling.schedule import cluster_time
+from raftlog.commands.values import codec
 from raftlog.exceptions.database import TransactionNotProposed
 from raftlog.models import Schedule, ScheduledCall
 from raftlog.node.worker import scheduler

@@ -9,10 +9,10 @@ import pytest
 from django.db import connection
 from msgspec.structs import replace
 
-from raftlog.commands import schedule_table
 from raftlog.commands.context import EPOCH
 from raftlog.commands.failures import decode_failure
-from raftlog.commands.group import run_group
+from raftlog.commands.running.group import run_group
+from raftlog.commands.scheduling import schedule_table
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.models import ScheduledCall, SuspectCall
 from raftlog.node.worker import suspects

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from raftlog import parts
-from raftlog.commands import codec
 from raftlog.commands.failures import decode_failure
+from raftlog.commands.values import codec
 from raftlog.models import ScheduledCall
 from raftlog.node.worker import child, dispatcher, fork_server, memory
 from raftlog.node.worker.in_process import InProcessWorker

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from raftlog.client.session import ClientSession
-from raftlog.commands import codec
+from raftlog.commands.values import codec
 from raftlog.raft.server.ports import APPLIED
 from tests.hosts import HostCluster
 from tests.processes.recipes import follow

@@ -17,7 +17,7 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from raftlog.apply.failures import refusal_of
-from raftlog.commands import codec
+from raftlog.commands.values import codec
 from raftlog.exceptions import CommandFailed, OutcomeUnknown, Overloaded, SessionExpired
 from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.proposals import NodeUnavailable

@@ -12,7 +12,7 @@ from contextlib import closing
 from pathlib import Path
 
 from raftlog.client.session import ClientSession
-from raftlog.commands import codec
+from raftlog.commands.values import codec
 from raftlog.exceptions.base import NotInLog
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, Proposer
 from raftlog.utils import clock

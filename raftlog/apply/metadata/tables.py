@@ -95,7 +95,7 @@ class IdempotencyKey(models.Model):
 
 
 class ScheduledCall(models.Model):
-    """A call of a command that waits for its time, or has failed (commands/schedule_table.py). An ordinary table."""
+    """A call of a command that waits for its time, or has failed (commands/scheduling/). An ordinary table."""
 
     id: models.BigAutoField[int, int] = models.BigAutoField(primary_key=True)
     # The name of the command, and the key by which its call is replaced or cancelled, if any.
@@ -143,7 +143,7 @@ class ScheduledCall(models.Model):
 
 
 class Schedule(models.Model):
-    """How far the schedule of a periodic command has come (commands/periodic.py). An ordinary table."""
+    """How far the schedule of a periodic command has come (commands/scheduling/periodic.py). An ordinary table."""
 
     command: models.TextField[str, str] = models.TextField(primary_key=True)
     # As declared by the latest leader. Both are empty if its release lacks the schedule.
@@ -168,7 +168,7 @@ class Schedule(models.Model):
 
 
 class SuspectCall(models.Model):
-    """The mark of a call that may have ended a leader's process (commands/suspect_table.py). An ordinary table."""
+    """The mark of a call that may have ended a leader's process (rule: suspect calls). An ordinary table."""
 
     digest: models.CharField[str, str] = models.CharField(max_length=32, primary_key=True)
     # The leader that has begun to run the call, and the log time of that.

@@ -397,13 +397,13 @@ class CallRecord(msgspec.Struct, array_like=True, frozen=True):
 
 
 class _CallContext(msgspec.Struct, frozen=True):
-    """The one item of commands.codec.CommandBody.context that readers of the log need."""
+    """The one item of codec.CommandBody.context that readers of the log need."""
 
     actor: Actor | None = None
 
 
 class _CallBody(msgspec.Struct, array_like=True):
-    """The fields of commands.codec.CommandBody up to its context."""
+    """The fields of codec.CommandBody up to its context."""
 
     name: msgspec.Raw
     arguments: msgspec.Raw

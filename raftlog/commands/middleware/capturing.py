@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlencode
 
-from raftlog.commands.codec import CannotEncode
 from raftlog.commands.middleware.base import CommandMiddleware
 from raftlog.commands.middleware.loading import BUILT_IN, Chain, configured, has_project_middleware
-from raftlog.commands.values import ValueType
+from raftlog.commands.values.codec import CannotEncode
+from raftlog.commands.values.value_type import ValueType
 from raftlog.exceptions import InvalidArguments
 
 _UNANNOTATED: Final = ValueType()

@@ -6,9 +6,9 @@ import dataclasses
 from contextlib import AbstractContextManager, ExitStack
 from types import TracebackType
 
-from raftlog.commands.codec import CommandBody
 from raftlog.commands.context import CommandContext
 from raftlog.commands.middleware.loading import Chain
+from raftlog.commands.values.codec import CommandBody
 from raftlog.exceptions import CommandNotSupported
 
 

@@ -31,9 +31,10 @@ from django.db.models import QuerySet
 
 from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import Schedule, ScheduledCall
-from raftlog.commands import codec, named, periodic, schedule_table
-from raftlog.commands.schedule import cluster_time
-from raftlog.commands.scheduled_states import ORDERING, STATES, in_state, state_of
+from raftlog.commands.scheduling import periodic, schedule_table
+from raftlog.commands.scheduling.schedule import cluster_time
+from raftlog.commands.scheduling.scheduled_states import ORDERING, STATES, in_state, state_of
+from raftlog.commands.values import codec, named
 from raftlog.conf import load_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table, utc

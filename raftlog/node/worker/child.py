@@ -22,10 +22,10 @@ from django.db import connections
 
 from raftlog.apply.metadata.sessions import name_this_program
 from raftlog.apply.port import GroupPort
-from raftlog.commands.group import run_group
-from raftlog.commands.hooks import hook_threads
 from raftlog.commands.registry import CommandFunction
-from raftlog.commands.runner import Interrupted
+from raftlog.commands.running.group import run_group
+from raftlog.commands.running.hooks import hook_threads
+from raftlog.commands.running.runner import Interrupted
 from raftlog.conf import Settings
 from raftlog.node.local_proposer import use_only_raft_run
 from raftlog.node.worker.progress import Progress, RunningCall

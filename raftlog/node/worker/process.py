@@ -17,8 +17,9 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from raftlog.commands import codec, runner
 from raftlog.commands.failures import report_stopped
+from raftlog.commands.running import runner
+from raftlog.commands.values import codec
 from raftlog.conf import Settings
 from raftlog.exceptions import CommandFailed, CommandTimedOut
 from raftlog.exceptions.commands import CommandCrashed

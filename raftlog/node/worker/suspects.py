@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from raftlog import parts
 from raftlog.commands.failures import report_stopped
-from raftlog.commands.schedule_table import command_of
+from raftlog.commands.scheduling.schedule_table import command_of
 from raftlog.exceptions.commands import CommandCrashed
 from raftlog.node.worker.deaths import Evidence, LeaderDeaths
 from raftlog.raft.server.call_queue import MAX_CALLS

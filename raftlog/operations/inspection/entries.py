@@ -44,7 +44,7 @@ from raftlog.apply.transactions.write_set import (
     actor_of,
     decode_write_set,
 )
-from raftlog.commands import codec, named
+from raftlog.commands.values import codec, named
 from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.raft.consensus import entries as kinds
 from raftlog.raft.consensus.configuration import decode_configuration

@@ -23,11 +23,11 @@ from raftlog.apply.metadata.rejections import read_rejections
 from raftlog.apply.transactions.write_set import SKIPPED, Actor, CallRecord, actor_of
 from raftlog.client import propose
 from raftlog.client.reads import linearizable
-from raftlog.commands import codec, named
 from raftlog.commands.context import datetime_of
 from raftlog.commands.decorator import Command
 from raftlog.commands.failures import decode_failure
 from raftlog.commands.registry import decode_result, registry
+from raftlog.commands.values import codec, named
 from raftlog.conf import load_settings
 from raftlog.exceptions import HistoryUnavailable
 from raftlog.raft.server.ports import APPLIED

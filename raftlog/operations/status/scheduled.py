@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from raftlog.commands.periodic import State
-from raftlog.commands.scheduled_states import MAX_COUNTED, OVERDUE_AFTER, StateCounts
+from raftlog.commands.scheduling.periodic import State
+from raftlog.commands.scheduling.scheduled_states import MAX_COUNTED, OVERDUE_AFTER, StateCounts
 from raftlog.raft.server.problems import Problem, WarningCode
 
 

@@ -12,9 +12,9 @@ from django.template.defaultfilters import pluralize
 
 from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.tables import ScheduledCall
-from raftlog.commands import periodic, schedule_table
 from raftlog.commands.registry import registry
-from raftlog.commands.scheduled_states import count_states
+from raftlog.commands.scheduling import periodic, schedule_table
+from raftlog.commands.scheduling.scheduled_states import count_states
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.recovery.cluster_ids import DRILL_NOTICE, is_drill

@@ -29,8 +29,8 @@ from raftlog.backends.sqlite3.inspection.contents import MAX_SHOWN, differences,
 from raftlog.client.node_log import NodeLog, log_replaced
 from raftlog.client.propose import limits, proposing_to
 from raftlog.commands.decorator import Command
-from raftlog.commands.hooks import hook_threads
 from raftlog.commands.registry import registry
+from raftlog.commands.running.hooks import hook_threads
 from raftlog.conf import Settings, absorb_environment, load_settings
 from raftlog.conf.platforms import require_unix
 from raftlog.django_internals.testing import is_testing

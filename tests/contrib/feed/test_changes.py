@@ -7,8 +7,8 @@ from django.db import IntegrityError, connection, models, transaction
 
 from raftlog.apply.metadata import changes as stored
 from raftlog.client.waits import Reporter
-from raftlog.commands import group
 from raftlog.commands.decorator import command
+from raftlog.commands.running import group
 from raftlog.contrib.feed import Change, ChangedRow, FeedReset, changes
 from raftlog.exceptions import InsideTransaction
 from raftlog.exceptions.apply import ChangeFeedOff

@@ -9,8 +9,8 @@ from django.core.management import CommandError
 from django.test import override_settings
 from django.utils import timezone
 
-from raftlog.commands import codec
 from raftlog.commands.failures import encode_failure
+from raftlog.commands.values import codec
 from raftlog.management.output import utc
 from raftlog.management.raft.log import build_filter, format_entry, parse_time
 from raftlog.operations.inspection import read_log

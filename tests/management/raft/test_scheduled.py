@@ -7,7 +7,9 @@ import pytest
 from django.core.management import CommandError
 from django.db import IntegrityError
 
-from raftlog.commands import codec, failures, schedule_table
+from raftlog.commands import failures
+from raftlog.commands.scheduling import schedule_table
+from raftlog.commands.values import codec
 from raftlog.models import ScheduledCall
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import add_item, take

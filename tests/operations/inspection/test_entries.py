@@ -26,8 +26,8 @@ from raftlog.apply.transactions.write_set import (
     checksum_body,
     encode_write_set,
 )
-from raftlog.commands import codec
 from raftlog.commands.failures import encode_failure
+from raftlog.commands.values import codec
 from raftlog.operations.inspection.entries import ALL_VALUES, NO_VALUES, Columns, describe, line_of, plain
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import (

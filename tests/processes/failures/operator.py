@@ -8,7 +8,7 @@ import shlex
 import subprocess
 
 from raftlog.client.session import ClientSession
-from raftlog.commands import codec
+from raftlog.commands.values import codec
 from raftlog.management.output import Output
 from raftlog.management.raft.status import show
 from raftlog.operations.ask import fetch_status

@@ -10,7 +10,7 @@ from django.db import connections
 
 from raftlog.client.effects import Effects
 from raftlog.client.propose import EntryProposal
-from raftlog.commands import codec
+from raftlog.commands.values import codec
 from raftlog.exceptions.base import NotInLog
 from raftlog.raft.consensus.entries import COMMAND, KEY, SCHEMA, TRANSACTION
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN

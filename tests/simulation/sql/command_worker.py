@@ -18,9 +18,9 @@ from msgspec.structs import replace
 
 from raftlog.apply.port import GroupPort
 from raftlog.commands.failures import encode_failure
-from raftlog.commands.group import run_group
-from raftlog.commands.hooks import Hook
 from raftlog.commands.registry import CommandFunction
+from raftlog.commands.running.group import run_group
+from raftlog.commands.running.hooks import Hook
 from raftlog.node.worker.dispatcher import LAST_RETRY
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.server.call_queue import CallQueue

@@ -10,7 +10,7 @@ import random
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.idempotency.idempotency_key import IdempotencyName
 
 REPEATS: Final = 0.6  # the share of keys that were used before
 REMEMBERED: Final = 8  # the number of newest keys to repeat, whose entries may still be on their way

@@ -110,7 +110,7 @@ def _applied_index_apart() -> list[Patch]:
 def _key_not_looked_up() -> list[Patch]:
     configure_django()
     from raftlog.apply.metadata.tables import IdempotencyKey
-    from raftlog.commands import idempotency_table, idempotent_transaction
+    from raftlog.commands.idempotency import idempotency_table, idempotent_transaction
 
     def close(self: Any) -> None:
         IdempotencyKey.objects.using(self._alias).filter(pk=idempotency_table.row_id(self.scope, self.key)).delete()

@@ -20,7 +20,7 @@ from tests.simulation.workload import configure_django
 def _resent_call_runs_again() -> list[Patch]:
     configure_django()
     from raftlog.apply.dispatch import Dispatcher
-    from raftlog.commands import group
+    from raftlog.commands.running import group
 
     def admit_group(self: Any, entry: Any, calls: Any) -> None:
         original(self, entry, replace(calls, calls=[]))
@@ -68,7 +68,7 @@ def _time_before_arrival() -> list[Patch]:
 @mutation("failed-call-keeps-rows", "a call has no savepoint of its own", workload="sql")
 def _failed_call_keeps_rows() -> list[Patch]:
     configure_django()
-    from raftlog.commands import runner
+    from raftlog.commands.running import runner
 
     return [(runner, "_atomic_call", lambda alias, call: nullcontext())]
 
@@ -76,7 +76,7 @@ def _failed_call_keeps_rows() -> list[Patch]:
 @mutation("failure-outlives-its-group", "a call keeps its exception although its group was rolled back", workload="sql")
 def _failure_outlives_its_group() -> list[Patch]:
     configure_django()
-    from raftlog.commands.group import Group
+    from raftlog.commands.running.group import Group
 
     reported: dict[bytes, bytes] = {}  # the key of a call -> its first failure
 
@@ -103,7 +103,7 @@ def _constraints_checked_for_group() -> list[Patch]:
 @mutation("hook-before-commit", "the hooks of a call run as soon as it has returned", workload="sql")
 def _hook_before_commit() -> list[Patch]:
     configure_django()
-    from raftlog.commands import group
+    from raftlog.commands.running import group
 
     def run_call(*arguments: Any) -> Any:
         ended = original(*arguments)
@@ -118,7 +118,8 @@ def _hook_before_commit() -> list[Patch]:
 @mutation("key-recorded-apart", "a call's idempotency key is recorded only with the next call", workload="sql")
 def _key_recorded_apart() -> list[Patch]:
     configure_django()
-    from raftlog.commands import idempotency_table, runner
+    from raftlog.commands.idempotency import idempotency_table
+    from raftlog.commands.running import runner
 
     pending: dict[str, Any] = {}  # by alias
 

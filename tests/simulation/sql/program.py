@@ -11,9 +11,9 @@ from django.apps.registry import Apps
 from django.db import IntegrityError, OperationalError, connections, models, transaction
 
 from raftlog.backends.transaction import State
-from raftlog.commands import codec
-from raftlog.commands.idempotency_table import lifetime, row_id
-from raftlog.commands.idempotent_transaction import once
+from raftlog.commands.idempotency.idempotency_table import lifetime, row_id
+from raftlog.commands.idempotency.idempotent_transaction import once
+from raftlog.commands.values import codec
 from raftlog.exceptions.database import (
     DatabaseLocked,
     ReadNotConfirmed,

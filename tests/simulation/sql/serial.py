@@ -19,8 +19,8 @@ from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, decode_
 from raftlog.apply.transactions.table_schema import is_replicated
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord, decode_write_set
 from raftlog.backends.sqlite3.sql.read_tables import ReadTables
-from raftlog.commands.idempotency_key import IdempotencyName
-from raftlog.commands.idempotency_table import lifetime, row_id
+from raftlog.commands.idempotency.idempotency_key import IdempotencyName
+from raftlog.commands.idempotency.idempotency_table import lifetime, row_id
 from raftlog.raft.consensus.entries import (
     CLIENT_KINDS,
     HEADER_BYTES,

@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from raftlog.commands.runner import Interrupted
+from raftlog.commands.running.runner import Interrupted
 
 here = threading.local()
 

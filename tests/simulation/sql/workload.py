@@ -36,7 +36,7 @@ from typing import TYPE_CHECKING, Any
 from raftlog.apply.batch import Entry
 from raftlog.apply.transactions.changed_tables import marks_of_transaction
 from raftlog.backends.sqlite3.optimistic import hold_watch
-from raftlog.commands import group
+from raftlog.commands.running import group
 from raftlog.raft.consensus.entries import CLIENT_KINDS, KEY, OPEN_SESSION, EntryBatch
 from raftlog.raft.server.ports import APPLIED, Outcome
 from tests.checkers.history import History

@@ -5,8 +5,9 @@ from django.db import connection, transaction
 from psycopg import IsolationLevel
 
 import raftlog
-from raftlog.commands import codec, idempotency_table
-from raftlog.commands.idempotency_key import IdempotencyName
+from raftlog.commands.idempotency import idempotency_table
+from raftlog.commands.idempotency.idempotency_key import IdempotencyName
+from raftlog.commands.values import codec
 from raftlog.utils import clock
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item

@@ -7,9 +7,10 @@ from django.db import connection, transaction
 from django.db.models.signals import pre_delete
 from psycopg import IsolationLevel
 
-from raftlog.commands import idempotency_table, schedule_table
-from raftlog.commands.codec import Keyed
 from raftlog.commands.context import EPOCH
+from raftlog.commands.idempotency import idempotency_table
+from raftlog.commands.scheduling import schedule_table
+from raftlog.commands.values.codec import Keyed
 from raftlog.contrib import locks
 from raftlog.contrib.locks.models import NewestToken
 from raftlog.exceptions import StaleToken

@@ -11,7 +11,7 @@ from django.db import DatabaseError, connections, transaction
 from django.db.models import F
 
 from raftlog import command
-from raftlog.commands import group
+from raftlog.commands.running import group
 from tests.differential.commands.boxoffice.models import Event, Ticket
 
 group.GROUP_TIME = 2.0  # so that calls share a transaction on a busy machine too

@@ -1,0 +1,1 @@
+"""Idempotency keys, for commands and for transactions."""

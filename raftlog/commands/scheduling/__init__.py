@@ -1,0 +1,1 @@
+"""Calls that run later, and the schedules of periodic commands."""

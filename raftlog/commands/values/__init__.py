@@ -1,0 +1,1 @@
+"""Encodes the arguments, results and exceptions of commands, and restores them by their annotations."""

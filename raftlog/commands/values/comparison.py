@@ -1,0 +1,84 @@
+"""Compares a value with what its receiver would get, and says where the two differ."""
+
+from __future__ import annotations
+
+import enum
+from datetime import datetime
+from decimal import Decimal
+from typing import Any, Final
+
+from raftlog.commands.values import named
+from raftlog.commands.values.codec import CannotEncode, try_to_encode
+
+# Decoding is recursive, and a value that the sender can just decode would exceed the recursion limit in the worker.
+MAX_DEPTH: Final = 64
+_SHOWN: Final = 60  # characters of a value in a message
+
+
+def compare(sent: Any, arrived: Any, path: str = "", depth: int = 0) -> None:
+    """Raise CannotEncode at the first place where the two values differ."""
+    if depth > MAX_DEPTH:
+        raise CannotEncode("", f"is nested more than {MAX_DEPTH} levels deep; pass a flatter value")
+    if type(sent) in named.SCALARS and sent == arrived:
+        return
+    sent, arrived = _sets_in_order(sent, arrived)
+    is_record = named.is_record_class(type(sent))
+    # A field with choices holds a member in a new row and its value in a loaded one, so either may stand for the other.
+    needs_class = is_record or (isinstance(sent, enum.Enum) and (isinstance(arrived, enum.Enum) or sent != arrived))
+    if needs_class and type(arrived) is not type(sent):
+        advice = f"annotate it with {type(sent).__qualname__}, or pass a built-in type"
+        raise CannotEncode(path, f"is {shown(sent)}, but would arrive as {shown(arrived)}; {advice}")
+
+    if is_record:
+        _compare_attributes(sent, arrived, path, depth + 1)
+    elif isinstance(sent, dict) and isinstance(arrived, dict) and len(sent) == len(arrived):
+        for (key, item), (arrived_key, arrived_item) in zip(sent.items(), arrived.items(), strict=True):
+            compare(key, arrived_key, f"{path}[{key!r}]", depth + 1)
+            compare(item, arrived_item, f"{path}[{key!r}]", depth + 1)
+    elif isinstance(sent, list | tuple) and isinstance(arrived, list | tuple) and len(sent) == len(arrived):
+        for position, (item, arrived_item) in enumerate(zip(sent, arrived, strict=True)):
+            compare(item, arrived_item, f"{path}[{position}]", depth + 1)
+    elif not _is_equal(sent, arrived):
+        raise CannotEncode(path, f"is {shown(sent)}, but would arrive as {shown(arrived)}; pass the annotated type")
+
+
+def _compare_attributes(sent: Any, arrived: Any, path: str, depth: int) -> None:
+    """An attribute that is not a field arrives only if the class computes it again."""
+    fields = named.declared_fields(type(sent))
+    for name in fields:
+        compare(getattr(sent, name), getattr(arrived, name), f"{path}.{name}", depth)
+    for name, value in named.other_attributes(sent, fields).items():
+        if name == "__orig_class__":
+            continue
+        if not (hasattr(arrived, name) and named.is_same(value, getattr(arrived, name))):
+            raise CannotEncode(f"{path}.{name}", f"would be lost; declare it as a field of {type(sent).__qualname__}")
+        if not named.is_built_in(value) or try_to_encode(value) is None:
+            advice = "declare it as a field, or use a cached_property to compute it on arrival"
+            raise CannotEncode(f"{path}.{name}", f"cannot be stored, so it might arrive changed; {advice}")
+
+
+def _sort_key(item: Any) -> str:
+    return repr(named.canonical(item))
+
+
+def _sets_in_order(sent: Any, arrived: Any) -> tuple[Any, Any]:
+    if isinstance(sent, set | frozenset) and isinstance(arrived, set | frozenset):
+        return sorted(sent, key=_sort_key), sorted(arrived, key=_sort_key)
+    return sent, arrived
+
+
+def _is_equal(sent: Any, arrived: Any) -> bool:
+    if isinstance(sent, float | Decimal) and isinstance(arrived, float | Decimal):
+        if isinstance(sent, float) != isinstance(arrived, float):
+            return False  # otherwise 0.5 would be accepted for a Decimal, and 0.1 refused
+        if str(sent) == str(arrived):  # NaN is not equal to itself
+            return True
+    if isinstance(sent, datetime) and isinstance(arrived, datetime):
+        # In the hour that repeats when summer time ends, `==` is false unless both have the same tzinfo object.
+        return sent == arrived or sent.isoformat() == arrived.isoformat()
+    return bool(sent == arrived)
+
+
+def shown(value: Any) -> str:
+    text = repr(value)
+    return f"{text if len(text) <= _SHOWN else text[: _SHOWN - 3] + '…'} ({type(value).__name__})"
