@@ -22,8 +22,8 @@ from raftlog.commands.registry import CommandFunction, registry
 from raftlog.commands.values import codec, named
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
-from raftlog.operations.divergence.secrets import without_secrets
 from raftlog.operations.inspection.entries import FAILED, NO_VALUES, SUCCEEDED, shorten, time_of
+from raftlog.operations.inspection.secrets import without_secrets
 from raftlog.operations.status.call_durations import median_durations
 from raftlog.raft.consensus.entries import SCHEMA, TRANSACTION
 from raftlog.utils.redaction import OMITTED

@@ -32,8 +32,8 @@ from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, decode_
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import ask
-from raftlog.operations.divergence.secrets import database_message
 from raftlog.operations.inspection.entries import SUCCEEDED, Visibility, change_line
+from raftlog.operations.inspection.secrets import database_message
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import APPLIED, FAILED
 from raftlog.utils import hints

@@ -21,9 +21,9 @@ from raftlog.admin.log_reader import EXPECTED
 from raftlog.admin.log_values import FieldDisplay, readable
 from raftlog.admin.permissions import may_view
 from raftlog.apply.metadata.table_names import models_by_table
-from raftlog.operations.divergence.secrets import is_hidden
 from raftlog.operations.inspection import entries
 from raftlog.operations.inspection.entries import shorten, summary_of, time_of
+from raftlog.operations.inspection.secrets import is_hidden
 
 OUTCOMES: Final = {
     entries.SUCCEEDED: gettext_lazy("Succeeded"),

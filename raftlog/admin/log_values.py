@@ -20,7 +20,7 @@ from django.utils.text import capfirst
 from raftlog.admin.permissions import may_view
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.conf import load_settings
-from raftlog.operations.divergence.secrets import SECRET, is_hidden
+from raftlog.operations.inspection.secrets import SECRET, is_hidden
 
 MAX_CELL: Final = 200  # characters of a column's value
 EMPTY: Final = "-"  # the admin's default for `empty_value_display`

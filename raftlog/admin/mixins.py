@@ -52,7 +52,7 @@ def _may_see_entries(request: HttpRequest, site: Any, obj: Model) -> bool:
     from raftlog.admin.permissions import visibility_for
     from raftlog.conf import load_settings
     from raftlog.models import Cluster
-    from raftlog.operations.divergence.secrets import has_secret_name
+    from raftlog.operations.inspection.secrets import has_secret_name
 
     meta = obj._meta
     return bool(

@@ -137,7 +137,7 @@ class ScheduledCallAdmin(ConfirmedActionsAdmin):
 
     @admin.display(description=_("traceback"))
     def traceback(self, call: ScheduledCall) -> str:
-        from raftlog.operations.divergence.secrets import failure_without_secrets  # late, as in _shown()
+        from raftlog.operations.inspection.secrets import failure_without_secrets  # late, as in _shown()
 
         failure, body = read_failure(bytes(call.failure)), _body_of(call)
         arguments = named.plain(body.arguments) if body else {}
@@ -190,7 +190,7 @@ def _arguments_of(call: ScheduledCall) -> list[str]:
 def _shown(call: ScheduledCall, values: dict[str, Any]) -> list[str]:
     # Imported late, because every process imports the admin and few show these pages.
     from raftlog.admin.log_values import readable
-    from raftlog.operations.divergence.secrets import without_secrets
+    from raftlog.operations.inspection.secrets import without_secrets
 
     return [f"{name}={readable(value)!r}" for name, value in without_secrets(call.command, values).items()]
 

@@ -18,12 +18,6 @@ import msgspec
 from django.db import DataError, IntegrityError, transaction, utils
 from django.db.utils import Error as DjangoDatabaseError
 
-from raftlog.exceptions import NotProposed, Overloaded, PayloadTooLarge, SessionExpired
-from raftlog.exceptions.base import NotInLog
-from raftlog.exceptions.proposals import NodeUnavailable, NoLeader, WriteLockHeld
-from raftlog.raft.consensus.entries import format_proposal_id
-from raftlog.raft.server.ports import REFUSED, Outcome
-
 MAX_TEXT: Final = 2_000  # characters of an exception's text that are kept
 IN_FAILED_TRANSACTION: Final = "25P02"  # PostgreSQL: the transaction continued after a failed statement
 
@@ -193,26 +187,3 @@ _decoder = msgspec.msgpack.Decoder(Failure)
 
 SESSION_EXPIRED: Final = "SessionExpired"  # refused because its client session is unknown or has expired
 REFUSED_OTHERWISE: Final = "Refused"
-# What a node may name in an outcome NOT_PROPOSED. Any other name becomes NotProposed.
-_REFUSALS: Final[dict[str, type[NotInLog]]] = {
-    kind.__name__: kind for kind in (NoLeader, NodeUnavailable, Overloaded, WriteLockHeld, PayloadTooLarge)
-}
-
-
-def refusal_of(outcome: Outcome) -> tuple[str, str]:
-    """Return the (name, message) of a REFUSED, NOT_PROPOSED or UNKNOWN outcome, or defaults if it has none."""
-    if not outcome.result:
-        return SESSION_EXPIRED if outcome.status == REFUSED else "", "no reason was given"
-    failure = read_failure(outcome.result)
-    return failure.name, failure.text
-
-
-def proposal_failure(outcome: Outcome) -> Exception:
-    """The exception for an outcome REFUSED or NOT_PROPOSED."""
-    name, text = refusal_of(outcome)
-    if outcome.status == REFUSED:
-        advice = "Check the database for an earlier attempt before you retry"
-        return SessionExpired(f"{text}. {advice}", format_proposal_id(outcome.key))
-    if outcome.retry_after:
-        return Overloaded(text, outcome.retry_after)
-    return _REFUSALS.get(name, NotProposed)(text)

@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from math import inf
 
-from raftlog.apply.failures import proposal_failure, refusal_of
 from raftlog.apply.transactions.results import ApplyResult, ResultOnPrimary, decode_apply_result
 from raftlog.apply.transactions.write_set import NEEDS_ONLY_PRIMARY, WriteSet
 from raftlog.client import effects, propose
 from raftlog.client.primary_rounds import confirm_primary, try_to_confirm_primary
 from raftlog.client.read_rounds import confirm, current_rounds, read_lease
+from raftlog.client.refusals import proposal_failure, refusal_of
 from raftlog.client.session import ClientSession
 from raftlog.client.transaction_log import InlineLog, TransactionLog
 from raftlog.client.waits import Wait, WaitEvent

@@ -16,10 +16,11 @@ from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar
 from django.core.signals import setting_changed
 from django.dispatch import receiver
 
-from raftlog.apply.failures import SESSION_EXPIRED, refusal_of
+from raftlog.apply.failures import SESSION_EXPIRED
 from raftlog.apply.metadata.sessions import SESSION_TTL
 from raftlog.apply.transactions.write_set import CallRecord
 from raftlog.client.answer import PendingAnswer
+from raftlog.client.refusals import refusal_of
 from raftlog.client.session import ANSWER_GRACE, ClientSession, Pending
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.conf import load_settings

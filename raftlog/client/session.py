@@ -19,9 +19,9 @@ from typing import Final
 
 import msgspec
 
-from raftlog.apply.failures import proposal_failure
 from raftlog.apply.metadata.sessions import MAX_PROGRAM_BYTES, this_program
 from raftlog.client.answer import PendingAnswer, Result
+from raftlog.client.refusals import proposal_failure
 from raftlog.exceptions import Overloaded
 from raftlog.exceptions.proposals import NoLeader
 from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, client_payload, proposal_key

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
-from raftlog.apply.failures import refusal_of
 from raftlog.client import effects, waits
+from raftlog.client.refusals import refusal_of
 from raftlog.commands.registry import CommandFunction
 from raftlog.exceptions import Overloaded
 from raftlog.raft.server.ports import Outcome

@@ -12,13 +12,13 @@ from typing import Any, Final
 from asgiref.sync import sync_to_async
 from django.db import connections
 
-from raftlog.apply.failures import proposal_failure, refusal_of
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.port import BackendPort
 from raftlog.client import effects
 from raftlog.client.actor import needs_user
 from raftlog.client.in_command import in_command
 from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, inline_proposer, limits
+from raftlog.client.refusals import proposal_failure, refusal_of
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.commands import overload
 from raftlog.commands.failures import decode_failure

@@ -9,7 +9,7 @@ from raftlog.client.this_process import current_node
 from raftlog.client.waits import reporter
 from raftlog.commands.running.hooks import hook_threads
 from raftlog.conf import load_settings
-from raftlog.node.one_voter import HostProposer
+from raftlog.node.host_proposer import HostProposer
 from raftlog.raft.server.ports import Proposer
 from raftlog.utils import forks
 

@@ -1,7 +1,7 @@
 """`runserver` without `raft run`: it runs the scheduled calls of a single member, and says that several need a node.
 
-The serving process acts as the node only while it needs one (one_voter.py), so that other management commands can have
-the data directory. A thread therefore polls the table, and starts the node when a call is due. The autoreloader
+The serving process acts as the node only while it needs one (host_proposer.py), so that other management commands can
+have the data directory. A thread therefore polls the table, and starts the node when a call is due. The autoreloader
 replaces the whole process, so calls run the edited code.
 """
 
@@ -26,8 +26,8 @@ from raftlog.commands.registry import registry
 from raftlog.commands.scheduling import periodic, schedule_table
 from raftlog.django_internals.handlers import stop_logging_queries
 from raftlog.exceptions import RaftlogError
+from raftlog.node.host_proposer import IDLE_TIME, HostProposer
 from raftlog.node.local_proposer import local_proposer
-from raftlog.node.one_voter import IDLE_TIME, HostProposer
 from raftlog.operations.ask import is_listening
 from raftlog.raft.log.markers import ALONE, is_marked
 from raftlog.raft.log.runserver_lock import RunserverLock

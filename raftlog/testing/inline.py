@@ -44,7 +44,7 @@ from raftlog.exceptions.database import TransactionConflict
 from raftlog.operations.inspection.history import LoggedCall
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, OPEN_SESSION, format_proposal_id
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
-from raftlog.raft.server.calls import Call
+from raftlog.raft.server.commands.calls import Call
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
 from raftlog.sql.text import text_of
 from raftlog.testing.frozen_clock import FrozenClock

@@ -8,7 +8,6 @@ import msgspec
 from django.db import connection
 from django.db.models import Model
 
-from raftlog.apply.failures import refusal_of
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.apply.transactions.write_set import (
@@ -20,6 +19,7 @@ from raftlog.apply.transactions.write_set import (
     WriteSet,
     encode_write_set,
 )
+from raftlog.client.refusals import refusal_of
 from raftlog.commands.decorator import Command
 from raftlog.commands.idempotency.idempotency_key import IdempotencyName
 from raftlog.commands.values import codec

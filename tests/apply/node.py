@@ -19,9 +19,9 @@ from raftlog.conf import load_settings
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import COMMAND, KEY
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus
-from raftlog.raft.server.call_queue import CallQueue
-from raftlog.raft.server.calls import CallBatch
-from raftlog.raft.server.hook_waiters import HookWaiters
+from raftlog.raft.server.commands.call_queue import CallQueue
+from raftlog.raft.server.commands.calls import CallBatch
+from raftlog.raft.server.commands.hook_waiters import HookWaiters
 from raftlog.raft.server.ports import NOT_PROPOSED, UNKNOWN, Outcome, Proposer
 from tests.apply.log import START, batch, configuration
 from tests.apply.machines import new_machine

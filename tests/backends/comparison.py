@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
+from raftlog.node.divergence.digest import Digest, PinnedReader
 from raftlog.operations.divergence.cluster_digest import report
-from raftlog.operations.divergence.digest import Digest, PinnedReader
 
 
 class Member:

@@ -13,7 +13,7 @@ from raftlog.commands import overload
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown, Overloaded
 from raftlog.node.requests import NodeRequests
 from raftlog.raft.consensus.entries import format_proposal_id
-from raftlog.raft.server import call_queue
+from raftlog.raft.server.commands import call_queue
 from tests.apply.warehouse.commands import add_item
 
 TIMEOUT = 30

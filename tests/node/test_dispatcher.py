@@ -8,7 +8,7 @@ import pytest
 from raftlog.exceptions import Overloaded
 from raftlog.node.requests import NodeRequests
 from raftlog.node.worker import dispatcher
-from raftlog.raft.server import call_queue
+from raftlog.raft.server.commands import call_queue
 from tests.apply.warehouse.commands import add_item
 from tests.commands.conftest import declare
 from tests.waiting import wait_until

@@ -17,7 +17,7 @@ from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.models import ScheduledCall, SuspectCall
 from raftlog.node.worker import suspects
 from raftlog.node.worker.deaths import Evidence, LeaderDeaths
-from raftlog.raft.server.calls import Call, CallBatch, Mark, Marking, Report
+from raftlog.raft.server.commands.calls import Call, CallBatch, Mark, Marking, Report
 from raftlog.raft.transport.client import NodeClient
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import add_item

@@ -18,8 +18,8 @@ from raftlog.node.worker.in_process import InProcessWorker
 from raftlog.node.worker.process import ProcessWorker
 from raftlog.node.worker.progress import RunningCall
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, NO_SESSION, client_payload
-from raftlog.raft.server.call_queue import CallQueue
-from raftlog.raft.server.calls import Call, CallBatch, Report
+from raftlog.raft.server.commands.call_queue import CallQueue
+from raftlog.raft.server.commands.calls import Call, CallBatch, Report
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import add_item
 from tests.waiting import wait_until

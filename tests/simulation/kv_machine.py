@@ -27,7 +27,7 @@ from raftlog.raft.consensus.entries import (
     client_header,
     client_payload,
 )
-from raftlog.raft.server.call_queue import CallQueue
+from raftlog.raft.server.commands.call_queue import CallQueue
 from raftlog.raft.server.ports import APPLIED, REFUSED, Outcome
 from raftlog.raft.server.table_marks import ANY_ROWS, mark_of
 from tests.checkers.models import map_step

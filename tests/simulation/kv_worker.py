@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from raftlog.raft.server.calls import Report
+from raftlog.raft.server.commands.calls import Report
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.ports import Outcome
 from tests.simulation.kv_machine import group_payload

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from raftlog.raft.consensus.entries import EntryBatch
-from raftlog.raft.server.call_queue import CallQueue
+from raftlog.raft.server.commands.call_queue import CallQueue
 from raftlog.raft.server.ports import Outcome
 from tests.checkers.history import History
 from tests.checkers.linearizability import check

@@ -10,8 +10,8 @@ import pytest
 from django.db import connections
 
 import raftlog
-from raftlog.apply.failures import proposal_failure
 from raftlog.client.propose import current_session
+from raftlog.client.refusals import proposal_failure
 from raftlog.client.session import ClientSession
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import CLIENT_KINDS, COMMAND, OPEN_SESSION, client_payload

@@ -16,7 +16,7 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from raftlog.apply.failures import refusal_of
+from raftlog.client.refusals import refusal_of
 from raftlog.commands.values import codec
 from raftlog.exceptions import CommandFailed, OutcomeUnknown, Overloaded, SessionExpired
 from raftlog.exceptions.base import NotInLog

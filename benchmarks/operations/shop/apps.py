@@ -10,6 +10,6 @@ class ShopConfig(AppConfig):
 
     def ready(self) -> None:
         if sys.argv[1:3] == ["raft", "run"]:
-            from raftlog.operations.divergence import scan
+            from raftlog.node.divergence import scan
 
             scan.MAX_REST = 0.0

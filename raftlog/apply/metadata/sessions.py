@@ -244,7 +244,7 @@ def read_sessions(connection: Any) -> Iterator[Sessions]:
 
 
 def refused(text: str, name: str = REFUSED_OTHERWISE) -> Result:
-    """The proposing process adds the remedy to `text`: see failures.proposal_failure()."""
+    """The proposing process adds the remedy to `text`: see client/refusals.py."""
     return Result(REFUSED, 0, msgspec.msgpack.encode((name, text)))
 
 

@@ -2,7 +2,7 @@
 
 SQLite's mutexes and part of its lock state live in process memory, which a fork copies unchanged. The child has no
 thread to release them, and so would hang or find the database permanently locked. A node that is running temporarily in
-this process is stopped before the fork (node/one_voter.py).
+this process is stopped before the fork (node/host_proposer.py).
 
 The operating system's file locks stay with the parent, so the child closes its copies of all connections before opening
 one. Otherwise, once the parent exits, another process would consider the database's shared memory file unused and

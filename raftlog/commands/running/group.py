@@ -1,7 +1,7 @@
 """Runs a batch of calls in one transaction, whose entry lists each call with its result (rule: commands run once).
 
 This is all that a command worker does. The worker makes one attempt at each batch and keeps no state. The leader's
-queue (raft/server/call_queue.py) hands out every call again that has no outcome yet, so a call that was left out of the
+queue (raft/server/commands/) hands out every call again that has no outcome yet, so a call that was left out of the
 group, or whose group was rolled back, needs no handling here.
 """
 
@@ -35,7 +35,7 @@ from raftlog.exceptions import CommandNotSupported, RaftlogError
 from raftlog.exceptions.commands import CommandBlocked
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.raft.consensus.entries import HEADER_BYTES, client_header
-from raftlog.raft.server.calls import GROUP_TIME, LONG_GROUP_TIME, Call, CallBatch, Mark, Marking, Report
+from raftlog.raft.server.commands.calls import GROUP_TIME, LONG_GROUP_TIME, Call, CallBatch, Mark, Marking, Report
 from raftlog.raft.server.ports import FAILED
 from raftlog.utils import clock
 from raftlog.utils.redaction import error_without_values

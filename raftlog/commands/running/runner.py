@@ -43,7 +43,7 @@ from raftlog.django_internals.transactions import (
     open_blocks,
 )
 from raftlog.exceptions import CommandNotSupported
-from raftlog.raft.server.calls import Call
+from raftlog.raft.server.commands.calls import Call
 from raftlog.raft.server.ports import APPLIED, FAILED
 
 _CLOSED: Final = "the command closed its database connection, which it shares with other calls. Remove close()"

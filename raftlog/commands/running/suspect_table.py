@@ -11,7 +11,7 @@ from django.db import connections
 
 from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.tables import SuspectCall
-from raftlog.raft.server.calls import Call, Mark
+from raftlog.raft.server.commands.calls import Call, Mark
 
 LIFETIME: Final = 24 * 3600 * 1_000_000  # microseconds of log time, for the mark of a call that is never sent again
 

@@ -19,7 +19,7 @@ from raftlog.commands.registry import registry
 from raftlog.commands.scheduling import schedule_table
 from raftlog.commands.values import codec
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, NO_SESSION, client_payload
-from raftlog.raft.server.calls import Call
+from raftlog.raft.server.commands.calls import Call
 
 HELD_BACK_AFTER: Final = 600  # seconds by which a schedule may be ahead of the cluster's time without a warning
 

@@ -21,7 +21,7 @@ from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import Schedule, ScheduledCall
 from raftlog.commands.values import codec
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, NO_SESSION, TRANSACTION, client_header, client_payload
-from raftlog.raft.server.calls import Call
+from raftlog.raft.server.commands.calls import Call
 
 # Seconds before each retry after a transient failure, an hour in all. Attempts are counted instead of the time since
 # the first failure, so that neither an outage nor a wait for a lock uses any of them up.

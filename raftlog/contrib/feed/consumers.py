@@ -36,7 +36,7 @@ from django.db.models import ForeignKey, Model
 from raftlog.apply.metadata.table_names import names_in_feed
 from raftlog.contrib.feed.reader import RETRY, Change, ChangeFeed, FeedProgress, FeedReset, changes
 from raftlog.exceptions.apply import ChangeFeedOff
-from raftlog.operations.divergence.secrets import is_hidden, without_secrets
+from raftlog.operations.inspection.secrets import is_hidden, without_secrets
 from raftlog.utils.log_fields import log_fields
 
 __all__ = ["ChangesConsumer"]

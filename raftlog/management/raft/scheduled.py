@@ -39,8 +39,8 @@ from raftlog.conf import load_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table, utc
 from raftlog.management.raft.transfer import user_name
-from raftlog.operations.divergence.secrets import failure_without_secrets, without_secrets
 from raftlog.operations.inspection.entries import plain
+from raftlog.operations.inspection.secrets import failure_without_secrets, without_secrets
 from raftlog.utils import clock
 
 MAX_LIMIT = 10_000  # each ID is a parameter of the statement that runs or cancels the calls

@@ -29,7 +29,7 @@ from raftlog.commands.running.runner import Interrupted
 from raftlog.conf import Settings
 from raftlog.node.local_proposer import use_only_raft_run
 from raftlog.node.worker.progress import Progress, RunningCall
-from raftlog.raft.server.calls import Call, CallBatch
+from raftlog.raft.server.commands.calls import Call, CallBatch
 from raftlog.utils import clock
 
 TIME_LIMIT_SIGNAL: Final = signal.SIGXCPU  # unlike SIGALRM, no library uses this signal

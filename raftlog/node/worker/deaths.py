@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import in_parallel
-from raftlog.raft.server.calls import Mark
+from raftlog.raft.server.commands.calls import Mark
 from raftlog.raft.server.component import AskPeer, Component, request
 from raftlog.raft.server.threads import OnDeath, SetStatus
 

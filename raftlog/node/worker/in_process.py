@@ -16,7 +16,7 @@ from raftlog.commands.running.group import run_group
 from raftlog.node.worker.interface import Worker
 from raftlog.node.worker.progress import Progress, RunningCall
 from raftlog.raft.coordinator.messages import ClaimAnswer, ClaimStatus, WriteLockClaim
-from raftlog.raft.server.calls import Call, CallBatch, Report
+from raftlog.raft.server.commands.calls import Call, CallBatch, Report
 from raftlog.raft.server.server import RaftServer
 from raftlog.utils import clock
 

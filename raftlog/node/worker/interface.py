@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 
 from raftlog.node.worker.progress import Progress
-from raftlog.raft.server.calls import CallBatch, Report
+from raftlog.raft.server.commands.calls import CallBatch, Report
 
 
 class Worker(ABC):

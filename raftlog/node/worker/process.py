@@ -28,7 +28,7 @@ from raftlog.node.worker.fork_server import ForkServer
 from raftlog.node.worker.interface import Worker
 from raftlog.node.worker.progress import Progress
 from raftlog.raft.consensus.entries import HEADER_BYTES
-from raftlog.raft.server.calls import Call, CallBatch, Marking, Report
+from raftlog.raft.server.commands.calls import Call, CallBatch, Marking, Report
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 

@@ -19,8 +19,8 @@ from raftlog.commands.failures import report_stopped
 from raftlog.commands.scheduling.schedule_table import command_of
 from raftlog.exceptions.commands import CommandCrashed
 from raftlog.node.worker.deaths import Evidence, LeaderDeaths
-from raftlog.raft.server.call_queue import MAX_CALLS
-from raftlog.raft.server.calls import Call, CallBatch, Mark, Marking, Report
+from raftlog.raft.server.commands.call_queue import MAX_CALLS
+from raftlog.raft.server.commands.calls import Call, CallBatch, Mark, Marking, Report
 from raftlog.utils import clock
 
 MARKING_SHARE: Final = 0.25  # of a call's remaining time, which it may lose because suspect calls run one by one

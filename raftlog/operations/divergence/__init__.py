@@ -1,1 +1,1 @@
-"""Divergence detection: checks that all nodes hold the same rows, continuously and on demand."""
+"""Finds the rows and definitions in which nodes differ. The continuous checks are in node/divergence/."""

@@ -3,7 +3,7 @@
 Each node hashes its tables as of the last entry it has applied. Two nodes at the same index are identical if their
 table sums are equal and their running hashes do not differ. Two nodes at different indexes are identical if both are
 still applying entries, only the log has changed their rows, and their running hashes at the lower index are equal. An
-unhashed table must have the same remainder on both (operations/divergence/scan.py).
+unhashed table must have the same remainder on both (node/divergence/scan.py).
 
 The reference is the node that matches the most voters. The others are compared with the reference row by row, and a row
 only counts as different if no entry after the lower of the two indexes has written that row.
@@ -29,7 +29,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import connect, fetch_status, in_parallel
 from raftlog.operations.divergence.differences import row_differences
-from raftlog.operations.divergence.digest import DONE, ENDED, FAILED, OUTDATED
+from raftlog.operations.divergence.digest_states import DONE, ENDED, FAILED, OUTDATED
 from raftlog.operations.inspection.entries import shorten
 from raftlog.operations.status.report import NodeStatus
 from raftlog.utils import clock

@@ -7,12 +7,12 @@ from typing import Any, Final
 
 from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.apply.transactions.write_set import row_hash
-from raftlog.operations.divergence.secrets import without_secrets
 from raftlog.operations.divergence.table_reader import TableReader
 from raftlog.operations.divergence.table_sums import (
     CHUNK,
     sum_rows,
 )
+from raftlog.operations.inspection.secrets import without_secrets
 
 SHOWN: Final = 200  # maximum number of characters or bytes to show of a value
 

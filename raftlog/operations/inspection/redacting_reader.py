@@ -6,8 +6,8 @@ from typing import Any
 
 from raftlog.apply.batch import Entry
 from raftlog.apply.metadata.rejections import Rejections
-from raftlog.operations.divergence.secrets import failure_without_secrets, without_secret_literals, without_secrets
 from raftlog.operations.inspection.read_log import Reader
+from raftlog.operations.inspection.secrets import failure_without_secrets, without_secret_literals, without_secrets
 
 
 class RedactingReader(Reader):

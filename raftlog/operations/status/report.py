@@ -214,7 +214,7 @@ class ClusterReport(Struct, kw_only=True):
     voters: int = 0
     voters_answering: int = 0
     voters_up: int = 0
-    # The only voter has no node process: each process that writes acts as the node (node/one_voter.py).
+    # The only voter has no node process: each process that writes acts as the node (node/host_proposer.py).
     runs_in_clients: bool = False
     commit_index: int | None = None
     log_time_ahead: float | None = None

@@ -1,4 +1,4 @@
-"""The status of a cluster with one member and no `raft run`, as in development (node/one_voter.py).
+"""The status of a cluster with one member and no `raft run`, as in development (node/host_proposer.py).
 
 Nothing listens there, and starting a node only to look at it would add a term and an entry to the log. The data
 directory has everything instead, because all entries of a single voter are committed.

@@ -33,7 +33,7 @@ FIRST_WRITE: Final = 2
 NO_OP: Final = 0
 CONFIGURATION: Final = 1
 OPEN_SESSION: Final = 2
-# A call of a command. The leader passes it to its worker instead of appending it (raft/server/call_queue.py).
+# A call of a command. The leader passes it to its worker instead of appending it (raft/server/commands/call_queue.py).
 COMMAND: Final = 3
 TRANSACTION: Final = 4
 SCHEMA: Final = 5

@@ -28,7 +28,7 @@ from raftlog.raft.consensus.entries import COMMAND, KEY, SCHEMA, TRANSACTION
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.coordinator.lock_table import HOLD_LIMIT, Caller, LockTable
-from raftlog.raft.server.call_queue import CallQueue
+from raftlog.raft.server.commands.call_queue import CallQueue
 from raftlog.raft.server.deferred import DeferredCalls
 from raftlog.raft.server.entry_rules import DEFAULT_RULES, EntryRules
 from raftlog.raft.server.measures import Histogram

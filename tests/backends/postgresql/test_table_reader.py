@@ -6,7 +6,8 @@ import pytest
 
 from raftlog.backends.postgresql.apply.applier import TransactionApplier
 from raftlog.backends.postgresql.table_reader import TableReader
-from raftlog.operations.divergence import digest, table_sums
+from raftlog.node.divergence import digest
+from raftlog.operations.divergence import table_sums
 from raftlog.operations.divergence.differences import row_differences
 from raftlog.operations.divergence.row_requests import ANSWERS, answer_sum, asking
 from raftlog.operations.divergence.table_sums import remainders

@@ -11,7 +11,7 @@ from raftlog.commands import failures
 from raftlog.commands.running import group
 from raftlog.exceptions.database import NotReplicable
 from raftlog.raft.consensus.entries import KEY
-from raftlog.raft.server.calls import Call
+from raftlog.raft.server.commands.calls import Call
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item, Order
 from tests.backends import postgresql

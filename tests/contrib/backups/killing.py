@@ -324,7 +324,7 @@ def main():
         if "spatialite" not in module.name and "postgis" not in module.name:  # these need GDAL
             import_module(module.name)
     for name in (
-        "raftlog.node.one_voter",
+        "raftlog.node.host_proposer",
         "raftlog.backends.postgresql.snapshot.database",
         "raftlog.backends.sqlite3.snapshot",
     ):

@@ -32,7 +32,7 @@ loads = threading.Event()
 class SlowDisk:
     @staticmethod
     def find_spec(name, path, target=None):
-        if name == "raftlog.node.one_voter":
+        if name == "raftlog.node.host_proposer":
             sys.meta_path.remove(SlowDisk)
             loads.set()
             spec = importlib.machinery.PathFinder.find_spec(name, path)

@@ -8,6 +8,7 @@ import pytest
 
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.node.divergence.digest import Digest, PinnedReader
 from raftlog.operations.divergence.cluster_digest import (
     DIFFERENT,
     IDENTICAL,
@@ -19,7 +20,7 @@ from raftlog.operations.divergence.cluster_digest import (
     sentence,
 )
 from raftlog.operations.divergence.differences import MAX_ROWS
-from raftlog.operations.divergence.digest import FAILED, Digest, PinnedReader
+from raftlog.operations.divergence.digest_states import FAILED
 from raftlog.operations.divergence.row_requests import ANSWERS
 from raftlog.operations.divergence.table_sums import sum_rows
 from raftlog.operations.status.report import MemberStatus, NodeStatus

@@ -6,8 +6,8 @@ from raftlog.apply.transactions.write_set import row_hash
 from raftlog.operations.divergence import differences
 from raftlog.operations.divergence.differences import row_difference, row_differences
 from raftlog.operations.divergence.row_requests import asking
-from raftlog.operations.divergence.secrets import hide
 from raftlog.operations.divergence.table_sums import remainders
+from raftlog.operations.inspection.secrets import hide
 
 
 def compare(here, there, table):

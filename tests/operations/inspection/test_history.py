@@ -26,7 +26,7 @@ from raftlog.raft.consensus.configuration import Configuration, Server, encode_c
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log.storage import open_storage
-from raftlog.raft.server.calls import Call
+from raftlog.raft.server.commands.calls import Call
 from raftlog.snapshots.signing import signing_keys
 from tests.apply.log import CLUSTER, START, batch
 from tests.apply.warehouse.commands import OutOfStock, add_item, fail, take

@@ -23,8 +23,8 @@ from raftlog.commands.running.group import run_group
 from raftlog.commands.running.hooks import Hook
 from raftlog.node.worker.dispatcher import LAST_RETRY
 from raftlog.raft.consensus.entries import KEY
-from raftlog.raft.server.call_queue import CallQueue
-from raftlog.raft.server.calls import Call, CallBatch, Report
+from raftlog.raft.server.commands.call_queue import CallQueue
+from raftlog.raft.server.commands.calls import Call, CallBatch, Report
 from raftlog.raft.server.consensus_state import ConsensusState
 from tests.simulation.safety import Violation
 from tests.simulation.sql import commands

@@ -14,7 +14,7 @@ from raftlog.apply.batch import entries as entries_of
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.table_schema import NODE_LOCAL_TABLES
 from raftlog.raft.consensus.entries import EntryBatch
-from raftlog.raft.server.call_queue import CallQueue
+from raftlog.raft.server.commands.call_queue import CallQueue
 from raftlog.raft.server.ports import Outcome
 from tests.simulation.sql.command_worker import CommandWorker, WatchedQueue
 

@@ -18,7 +18,7 @@ from raftlog.exceptions.database import (
     TransactionNotProposed,
     TransactionOutcomeUnknown,
 )
-from raftlog.operations.divergence.scan import Scanner
+from raftlog.node.divergence.scan import Scanner
 from tests.backends.postgresql import SCHEMA, PostgreSQLBackendCluster, connect
 from tests.waiting import wait_until
 

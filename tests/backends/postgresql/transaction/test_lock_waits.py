@@ -10,7 +10,7 @@ from django.db.models import F
 from raftlog.backends.postgresql.transaction.lock_waits import MAX_TOTAL_WAIT, MAX_WAIT
 from raftlog.commands.failures import decode_failure
 from raftlog.exceptions.commands import CommandBlocked
-from raftlog.raft.server.calls import Call
+from raftlog.raft.server.commands.calls import Call
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item
 from tests.backends.postgresql.transaction.beside import in_thread, uncommitted, wait_for_lock_wait

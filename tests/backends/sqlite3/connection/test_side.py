@@ -7,13 +7,13 @@ import pytest
 
 from raftlog.apply.administration import administration_of
 from raftlog.exceptions.storage import SnapshotError
-from raftlog.operations.divergence.scan import Scanner
+from raftlog.node.divergence.scan import Scanner
 from raftlog.snapshots import make as snapshots
 from raftlog.snapshots.unreplicated import count_rows
 from tests.backends.conftest import ALIAS, make_database
 from tests.backends.sqlite3.prices import INDEX, PLAIN, STORED, release, with_prices
 from tests.backends.sqlite3.snapshots import replicated, snapshot_of
-from tests.operations.divergence.nodes import made
+from tests.node.divergence.nodes import made
 
 __all__ = ["make_database", "release", "replicated"]  # fixtures
 

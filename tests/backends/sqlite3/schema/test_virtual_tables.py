@@ -17,7 +17,7 @@ from raftlog.backends.sqlite3.inspection.virtual_contents import read_virtual_ta
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
-from raftlog.operations.divergence.digest import Digest, PinnedReader
+from raftlog.node.divergence.digest import Digest, PinnedReader
 from tests.backends.cluster import SQLiteBackendCluster
 from tests.backends.conftest import contents
 from tests.marks import exhaustive

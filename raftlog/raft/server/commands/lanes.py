@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final, NamedTuple
 
-from raftlog.raft.server.calls import GROUP_TIME
+from raftlog.raft.server.commands.calls import GROUP_TIME
 
 SLOW_CALL: Final = 0.1  # a lane is slow if its calls take longer
 ANTICIPATION: Final = 0.05  # the longest time for which a pause waits for somebody else's next call or write

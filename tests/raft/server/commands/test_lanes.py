@@ -7,8 +7,8 @@ import pytest
 from msgspec.structs import replace
 
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, NO_SESSION, client_payload
-from raftlog.raft.server.call_queue import CallQueue
-from raftlog.raft.server.calls import GROUP_TIME, Call, Report
+from raftlog.raft.server.commands.call_queue import CallQueue
+from raftlog.raft.server.commands.calls import GROUP_TIME, Call, Report
 
 RENEW, RELEASE = "raftlog_locks.renew", "raftlog_locks.release"
 DURATIONS = {"buy": 0.002, "pay": 0.03, "report": 0.6, "expire": 0.01, "hang": 3.0, RENEW: 0.002, RELEASE: 0.002}

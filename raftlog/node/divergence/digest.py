@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.divergence.digest_states import DONE, ENDED, FAILED, HASHING, OUTDATED
 from raftlog.operations.divergence.row_requests import ANSWERS
 from raftlog.operations.divergence.table_reader import COMPUTED, Snapshot, TableReader, TableRewritten
 from raftlog.operations.divergence.table_sums import CHUNK, ScanEnded, pausing, sum_rows
@@ -27,13 +28,6 @@ from raftlog.utils.log_fields import log_fields
 from raftlog.utils.redaction import error_without_values
 
 logger = logging.getLogger("raftlog.digest")
-
-# The states of a digest.
-HASHING: Final = "hashing"
-DONE: Final = "done"
-FAILED: Final = "failed"
-OUTDATED: Final = "outdated"  # a table was truncated or rewritten after the snapshot
-ENDED: Final = "ended"
 
 DAMAGED: Final = b"damaged"  # replaces the expected checksum of a corrupt virtual table
 

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from raftlog.exceptions.proposals import NodeUnavailable
-from raftlog.operations.membership.address_lookup import REQUEST, AddressLookup
+from raftlog.node.address_lookup import REQUEST, AddressLookup
 from raftlog.operations.membership.peer_addresses import PeerAddresses
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.transport.handshake import PEER, RemoteHello

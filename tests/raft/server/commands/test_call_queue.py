@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from raftlog.raft.consensus.entries import COMMAND, KEY, NO_SESSION, client_payload
-from raftlog.raft.server import call_queue, calls
-from raftlog.raft.server.call_queue import CallQueue
-from raftlog.raft.server.calls import Call, Report
+from raftlog.raft.server.commands import call_queue, calls
+from raftlog.raft.server.commands.call_queue import CallQueue
+from raftlog.raft.server.commands.calls import Call, Report
 
 
 def payload(sequence, size=0):

@@ -8,9 +8,9 @@ import pytest
 from raftlog import conf
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.storage import StorageFailed
-from raftlog.operations.recovery import replaced
+from raftlog.node import restore_check
+from raftlog.node.restore_check import RestoreCheck
 from raftlog.operations.recovery.found_restores import FoundRestore, save_restores
-from raftlog.operations.recovery.replaced import RestoreCheck
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.log.data_directory import RESTORES
 from raftlog.raft.log.storage import open_storage
@@ -39,7 +39,7 @@ def stops(storage, tmp_path, monkeypatch):
                 raise NodeUnavailable("refused")
             return answers[target]
 
-        monkeypatch.setattr(replaced, "ask", ask)
+        monkeypatch.setattr(restore_check, "ask", ask)
         reasons = []
         raft = SimpleNamespace(configuration=Configuration(cluster_id).with_members(servers, "abc"))
         state = SimpleNamespace(monitor=Monitor(), raft=raft, stop_serving=reasons.append)

@@ -9,12 +9,12 @@ import pytest
 from django.db import connection
 
 from raftlog.exceptions.storage import SnapshotError
-from raftlog.operations.divergence.compare import Comparison
-from raftlog.operations.divergence.scan import Scanner
+from raftlog.node.divergence.compare import Comparison
+from raftlog.node.divergence.scan import Scanner
 from tests.apply.databases import replicated
 from tests.apply.log import apply_all, opened
 from tests.apply.machines import new_machine
-from tests.operations.divergence.nodes import Service
+from tests.node.divergence.nodes import Service
 
 FAILURE = sqlite3.OperationalError("unable to open database file")
 

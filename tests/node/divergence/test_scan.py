@@ -14,12 +14,12 @@ from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import Checksum, checksum_body
 from raftlog.backends.sqlite3.inspection.table_reader import TableReader
 from raftlog.exceptions.proposals import NodeUnavailable
-from raftlog.operations.divergence import scan
-from raftlog.operations.divergence.digest import Digest, PinnedReader
-from raftlog.operations.divergence.scan import Scanner
+from raftlog.node.divergence import scan
+from raftlog.node.divergence.digest import Digest, PinnedReader
+from raftlog.node.divergence.scan import Scanner
 from raftlog.operations.divergence.table_sums import remainders
+from tests.node.divergence.nodes import Service
 from tests.operations.divergence.databases import Database
-from tests.operations.divergence.nodes import Service
 
 
 class Host(Database):

@@ -1,7 +1,7 @@
 """The worker's message and the caller's question meet in either order."""
 
-from raftlog.raft.server import hook_waiters
-from raftlog.raft.server.hook_waiters import HookWaiters
+from raftlog.raft.server.commands import hook_waiters
+from raftlog.raft.server.commands.hook_waiters import HookWaiters
 
 
 def test_a_caller_is_told_once_and_only_of_its_own_call():

@@ -6,7 +6,7 @@ from unittest.mock import MagicMock
 from raftlog.apply.held import Watch
 from raftlog.apply.metadata.running_hash import History, Link
 from raftlog.exceptions.proposals import NodeUnavailable
-from raftlog.operations.divergence.compare import Comparison
+from raftlog.node.divergence.compare import Comparison
 from raftlog.raft.consensus.configuration import Configuration, Server
 
 A, B, C = b"a" * 16, b"b" * 16, b"c" * 16

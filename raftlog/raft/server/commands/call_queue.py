@@ -19,10 +19,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftlog.raft.consensus.entries import KEY
-from raftlog.raft.server.call_measures import CallMeasures
-from raftlog.raft.server.calls import GROUP_TIME, Call, Report
+from raftlog.raft.server.commands.call_measures import CallMeasures
+from raftlog.raft.server.commands.calls import GROUP_TIME, Call, Report
+from raftlog.raft.server.commands.lanes import ANTICIPATION, Lane, Lanes, Pause
 from raftlog.raft.server.entry_rules import DEFAULT_RULES
-from raftlog.raft.server.lanes import ANTICIPATION, Lane, Lanes, Pause
 from raftlog.raft.server.ports import CallRefusal
 
 MAX_CALLS: Final = 64  # in one batch

@@ -10,9 +10,9 @@ from raftlog.apply.metadata.running_hash import History, Link
 from raftlog.apply.transactions.results import Unexplained
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.apply import NeedsSnapshot
-from raftlog.operations.divergence.compare import ACCEPT_ENTRY, Comparison
+from raftlog.node.divergence.compare import ACCEPT_ENTRY, Comparison
 from raftlog.raft.server.problems import Problem, WarningCode
-from tests.operations.divergence.nodes import START, A, B, C, Service, made
+from tests.node.divergence.nodes import START, A, B, C, Service, made
 
 
 @pytest.mark.parametrize(

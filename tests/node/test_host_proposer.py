@@ -11,9 +11,9 @@ from raftlog import conf
 from raftlog.client.answer import PendingAnswer
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.storage import DirectoryInUse
-from raftlog.node import one_voter as host
+from raftlog.node import host_proposer as host
+from raftlog.node.host_proposer import HostProposer
 from raftlog.node.node import Node
-from raftlog.node.one_voter import HostProposer
 from raftlog.node.run import start_when_free
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import OPEN_SESSION, EntryBatch, Run, client_payload

@@ -16,14 +16,15 @@ from contextlib import closing, suppress
 from math import inf
 from typing import Any, Final
 
-from raftlog.apply.failures import SESSION_EXPIRED, is_damage, is_invalid_text, refusal_of
+from raftlog.apply.failures import SESSION_EXPIRED, is_damage, is_invalid_text
 from raftlog.apply.held import Watch
 from raftlog.apply.transactions.fingerprint import Remainder
 from raftlog.apply.transactions.write_set import Checksum, checksum_body
+from raftlog.client.refusals import refusal_of
 from raftlog.client.session import ClientSession
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import SnapshotError
-from raftlog.operations.divergence.compare import REPAIR_ADVICE, AskPeer, Comparison
+from raftlog.node.divergence.compare import REPAIR_ADVICE, AskPeer, Comparison
 from raftlog.operations.divergence.result import BY_HAND, LIKELY_CAUSE
 from raftlog.operations.divergence.table_sums import ScanEnded, pausing, remainders
 from raftlog.raft.consensus.entries import CHECKSUM

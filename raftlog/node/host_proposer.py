@@ -1,9 +1,11 @@
-"""A cluster with one voter needs no `raft run`, because a process that proposes can briefly act as the node itself.
+"""How an application's process reaches this host's node.
 
-If a node is running on this host, the process is that node's client. Otherwise the process starts the node, and stops
-the node again shortly after the process's last proposal, on exit, or soon after another process asks for the data
-directory. This lets `runserver` and `shell` take turns, and `raft run` take over at the next pause. With several
-voters, calls wait for `raft run` instead (rule: restarts).
+If a node is running on this host, the process is its client. A cluster with one voter needs no `raft run`, because the
+process can start the node itself. It stops the node shortly after its last proposal, on exit, or soon after another
+process asks for the data directory.
+
+This lets `runserver` and `shell` take turns, and `raft run` take over at the next pause. With several voters,
+calls wait for `raft run` instead (rule: restarts).
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ from raftlog.raft.coordinator.messages import (
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.interest import Interest
 from raftlog.raft.log.markers import ALONE, SEVERAL_VOTERS, is_marked
-from raftlog.raft.server.hook_waiters import HookWaiters
+from raftlog.raft.server.commands.hook_waiters import HookWaiters
 from raftlog.raft.server.lease_page import Lease
 from raftlog.raft.server.ports import NOT_PROPOSED, Outcome, Proposer, RequiredSpace
 from raftlog.raft.server.threads import STOP_TIMEOUT

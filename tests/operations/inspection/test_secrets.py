@@ -1,6 +1,6 @@
 """People see that two secrets differ, but not the secrets."""
 
-from raftlog.operations.divergence.secrets import hide, without_secret_literals, without_secrets
+from raftlog.operations.inspection.secrets import hide, without_secret_literals, without_secrets
 
 
 def test_only_equal_secrets_get_equal_texts():

@@ -1,0 +1,1 @@
+"""The components that keep checking whether this node has the same rows as the others."""
