@@ -41,7 +41,7 @@ def echo_node() -> Iterator[str]:
 
 def message_seconds() -> float:
     """Return the 10th percentile of the time from a PeerChannel to a PeerConsumer and back."""
-    request = RequestVote(1, "a", "b", 0, 0, False, False, "", "")
+    request = RequestVote(1, "a", "b", 0, 0, False, False, "")
     identity = Identity("a", "bench", [SECRET.encode()])
     taken = []
     with echo_node() as address, closing(WebSocketPeerChannel("b", lambda: address, identity)) as channel:

@@ -28,9 +28,7 @@ class Survivor(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     node_id: str
     cluster: str  # name
-    # From the newest configuration in the node's log, and from `metadata`. They differ if a recovery was interrupted.
-    cluster_id: str
-    directory_cluster_id: str
+    cluster_id: str  # from the newest configuration in the log. After an interrupted recovery, `metadata` has another
     incarnation: str
     current_term: int
     last_index: int
@@ -70,7 +68,6 @@ def read_directory(directory: str | os.PathLike[str]) -> Survivor:
         metadata.node_id,
         metadata.cluster,
         configuration.cluster_id,
-        metadata.cluster_id,
         metadata.incarnation,
         hard_state.current_term,
         log.last_index,

@@ -30,8 +30,6 @@ class RequestVote(Message, frozen=True, tag="rv"):
     leadership_transfer: bool
     # The recipient's incarnation, from the candidate's configuration; "" while the cluster is being formed.
     recipient_incarnation: str
-    # The candidate's own incarnation.
-    incarnation: str
 
 
 class RequestVoteResponse(Message, frozen=True, tag="rvr"):

@@ -64,7 +64,6 @@ def build_request_vote(state: ServerState, peer: str, now: float) -> RequestVote
         pre_vote=pre_vote,
         leadership_transfer=candidacy.leadership_transfer,
         recipient_incarnation="" if candidacy.is_first_election else state.configuration.servers[peer].incarnation,
-        incarnation=state.incarnation,
     )
 
 

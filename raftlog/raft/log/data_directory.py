@@ -158,12 +158,11 @@ def check_identity(path: str, metadata: Metadata, *, node_id: str, cluster: str,
 class LastEnd(msgspec.Struct, frozen=True):
     """Why a node exited on its own or failed to start.
 
-    `condition` is a name from operations/status/conditions.py. `ended_at` is in microseconds since the Unix epoch.
+    `condition` is a name from operations/status/conditions.py.
     """
 
     condition: str
     reason: str
-    ended_at: int
 
 
 def write_last_end(directory: Path, end: LastEnd) -> None:

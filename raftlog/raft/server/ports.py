@@ -89,7 +89,6 @@ class ForwardResponse(Message, frozen=True, tag="fpr"):
 
     request_id: int
     first_index: int
-    leader_id: str
     reason: str
     # The keys of the rejected payloads. If empty, a rejection applies to the whole request.
     keys: list[bytes] = []  # msgspec copies it

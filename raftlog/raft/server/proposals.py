@@ -275,9 +275,7 @@ class Proposals:
         self, peer: str, request_id: int, first_index: int, reason: str, keys: Iterable[bytes] = (), text: str = ""
     ) -> ForwardResponse:
         raft = self._raft
-        return ForwardResponse(
-            raft.current_term, raft.node_id, peer, request_id, first_index, raft.leader_id, reason, list(keys), text
-        )
+        return ForwardResponse(raft.current_term, raft.node_id, peer, request_id, first_index, reason, list(keys), text)
 
     def append_held_back(self, now: float) -> tuple[list[ForwardResponse], DeferredCalls]:
         """Append the payloads that are no longer held back, and refuse any that were held back for too long.

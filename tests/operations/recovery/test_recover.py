@@ -12,6 +12,8 @@ from raftlog.operations.recovery.survivors import Survivor, SurvivorError
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import COMMAND, EntryBatch, Run
 from raftlog.raft.consensus.state import HardState
+from raftlog.raft.log.data_directory import load_metadata
+from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.raft_log import load_raft_log
 from raftlog.raft.log.storage import open_storage
 
@@ -29,7 +31,6 @@ def survivor(node_id, last_term=1, last_index=10, *, current_term=1, configurati
         node_id=node_id,
         cluster="shop",
         cluster_id=CLUSTER_ID,
-        directory_cluster_id=CLUSTER_ID,
         incarnation=node_id * 32,
         current_term=current_term,
         last_index=last_index,
@@ -191,9 +192,10 @@ def test_an_interrupted_recovery_keeps_the_node_from_starting_and_can_be_repeate
     with pytest.raises(IdentityMismatch, match="was interrupted here"):
         check(settings, (CLUSTER_ID, 5, 3))
     begun = survivors.read(directory)
-    assert begun.cluster_id == CLUSTER_ID != begun.directory_cluster_id
+    new_id = load_metadata(RealFileSystem(), str(directory)).cluster_id
+    assert begun.cluster_id == CLUSTER_ID != new_id
     configuration = execute_plan(make_plan(begun, []), settings)
-    assert configuration.cluster_id == begun.directory_cluster_id
+    assert configuration.cluster_id == new_id
     check(settings, (CLUSTER_ID, 5, 3))
 
 

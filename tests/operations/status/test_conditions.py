@@ -177,15 +177,15 @@ def test_a_node_that_waits_to_be_added_is_shown_with_the_command_that_adds_it():
 
 
 def test_a_node_that_does_not_run_is_shown_with_the_reason_in_its_directory(tmp_path):
-    write_last_end(tmp_path, LastEnd("log_lost", "LogLost: the log ends at 0", 0))
+    write_last_end(tmp_path, LastEnd("log_lost", "LogLost: the log ends at 0"))
     here = settings(NODE_ID="c", DATA_DIR=str(tmp_path))
     report = report_of(here, a=status("a"), b=status("b", role="leader"))
     (down,) = report.conditions
     assert (down.name, steps_of(down)) == ("log_lost", ["c$ recover --rejoin", "c$ run", "b$ replace c ws://h:3"])
     assert "the log ends at 0" in down.text
-    write_last_end(tmp_path, LastEnd("of a later version", "something new", 0))
+    write_last_end(tmp_path, LastEnd("of a later version", "something new"))
     assert [each.name for each in report_of(here, b=status("b")).conditions][-2:] == ["ended", "no_majority"]
-    write_last_end(tmp_path, LastEnd("removed", "it was removed from the cluster", 0))
+    write_last_end(tmp_path, LastEnd("removed", "it was removed from the cluster"))
     report = report_of(
         settings(**WAITING_NODE, DATA_DIR=str(tmp_path)), a=status("a"), b=status("b", role="leader"), c=status("c")
     )

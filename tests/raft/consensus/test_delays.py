@@ -56,7 +56,6 @@ def test_a_server_that_grants_a_pre_vote_lets_the_candidate_save_its_term(three,
         pre_vote=True,
         leadership_transfer=False,
         recipient_incarnation=raft.incarnation,
-        incarnation=three.rafts["c"].incarnation,
     )
     request_vote.receive_request_vote(raft, request, three.now)
     assert raft.replies[-1].vote_granted

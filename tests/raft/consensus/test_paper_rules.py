@@ -13,8 +13,7 @@ from tests.raft.consensus.messages import acknowledgement, append_entries, vote_
 def vote(cluster, sender, recipient, *, term, last_log=(1, 1), transfer=True, pre_vote=False):
     """A request for a vote. Unless `transfer` is False, a server that hears a live leader answers it, too."""
     index, last_term = last_log
-    incarnations = (f"directory-{recipient}", f"directory-{sender}")
-    return RequestVote(term, sender, recipient, index, last_term, pre_vote, transfer, *incarnations)
+    return RequestVote(term, sender, recipient, index, last_term, pre_vote, transfer, f"directory-{recipient}")
 
 
 def answer(cluster, node_id, message):

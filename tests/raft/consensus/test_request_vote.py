@@ -19,7 +19,7 @@ def three():
 
 def request(recipient, *, sender="c", term=9, pre_vote=True, transfer=False, incarnation=None, last_log=(9, 9)):
     recorded = f"directory-{recipient}" if incarnation is None else incarnation
-    return RequestVote(term, sender, recipient, *last_log, pre_vote, transfer, recorded, f"directory-{sender}")
+    return RequestVote(term, sender, recipient, *last_log, pre_vote, transfer, recorded)
 
 
 def answer(cluster, message):

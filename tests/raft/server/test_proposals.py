@@ -90,7 +90,7 @@ def test_the_same_leader_in_the_same_term_gets_nothing_twice(proposals, raft):
     raft.follow("a", 2)
     proposals.submit([([payload(1)], 10.0, done)], 0.0)
     message = proposals.take_forward("a", 0.0)
-    proposals.forward_answered(ForwardResponse(2, "a", "b", message.request_id, 7, "a", ""), 0.05)
+    proposals.forward_answered(ForwardResponse(2, "a", "b", message.request_id, 7, ""), 0.05)
     proposals.leadership_changed(now=0.1)
     assert proposals.take_forward("a", 0.0) is None
 
@@ -105,7 +105,7 @@ def test_forwarded_proposals_are_placed_again_after_a_lost_connection(proposals,
 
 
 def refuse(proposals, message, reason, now=0.1, text=""):
-    response = ForwardResponse(2, "a", "b", message.request_id, 0, "", reason, text=text)
+    response = ForwardResponse(2, "a", "b", message.request_id, 0, reason, text=text)
     return proposals.forward_answered(response, now)
 
 

@@ -145,7 +145,7 @@ def channel_to(address: str, answers: Answers, who: Identity | None = None, **op
 
 
 def vote(term: int, last_log_index: int = 0, sender: str = "a", recipient: str = "b") -> RequestVote:
-    return RequestVote(term, sender, recipient, last_log_index, 0, False, False, "", "")
+    return RequestVote(term, sender, recipient, last_log_index, 0, False, False, "")
 
 
 def proposal(sequence: int, body: bytes = b"x") -> bytes:

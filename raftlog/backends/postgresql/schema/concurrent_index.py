@@ -47,8 +47,7 @@ _SQL: Final = load_sql(__name__, unfinished_prefix=UNFINISHED_INDEX)
 class Build(msgspec.Struct, frozen=True):
     """A request that a node build an index."""
 
-    temporary: str  # the index's name until an entry adopts it
-    sql: str  # the CREATE INDEX CONCURRENTLY, with that name
+    sql: str  # the CREATE INDEX CONCURRENTLY, with the name that the index has until an entry adopts it
     settings: dict[str, str]  # of the migration's session
     after: int  # the log index that the node must have applied first
 
@@ -105,7 +104,7 @@ class ConcurrentIndex:
         sql = self.sql[: name.start] + self._temporary + self.sql[name.stop :]
         node = load_settings()
         try:
-            statuses = _wait_for_builds(node, Build(self._temporary, sql, settings, after))
+            statuses = _wait_for_builds(node, Build(sql, settings, after))
         except (RaftlogError, OSError) as error:
             statuses = {node.node_id: str(error)}
         failures = {node_id: status for node_id, status in statuses.items() if status != BUILT}
