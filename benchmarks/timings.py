@@ -59,12 +59,12 @@ def cluster_start_seconds() -> float:
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", SETTINGS)
     django.setup()
     logging.disable(logging.WARNING)  # nodes that start and stop log every connection
-    from raftlog.testing.cluster.cluster import Cluster
+    from raftlog.testing.cluster.cluster import RaftCluster
 
-    with Cluster(3):
+    with RaftCluster(3):
         pass  # the first cluster of a process also makes the template of the databases
     began = time.process_time()
-    with Cluster(3):
+    with RaftCluster(3):
         return time.process_time() - began
 
 

@@ -57,6 +57,9 @@ else:
         module = next(module for module, names in _EXPORTS.items() if name in names)
         return getattr(importlib.import_module(f"raftlog.{module}"), name)
 
+    def __dir__():
+        return sorted({*globals(), *__all__, "exceptions"})
+
 
 # Where each name is defined.
 _EXPORTS = {

@@ -1,14 +1,18 @@
 """The names that `raftlog` exports are typed, documented and importable before Django is set up."""
 
+import ast
+import importlib
 import os
 import re
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import pytest
 
 import raftlog
+from tests.api_reference import documented_members
 
 ROOT = Path(__file__).parents[1]
 
@@ -90,3 +94,23 @@ def test_every_name_can_be_imported_before_django_is_set_up():
     ended = subprocess.run([sys.executable, "-c", code], cwd=ROOT, env=environment, capture_output=True, check=False)
     assert ended.returncode == 0, ended.stderr.decode()
     assert not hasattr(raftlog, "no_such_name")
+
+
+@pytest.mark.parts
+def test_dir_lists_the_public_names_of_each_module():
+    modules = [importlib.import_module(name) for name in {path.rpartition(".")[0] for path in documented_members()}]
+    assert raftlog in modules
+    assert [name for module in modules for name in getattr(module, "__all__", ()) if name not in dir(module)] == []
+
+
+def test_no_internal_class_has_the_name_of_a_public_one():
+    public = {path.rpartition(".")[2] for path in documented_members()}
+    definitions = Counter(
+        node.name
+        for path in (ROOT / "raftlog").rglob("*.py")
+        if path != ROOT / "raftlog/management/commands/raft.py"  # Django requires the name Command there
+        for node in ast.walk(ast.parse(path.read_text()))
+        if isinstance(node, ast.ClassDef) and node.name in public
+    )
+    assert {name: count for name, count in definitions.items() if count != 1} == {}
+    assert "History" in definitions

@@ -67,7 +67,7 @@ class NodeForm(forms.Form):
         return address
 
 
-class Change:
+class MembershipChange:
     """A requested action and the resulting membership. Immutable. Raises RaftlogError if the action is impossible."""
 
     def __init__(self, action: str, data: dict[str, Any]) -> None:
@@ -172,7 +172,7 @@ def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     if action == "replace" and not data["address"]:
         return render(request, "replace", context | {"node_id": data["node_id"], "live_path": ""})
     try:
-        change = Change(action, data)
+        change = MembershipChange(action, data)
         if request.POST.get("confirmed") != "yes":
             return render(
                 request, "confirm", context | {"change": change, "data": {**data, "action": action}, "live_path": ""}
@@ -185,7 +185,7 @@ def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     return HttpResponseRedirect(request.path)  # works with any AdminSite
 
 
-def begin_and_record(request: HttpRequest, change: Change) -> None:
+def begin_and_record(request: HttpRequest, change: MembershipChange) -> None:
     """Record the change in the admin history, carry it out, and then add the outcome to the record.
 
     If this process dies in between, the record still says "requested", and so shows who wanted the change, and the log
@@ -208,7 +208,7 @@ def begin_and_record(request: HttpRequest, change: Change) -> None:
     complete(row, f"{change.summary} (started)")
 
 
-def record(request: HttpRequest, change: Change, message: str) -> Any:
+def record(request: HttpRequest, change: MembershipChange, message: str) -> Any:
     """Write a row into the admin's history. The row is durable when this returns."""
     # Imported here, because the standalone dashboard uses this module in projects without these apps.
     from django.contrib.admin.models import CHANGE, LogEntry

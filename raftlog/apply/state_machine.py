@@ -33,7 +33,7 @@ from raftlog.apply.failures import is_cancellation, is_damage, is_deadlock, is_f
 from raftlog.apply.held import Held, Watch
 from raftlog.apply.metadata.applied import OTHER_APPLIER_ADVICE, Applied, read_applied
 from raftlog.apply.metadata.changes import FeedWriter
-from raftlog.apply.metadata.running_hash import History
+from raftlog.apply.metadata.running_hash import HashHistory
 from raftlog.apply.metadata.sessions import read_sessions
 from raftlog.apply.metadata.tables import ensure_tables, read_diverged, write_diverged
 from raftlog.apply.modes import Mode, RetryBatch
@@ -117,7 +117,7 @@ class DatabaseStateMachine:
         # The database's log position as of the last commit. Changes: _finish(), _start_over().
         self._applied, diverged = self._load()
         # Shared with the thread that compares nodes.
-        self.watch = Watch(History(self._applied.index, self._applied.fingerprint), diverged)
+        self.watch = Watch(HashHistory(self._applied.index, self._applied.fingerprint), diverged)
         # Whether the divergence is recorded in the database, so that the finding survives a restart.
         # Changes: notice_other_writers(), _start_over().
         self._is_divergence_saved = bool(diverged)
@@ -441,7 +441,7 @@ class DatabaseStateMachine:
         self._committing, self._primary_epoch = None, 0
         self._applied, diverged = self._load()
         self._is_divergence_saved = bool(diverged)
-        self.watch.start_over(History(self._applied.index, self._applied.fingerprint), diverged)
+        self.watch.start_over(HashHistory(self._applied.index, self._applied.fingerprint), diverged)
         self.problem = None
 
     def caught_up(self) -> None:

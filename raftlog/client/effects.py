@@ -24,7 +24,7 @@ ATTEMPTS: Final = 10
 
 
 @dataclass
-class History:
+class AttemptHistory:
     """What the attempts at one unit of work pass on to the next one."""
 
     # Which transaction of an attempt conflicted last, counted from 1.
@@ -44,14 +44,14 @@ class Restart(BaseException):
 class Effects:
     """Wraps one attempt at some work. The functions below update the fields, which needs no lock."""
 
-    def __init__(self, attempt: int = 1, history: History | None = None, *, can_restart: bool = True) -> None:
+    def __init__(self, attempt: int = 1, history: AttemptHistory | None = None, *, can_restart: bool = True) -> None:
         self.outer: Effects | None = None  # the enclosing scope, if any, to which this one also reports
         self._can_restart = can_restart
         # Irreversible effects that a retry would repeat: committed entries, proposed commands and unknown outcomes.
         self.count = 0
         self.attempt = attempt  # counted from 1
         self.transactions = 0  # how many the work has begun
-        self.history = history or History()
+        self.history = history or AttemptHistory()
         # Whether a transaction conflicted, even if the exception was caught. The enclosing scope is not told, because
         # this scope does its own retries.
         self.has_conflicted = False

@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterable, Mapping
 
 from raftlog.client.propose import limits
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from raftlog.raft.server.table_marks import EVERYTHING
 from raftlog.utils import staleness
 
 # Returns the marks of the tables that a statement may read. It is called only if some tables are marked.
-ReadTables = Callable[[Lease], int]
+ReadTables = Callable[[ReadLease], int]
 
 
 class Freshness(enum.Enum):
@@ -30,7 +30,7 @@ class Freshness(enum.Enum):
     ALL_TABLES = "all tables"
 
 
-def all_tables(lease: Lease) -> int:
+def all_tables(lease: ReadLease) -> int:
     return EVERYTHING
 
 

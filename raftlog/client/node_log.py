@@ -32,7 +32,7 @@ from raftlog.exceptions.proposals import NodeUnavailable, NoLeader, WriteLockHel
 from raftlog.raft.consensus.entries import FRAGMENT, SCHEMA, TRANSACTION, format_proposal_id
 from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest
 from raftlog.raft.log.running import has_node_died
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome, RequiredSpace
 from raftlog.utils import clock, forks
 
@@ -164,7 +164,7 @@ class NodeLog:
                 f"nothing can be read yet: this host's node has not created the database file {path}: {why}"
             ) from error
 
-    def read_lease(self) -> Lease | None:
+    def read_lease(self) -> ReadLease | None:
         return read_lease()
 
     def confirm_reads(self, max_age: float) -> None:

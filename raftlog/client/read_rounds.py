@@ -20,7 +20,7 @@ from raftlog.client.answer import PendingAnswer
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.exceptions.database import ReadNotConfirmed, TooStale
 from raftlog.exceptions.proposals import NodeUnavailable
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from raftlog.raft.server.ports import LONG_ENTRY, Proposer
 from raftlog.utils import clock, forks
 
@@ -262,7 +262,7 @@ def current_rounds() -> ReadRounds:
         raise not_confirmed(str(error)) from error
 
 
-def read_lease() -> Lease | None:
+def read_lease() -> ReadLease | None:
     """See TransactionLog.read_lease()."""
     try:
         rounds = current_rounds()

@@ -22,7 +22,7 @@ from django.db.transaction import TransactionManagementError
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.port import BackendPort
 from raftlog.client import effects
-from raftlog.client.effects import Effects, History, Restart
+from raftlog.client.effects import AttemptHistory, Effects, Restart
 from raftlog.client.handling import is_retried
 from raftlog.client.new_instances import forget_keys
 from raftlog.client.waits import count_retry
@@ -92,7 +92,7 @@ def run_with_retries(work: Callable[[], Result]) -> Result:
 
     A conflict counts even if the work catches it, and returns a result or raises another exception instead.
     """
-    history = History()
+    history = AttemptHistory()
 
     def run(attempt: int) -> Result:
         if attempt > 1:
@@ -105,7 +105,7 @@ def run_with_retries(work: Callable[[], Result]) -> Result:
 
 async def arun_with_retries(work: Callable[[], Awaitable[Result]]) -> Result:
     """Like run_with_retries(), for a coroutine function."""
-    history = History()
+    history = AttemptHistory()
     attempt = 1
     while True:
         try:
@@ -119,7 +119,7 @@ async def arun_with_retries(work: Callable[[], Awaitable[Result]]) -> Result:
 
 
 @contextmanager
-def _attempt(number: int, history: History) -> Iterator[Effects]:
+def _attempt(number: int, history: AttemptHistory) -> Iterator[Effects]:
     """Wrap one attempt. If it must be retried, _MustRetry replaces the result or exception."""
     with Effects(number, history) as this:
         try:

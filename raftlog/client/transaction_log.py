@@ -10,7 +10,7 @@ from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.client.write_lock import HeldWriteLock
 from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest
 from raftlog.raft.log.access import make_database
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from raftlog.utils import clock
 
 if TYPE_CHECKING:
@@ -65,7 +65,7 @@ class TransactionLog(Protocol):
     def make_database(self, path: str) -> None:
         """Have the node create the missing database file. Raises DatabaseMissing."""
 
-    def read_lease(self) -> Lease | None:
+    def read_lease(self) -> ReadLease | None:
         """Return this host's read lease if it holds one now. Sends no message (rule: read leases)."""
 
     def confirm_reads(self, max_age: float) -> None:
@@ -146,7 +146,7 @@ class InlineLog:
         """Create the file directly, because there is no node to do that."""
         make_database(path)
 
-    def read_lease(self) -> Lease | None:
+    def read_lease(self) -> ReadLease | None:
         return None
 
     def confirm_reads(self, max_age: float) -> None:

@@ -67,3 +67,6 @@ else:
         if name not in __all__:
             raise AttributeError(f"module 'raftlog.exceptions' has no attribute {name!r}")
         return getattr(importlib.import_module("raftlog.exceptions.database"), name)
+
+    def __dir__():
+        return sorted({*globals(), *__all__})

@@ -47,7 +47,7 @@ class Batch(NamedTuple):
     size: int  # bytes of results
 
 
-class History:
+class EventHistory:
     """Thread-safe. The event thread records events, and the state-machine thread records outcomes."""
 
     def __init__(self, node_id: str) -> None:

@@ -39,7 +39,7 @@ from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.interest import Interest
 from raftlog.raft.log.markers import ALONE, SEVERAL_VOTERS, is_marked
 from raftlog.raft.server.commands.hook_waiters import HookWaiters
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from raftlog.raft.server.ports import NOT_PROPOSED, Outcome, Proposer, RequiredSpace
 from raftlog.raft.server.threads import STOP_TIMEOUT
 from raftlog.utils import clock, forks
@@ -201,7 +201,7 @@ class HostProposer(Proposer):
         finally:
             self._write_lock_is_over(use)
 
-    def read_lease(self) -> Lease | None:
+    def read_lease(self) -> ReadLease | None:
         """See ports.Proposer. A node in this process is too short-lived to need one."""
         return self._client.read_lease()
 

@@ -14,10 +14,10 @@ from typing import Any
 
 from django.test import SimpleTestCase, TestCase, TransactionTestCase
 
-from raftlog.testing.cluster.cluster import Cluster
+from raftlog.testing.cluster.cluster import RaftCluster
 from raftlog.testing.inline import Inline, Proposed, with_replicated
 
-__all__ = ["Cluster", "Inline", "Proposed", "RaftClusterTestCase", "RaftInlineMixin", "RaftInlineTestCase"]
+__all__ = ["Inline", "Proposed", "RaftCluster", "RaftClusterTestCase", "RaftInlineMixin", "RaftInlineTestCase"]
 
 
 class RaftInlineMixin:
@@ -70,7 +70,7 @@ class RaftClusterTestCase(TransactionTestCase):
         super().__init_subclass__(**kwargs)
         cls.databases = with_replicated(cls.databases)  # type: ignore[assignment]
 
-    def raft_cluster(self, nodes: int = 3, **options: Any) -> Cluster:
-        """Start and return a cluster that is stopped when the test ends. See Cluster for arguments and errors."""
-        cluster: Cluster = self.enterContext(Cluster(nodes, **options))
+    def raft_cluster(self, nodes: int = 3, **options: Any) -> RaftCluster:
+        """Start and return a cluster that is stopped when the test ends. See RaftCluster for arguments and errors."""
+        cluster: RaftCluster = self.enterContext(RaftCluster(nodes, **options))
         return cluster

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from raftlog.testing.cluster.cluster import Cluster
+    from raftlog.testing.cluster.cluster import RaftCluster
     from raftlog.testing.inline import Inline
 
 _DJANGO_DB_PARAMETERS = ("transaction", "reset_sequences", "databases", "serialized_rollback", "available_apps")
@@ -103,12 +103,12 @@ def raft_inline(raft_needs_app: None, raft_test_database: None) -> Iterator[Inli
 @pytest.fixture
 def raft_cluster(
     request: pytest.FixtureRequest, raft_needs_app: None, raft_test_database: None
-) -> Iterator[Callable[..., Cluster]]:
-    """Yield a function that starts and returns an in-process Cluster, which is stopped when the test ends.
+) -> Iterator[Callable[..., RaftCluster]]:
+    """Yield a function that starts and returns an in-process RaftCluster, which is stopped when the test ends.
 
-    The function takes the same arguments as Cluster. A marker such as `raft_cluster(nodes=5)` sets their defaults.
+    The function takes the same arguments as RaftCluster. A marker such as `raft_cluster(nodes=5)` sets their defaults.
     """
-    from raftlog.testing.cluster.cluster import Cluster
+    from raftlog.testing.cluster.cluster import RaftCluster
 
     marker = request.node.get_closest_marker("raft_cluster")
     defaults: dict[str, Any] = dict(marker.kwargs) if marker else {}
@@ -116,8 +116,8 @@ def raft_cluster(
         defaults["nodes"] = marker.args[0]
     with ExitStack() as stack:
 
-        def start(nodes: int | None = None, **options: Any) -> Cluster:
+        def start(nodes: int | None = None, **options: Any) -> RaftCluster:
             arguments: dict[str, Any] = {**defaults, **options} | ({"nodes": nodes} if nodes is not None else {})
-            return stack.enter_context(Cluster(**arguments))
+            return stack.enter_context(RaftCluster(**arguments))
 
         yield start

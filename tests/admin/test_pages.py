@@ -232,7 +232,7 @@ def test_a_replacement_names_both_nodes_and_keeps_the_priority(monkeypatch):
         refuse_impossible=lambda target: None,
     )
     monkeypatch.setattr(members, "Cluster", lambda settings, leader_timeout: cluster)
-    change = members.Change("replace", {"node_id": "c", "by": "d", "address": "ws://d:1"})
+    change = members.MembershipChange("replace", {"node_id": "c", "by": "d", "address": "ws://d:1"})
     assert change.title == "Replace c with d"
     assert change.target.voters == ("a", "d")
     assert change.target.priority_of("d") == 7

@@ -19,7 +19,7 @@ import raftlog
 from raftlog.admin.site import despite_outage
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import TransactionNotProposed
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from raftlog.raft.server.table_marks import ANY_ROWS
 from raftlog.utils import clock
 from tests.backends import postgresql
@@ -96,7 +96,7 @@ def test_a_receiver_of_connection_created_waits_for_its_queries_but_not_for_its_
 
 
 def test_with_a_lease_no_query_waits_in_any_thread(node):
-    node.read_lease = lambda: Lease(until=math.inf)
+    node.read_lease = lambda: ReadLease(until=math.inf)
     read_twice()
     with ThreadPoolExecutor(1) as pool:
         pool.submit(read_twice).result()
@@ -108,7 +108,7 @@ def test_with_a_lease_no_query_waits_in_any_thread(node):
 @pytest.mark.parametrize(("marks", "reads"), [(0, 0), (ANY_ROWS, 1)])
 def test_a_transaction_waits_once_if_any_table_is_marked(node, marks, reads):
     """Its snapshot must be fresh for the tables of its later queries too."""
-    node.read_lease = lambda: Lease(math.inf, marks)
+    node.read_lease = lambda: ReadLease(math.inf, marks)
     with transaction.atomic():
         read_twice()
     assert node.reads == reads
@@ -198,7 +198,7 @@ def test_max_staleness_relaxes_transactions_and_connections_in_its_block_only(no
 
 def test_max_staleness_counts_from_the_last_query_that_a_lease_has_confirmed(node, now):
     now[0] += 100
-    node.read_lease = lambda: Lease(until=math.inf)
+    node.read_lease = lambda: ReadLease(until=math.inf)
     Note.objects.count()
     node.read_lease, node.confirms = lambda: None, lambda: NO_LEADER
     now[0] += 5

@@ -14,7 +14,7 @@ from django.db import connection, transaction
 from raftlog.apply.transactions.changed_tables import marks_of_transaction
 from raftlog.backends.sqlite3.interceptor import MAX_ROWS_AHEAD
 from raftlog.raft.consensus.entries import TRANSACTION
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from raftlog.raft.server.table_marks import EVERYTHING
 from tests.backends import postgresql
 from tests.client.one_node import one_node, sqlite_settings
@@ -70,7 +70,7 @@ def waits(node, query, after):
     run(after)
     assert node.proposed
     marks = [marks_of_transaction(each) if each[0] == TRANSACTION else EVERYTHING for each in node.proposed]
-    lease = Lease(math.inf, reduce(or_, marks), next(_schema_versions))
+    lease = ReadLease(math.inf, reduce(or_, marks), next(_schema_versions))
     node.read_lease, node.reads = lambda: lease, 0
     run(query)
     return node.reads > 0

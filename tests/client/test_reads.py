@@ -18,7 +18,7 @@ from raftlog.client.node_log import NodeLog, use_log
 from raftlog.client.read_rounds import current_rounds
 from raftlog.client.transaction_log import InlineLog
 from raftlog.commands.decorator import command
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from raftlog.utils import clock
 from tests.apply.conftest import default_database
 from tests.backends import postgresql
@@ -54,7 +54,7 @@ def node(tmp_path, django_db_blocker, engine):
 @pytest.fixture
 def lease(node):
     """The host has a lease, so that only linearizable() asks the node."""
-    node.read_lease = lambda: Lease(until=math.inf)
+    node.read_lease = lambda: ReadLease(until=math.inf)
 
 
 def test_a_linearizable_block_reads_everything_committed_before_it(node, lease):

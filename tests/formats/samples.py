@@ -24,7 +24,7 @@ from raftlog.raft.transport import frames, handshake
 
 # Structs that never leave a process. Every other struct needs a fixture, and so does each type in its fields.
 IN_MEMORY = {
-    "backends.postgresql.capture.stack.Change",
+    "backends.postgresql.capture.stack.CapturedChange",
     "backends.postgresql.catalog.definitions._Object",
     "operations.status.report.CommonStatus",  # only the base class of NodeStatus and MemberReport
     "raft.consensus.log.UnstableEntries",
@@ -188,7 +188,7 @@ def payloads():
         {1, 2},
         frozenset({3}),
         ErrorDetail("Taken.", "taken"),
-        named.Member(("PAID",), "paid", equals_value=True),
+        named.EnumMember(("PAID",), "paid", equals_value=True),
         named.Record({"net": 100, "tax": 0}, ["tax"], is_tuple=True, attributes={"gross": 100}),
     ]
     values += [noon.replace(tzinfo=zoneinfo.ZoneInfo("Europe/Berlin"))]

@@ -1,12 +1,12 @@
 """A node remembers when it applied its newest entries, and the page of an entry shows that time."""
 
 from raftlog.admin.log_entry import application_of
-from raftlog.node.history import History
+from raftlog.node.history import EventHistory
 
 
 def times_on_page(monkeypatch, first, last):
     """Index -> the second at which it was applied. Batches end with entries 10, 20 and 30, at seconds 1, 2 and 3."""
-    history = History("a")
+    history = EventHistory("a")
     for second in (1, 2, 3):
         with monkeypatch.context() as patch:
             patch.setattr("raftlog.utils.clock.wall_microseconds", lambda second=second: second * 1_000_000)

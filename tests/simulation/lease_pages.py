@@ -7,7 +7,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from raftlog.raft.consensus.messages import AppendEntries
-from raftlog.raft.server.lease_page import Lease, LeasePage
+from raftlog.raft.server.lease_page import LeasePage, ReadLease
 
 if TYPE_CHECKING:
     from tests.simulation.simulated_node import SimulatedNode
@@ -36,7 +36,7 @@ class LeasePages:
         """The last entry that a query sees. A state machine may not know that while its node is down."""
         return max(self._applied_at_end, self._node.machine.last_applied)
 
-    def valid_leases(self) -> list[Lease]:
+    def valid_leases(self) -> list[ReadLease]:
         """What a query could rely on now. Unlike a query, this does not make the host want a lease."""
         now = self._node.local_now()
         return [lease for page in self.pages if now < (lease := page._consistent_lease()).until]

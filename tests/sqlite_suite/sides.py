@@ -66,11 +66,11 @@ class Sides(ExitStack):
     """While it is entered, the default database is a follower's."""
 
     def __enter__(self):
-        from raftlog.testing.cluster.cluster import Cluster  # it needs Django's apps
+        from raftlog.testing.cluster.cluster import RaftCluster  # it needs Django's apps
 
         self._alarms = Alarms()
         logging.getLogger("raftlog").handlers = [self._alarms]
-        self.cluster = self.enter_context(Cluster(3, timeout=TIMEOUT, election_timeout=1.5))
+        self.cluster = self.enter_context(RaftCluster(3, timeout=TIMEOUT, election_timeout=1.5))
         self._host = self.cluster.followers()[0]
         self.enter_context(self.cluster.on(self._host))
         connections[STOCK].close()

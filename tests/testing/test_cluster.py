@@ -154,12 +154,12 @@ def test_a_single_node_keeps_acknowledged_writes_when_it_is_killed(raft_cluster)
 
 @pytest.mark.slow
 def test_a_cluster_starts_empty_and_leaves_no_thread_and_no_database(raft_cluster):
-    from raftlog.testing.cluster.cluster import Cluster
+    from raftlog.testing.cluster.cluster import RaftCluster
 
     before, threads = connections["default"], set(threading.enumerate())
-    with Cluster(3):
+    with RaftCluster(3):
         add_item.propose(name="before")  # makes the template of the databases
-    with Cluster(3) as cluster:
+    with RaftCluster(3) as cluster:
         assert names() == []
         directory = cluster.path("a").parent
     assert connections["default"] is before

@@ -24,7 +24,7 @@ from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, client_payload
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, KeyRequest, WriteLockClaim
 from raftlog.raft.server import ports
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from raftlog.raft.transport.client import NodeClient
 from raftlog.utils import clock
 from tests.torture import records
@@ -262,7 +262,7 @@ class AttachedNode(ports.Proposer):
     def cluster_time(self, timeout: float) -> int:
         return self._nodes.client(self._nodes.pinned).cluster_time(timeout)
 
-    def read_lease(self) -> Lease | None:
+    def read_lease(self) -> ReadLease | None:
         return self._nodes.client(self._nodes.pinned).read_lease()
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:

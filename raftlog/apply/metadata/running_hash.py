@@ -65,7 +65,7 @@ class Link(msgspec.Struct, frozen=True, gc=False):
     has_failed: bool = False
 
 
-class History:
+class HashHistory:
     """The running hash at each index from `first_index` to `last_index`. One thread extends it, any thread reads it."""
 
     def __init__(self, index: int, value: bytes) -> None:

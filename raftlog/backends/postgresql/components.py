@@ -38,7 +38,7 @@ class ServerInspection(Component):
         self._settings = settings
 
     @request(inspection.DESCRIBE_REQUEST)
-    def _describe(self, arguments: dict[str, Any]) -> inspection.PublishedServer | inspection.ConnectionFailure:
+    def _describe(self, arguments: dict[str, Any]) -> inspection.PublishedServer | inspection.InspectionFailure:
         return inspection.describe_own_server(self._settings, float(arguments["timeout"]))
 
     @request(inspection.TRY_REQUEST)

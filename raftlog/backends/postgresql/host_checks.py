@@ -10,7 +10,7 @@ from django.db import DatabaseError, connections
 from raftlog.apply.administration import administration_of
 from raftlog.apply.port import port_of
 from raftlog.backends.postgresql.server_checks import configuration, connection_limits, survey
-from raftlog.backends.postgresql.server_checks.inspection import Attempt, ConnectionFailure, PublishedServer, ServerInfo
+from raftlog.backends.postgresql.server_checks.inspection import Attempt, InspectionFailure, PublishedServer, ServerInfo
 from raftlog.conf import Settings, SettingsError
 from raftlog.operations.divergence.definitions import compare_members
 from raftlog.operations.host_checks import FAILED, OK, WARNING, HostResults, MissingLines, Row
@@ -55,7 +55,7 @@ def check_servers(settings: Settings, timeout: float, processes: int, threads: i
         if server is None:
             rows.append((what, WARNING, "not tested: no response"))
             continue
-        if isinstance(server, ConnectionFailure):
+        if isinstance(server, InspectionFailure):
             rows.append((what, FAILED, server.error))
             continue
         clients = {name: address for name, address in members.items() if name != node_id}

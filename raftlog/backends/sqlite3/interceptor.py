@@ -37,7 +37,7 @@ from raftlog.backends.transaction import State
 from raftlog.client.freshness import Freshness
 from raftlog.client.in_command import refuse_end_of_transaction
 from raftlog.exceptions.database import NotReplicable
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from raftlog.raft.server.table_marks import EVERYTHING
 from raftlog.sql.statements import StatementKind
 
@@ -304,7 +304,7 @@ class ProposingInterceptor(StatementInterceptor):
     def _wait_for_tables_of(self, info: StatementInfo) -> Freshness:
         return self.transaction.wait_until_fresh(partial(self._marks_of_query, info))
 
-    def _marks_of_query(self, info: StatementInfo, lease: Lease) -> int:
+    def _marks_of_query(self, info: StatementInfo, lease: ReadLease) -> int:
         """Return the tables that a query may read, as bits (raft/server/table_marks.py; rule: read leases).
 
         A function of the application or of an extension may read any table, and so may a callback.

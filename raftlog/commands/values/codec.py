@@ -290,7 +290,7 @@ def _pack_timedelta(value: datetime.timedelta) -> Ext:
     return Ext(EXT_TIMEDELTA, _TIMEDELTA.pack(value.days, value.seconds, value.microseconds))
 
 
-def _pack_member(member: named.Member) -> Ext:
+def _pack_member(member: named.EnumMember) -> Ext:
     fields = [member.names, _pack(member.value), member.equals_value, member.unnamed_bits]
     return Ext(EXT_MEMBER, _encoder.encode(fields))
 
@@ -357,7 +357,7 @@ _PACKERS: Final[dict[type, Any]] = {
     Decimal: lambda value: Ext(EXT_DECIMAL, str(value).encode()),
     uuid.UUID: lambda value: Ext(EXT_UUID, value.bytes),
     TypedResult: lambda typed: _Nested(EXT_TYPED_RESULT, [typed.function, _pack(typed.value)]),
-    named.Member: _pack_member,
+    named.EnumMember: _pack_member,
     named.Record: _pack_record,
     set: _pack_set,
     frozenset: _pack_set,
@@ -405,9 +405,9 @@ def _unpack_zoned(data: memoryview) -> datetime.datetime:
     return with_offset
 
 
-def _unpack_member(data: memoryview) -> named.Member:
+def _unpack_member(data: memoryview) -> named.EnumMember:
     names, *others = decode(data)
-    return named.Member(tuple(names), *others)
+    return named.EnumMember(tuple(names), *others)
 
 
 def _unpack_error_detail(data: memoryview) -> Any:

@@ -33,7 +33,7 @@ class Mismatch(Exception):
 
 
 @dataclasses.dataclass(frozen=True)
-class Member:
+class EnumMember:
     """A member of an Enum."""
 
     names: tuple[str, ...]  # a Flag has one for each named bit, and a result of `_missing_()` has none
@@ -42,16 +42,16 @@ class Member:
     unnamed_bits: int = 0
 
 
-def member_of(member: enum.Enum) -> Member:
+def member_of(member: enum.Enum) -> EnumMember:
     equals_value = bool(member == member.value)
     if isinstance(member, enum.Flag):
         bits = [bit for bit in type(member) if bit in member]
         unnamed_bits = member.value - sum(bit.value for bit in bits)
-        return Member(tuple(sorted(str(bit.name) for bit in bits)), member.value, equals_value, unnamed_bits)
-    return Member((member.name,) if member.name in type(member).__members__ else (), member.value, equals_value)
+        return EnumMember(tuple(sorted(str(bit.name) for bit in bits)), member.value, equals_value, unnamed_bits)
+    return EnumMember((member.name,) if member.name in type(member).__members__ else (), member.value, equals_value)
 
 
-def find_member(kind: Any, stored: Member) -> Any:
+def find_member(kind: Any, stored: EnumMember) -> Any:
     """Return the member of the Enum `kind` that has the stored name. Raises Mismatch."""
     try:
         members = [kind[name] for name in stored.names]
@@ -94,7 +94,7 @@ class Default(NamedTuple):
 
 
 def is_record_class(kind: Any) -> bool:
-    if not isinstance(kind, type) or issubclass(kind, enum.Enum | Member):
+    if not isinstance(kind, type) or issubclass(kind, enum.Enum | EnumMember):
         return False
     is_named_tuple = issubclass(kind, tuple) and hasattr(kind, "_field_defaults")
     return is_named_tuple or issubclass(kind, msgspec.Struct) or dataclasses.is_dataclass(kind)
@@ -211,7 +211,7 @@ def plain(stored: Any, *, strict: bool = False) -> Any:
     """
     if type(stored) in SCALARS:
         return stored
-    if isinstance(stored, Member):
+    if isinstance(stored, EnumMember):
         if strict and not stored.equals_value:
             raise Mismatch("is not an Enum")
         return plain(stored.value)

@@ -19,7 +19,7 @@ import msgspec
 from raftlog.commands.values import hints, named
 from raftlog.commands.values.codec import CannotEncode, try_to_encode
 from raftlog.commands.values.comparison import compare
-from raftlog.commands.values.named import Member, Mismatch, Record
+from raftlog.commands.values.named import EnumMember, Mismatch, Record
 
 # Raises Mismatch, and whatever a dataclass's `__post_init__()` raises. Thread-safe.
 Reader = abc.Callable[[Any], Any]
@@ -155,7 +155,7 @@ class ReaderBuilder:
 
     def _member(self, kind: Any) -> Reader:
         def read(stored: Any) -> Any:
-            if isinstance(stored, Member):
+            if isinstance(stored, EnumMember):
                 return named.find_member(kind, stored)
             with contextlib.suppress(ValueError, TypeError):
                 member = kind(stored)
@@ -283,7 +283,7 @@ def _form_of_type(annotation: Any) -> Form:
 
 
 def _form_of_value(stored: Any) -> Form:
-    if isinstance(stored, Member):
+    if isinstance(stored, EnumMember):
         return Form.MEMBER
     if isinstance(stored, dict):
         return Form.NAMED_TUPLE if isinstance(stored, Record) and stored.is_tuple else Form.MAPPING

@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple
 from django.db import connections
 
 from raftlog.apply.held import EntryPrimary, Held
-from raftlog.apply.metadata.running_hash import History
+from raftlog.apply.metadata.running_hash import HashHistory
 from raftlog.apply.port import port_of
 from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.exceptions import RaftlogError
@@ -63,7 +63,7 @@ AskPeer = Callable[[str, str, dict[str, Any]], Any]
 class OverruledEntry(NamedTuple):
     """The first entry whose result on this host differs from the majority's."""
 
-    history: History  # identifies the database that applied the entry
+    history: HashHistory  # identifies the database that applied the entry
     entry_index: int
     peer: str  # a member of that majority
 
@@ -102,7 +102,7 @@ class Comparison(Component):
         self.undecided: Problem | None = None
         self.save_lost_writes = save_lost_writes  # saves acknowledged writes that the majority has rejected
         self._overruled: OverruledEntry | None = None  # set by _diverged()
-        self._saved: History | None = None  # of the database whose lost writes have been saved
+        self._saved: HashHistory | None = None  # of the database whose lost writes have been saved
         self._failed_index = 0  # the last entry that _note_failure() has reported
         # The entries up to this one were in the log when the node started, so their callers have gone.
         self._replayed_index: int = service.state.raft.log.last_index
@@ -254,7 +254,7 @@ class Comparison(Component):
         if suspicious is not None:
             self._judge(history, suspicious, self._ask_all(suspicious))
 
-    def _decide_held(self, history: History, held: Held) -> None:
+    def _decide_held(self, history: HashHistory, held: Held) -> None:
         if self._is_replayed(held.index):
             self._judge_replayed(held)
         elif held.primary is None or self.is_alone():
@@ -284,7 +284,7 @@ class Comparison(Component):
     def _is_replayed(self, index: int) -> bool:
         return self.is_alone() and index <= self._replayed_index
 
-    def _judge_held(self, history: History, held: Held) -> None:
+    def _judge_held(self, history: HashHistory, held: Held) -> None:
         watch, voters = self._watch, self._service.state.raft.configuration.all_voters
         answers = self._ask_all(held.index)
         self._judge(history, held.index, answers, held)
@@ -301,7 +301,7 @@ class Comparison(Component):
             reason = f"entry {held.index} fails here, and the other hosts no longer remember its result"
             watch.want_snapshot(history, held.index, f"{reason}: this host will fetch a snapshot from a peer")
 
-    def _follow_primary(self, history: History, held: Held, primary: EntryPrimary) -> None:
+    def _follow_primary(self, history: HashHistory, held: Held, primary: EntryPrimary) -> None:
         """Decide a held entry that PostgreSQL's primary may have committed (rule: the primary's result is final)."""
         index, configuration = held.index, self._service.state.raft.configuration
         answers = {peer: answer for peer, answer in self._ask_all(index).items() if not answer["diverged"]}
@@ -343,7 +343,7 @@ class Comparison(Component):
         return {peer: answer for peer in self._peers() if (answer := self._ask(peer, index)) is not None}
 
     def _judge(
-        self, history: History, index: int, answers: dict[str, dict[str, Any]], held: Held | None = None
+        self, history: HashHistory, index: int, answers: dict[str, dict[str, Any]], held: Held | None = None
     ) -> None:
         """Find the value of the running hash at `index` that a majority of the voters has, and act on that value."""
         watch, voters = self._watch, self._service.state.raft.configuration.all_voters
@@ -436,7 +436,7 @@ class Comparison(Component):
 
     # After a divergence
 
-    def _diverged(self, history: History, index: int, peer: str) -> None:
+    def _diverged(self, history: HashHistory, index: int, peer: str) -> None:
         """Handle a majority, which includes `peer`, having a different running hash at `index`."""
         held = self._watch.held
         if held is not None and held.index == index:
@@ -448,7 +448,7 @@ class Comparison(Component):
         else:
             self._declare(history, lambda diagnoser: diagnoser.since(index, peer), stop_serving=True)
 
-    def _overruled_entry(self, history: History, index: int, peer: str) -> int:
+    def _overruled_entry(self, history: HashHistory, index: int, peer: str) -> int:
         """Return the first entry that differs from `peer`'s if a snapshot may repair the difference, or else 0."""
         # Rounds continue while the snapshot is pulled. A second search would find nothing if the peer had restarted
         # meanwhile, and the node would then stop serving although its repair is under way.
@@ -456,7 +456,7 @@ class Comparison(Component):
             return self._overruled.entry_index
         return self._diagnoser(None).overruled_entry(index, peer)
 
-    def _declare(self, history: History, name: Callable[[Diagnoser], Divergence], *, stop_serving: bool) -> None:
+    def _declare(self, history: HashHistory, name: Callable[[Diagnoser], Divergence], *, stop_serving: bool) -> None:
         """Report that the database with this `history` has diverged, unless that database has been replaced."""
         with self._declaring:
             if self.divergence is not None or history is not self._watch.history:

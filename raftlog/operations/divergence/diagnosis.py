@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, Final
 
 from raftlog.apply.held import Held
-from raftlog.apply.metadata.running_hash import History, first_difference
+from raftlog.apply.metadata.running_hash import HashHistory, first_difference
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.divergence.differences import (
     MAX_ROWS,
@@ -40,7 +40,7 @@ class Diagnoser:
     """
 
     _node_id: str
-    _history: History
+    _history: HashHistory
     _reader: TableReader | None  # None if rows cannot be read
     _ask_peer: Callable[[str, str, dict[str, Any]], Any]  # (peer, request, arguments). Raises RaftlogError, OSError
     _peers: list[str]

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftlog.apply.metadata.running_hash import History
+from raftlog.apply.metadata.running_hash import HashHistory
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.divergence.row_requests import Ask
 
@@ -19,14 +19,14 @@ RESULTS: Final = "fingerprint_results"  # name of the request that answer_result
 SaveLostWrites = Callable[[list[int], str], None]
 
 
-def answer_results(history: History, first_index: int) -> dict[str, Any]:
+def answer_results(history: HashHistory, first_index: int) -> dict[str, Any]:
     """For a peer: how far this node has applied the log, and what each successful entry from `first_index` changed."""
     applied = history.last_index
     links = history.links_from(first_index)
     return {"applied": applied, "changes": [(link.index, link.differences) for link in links if not link.has_failed]}
 
 
-def find_lost_writes(history: History, first_index: int, ask: Ask) -> list[int]:
+def find_lost_writes(history: HashHistory, first_index: int, ask: Ask) -> list[int]:
     """Return the entries from `first_index` on that succeeded here and did not change the same rows on the peer.
 
     The apply thread must be stopped. Raises RaftlogError or OSError if the peer cannot answer yet.

@@ -29,7 +29,7 @@ from raftlog.snapshots.unreplicated import Found
 TIMEOUT: Final = 30.0  # seconds to wait for a response
 
 
-class Member(NamedTuple):
+class RunningMember(NamedTuple):
     """Another member whose node is running and belongs to a cluster."""
 
     settings: Settings
@@ -50,12 +50,12 @@ class Member(NamedTuple):
         return (base.configuration.cluster_id, base.term) == (found.cluster_id, found.applied_term)
 
 
-def find_member(settings: Settings) -> Member | None:
+def find_member(settings: Settings) -> RunningMember | None:
     """The first other member that answers and belongs to a cluster."""
     for node_id, address in other_members(settings).items():
         with contextlib.suppress(RaftlogError, OSError):
             if fetch_status(settings, address).cluster_id:
-                return Member(settings, node_id, address)
+                return RunningMember(settings, node_id, address)
     return None
 
 
@@ -77,7 +77,7 @@ def changed_by_others(
     return [(schema, name) for schema, name in tables if names & {name, f"{schema}.{name}"}]
 
 
-def count_missing(member: Member, alias: str, tables: Sequence[tuple[str, str]]) -> dict[str, int]:
+def count_missing(member: RunningMember, alias: str, tables: Sequence[tuple[str, str]]) -> dict[str, int]:
     """Count, per table, the rows that `member` lacks or has with different values. Tables with none are omitted.
 
     Raises RaftlogError, OSError.
@@ -90,7 +90,7 @@ def count_missing(member: Member, alias: str, tables: Sequence[tuple[str, str]])
     return {name: count for name, count in counts.items() if count}
 
 
-def _count_missing(member: Member, reader: TableReader, table: str) -> int:
+def _count_missing(member: RunningMember, reader: TableReader, table: str) -> int:
     count, after = 0, None
     while True:
         with reader.snapshot() as snapshot:
@@ -101,7 +101,7 @@ def _count_missing(member: Member, reader: TableReader, table: str) -> int:
         count += sum(row_hash(image) not in there for image in images)
 
 
-def _hashes(member: Member, table: str, after: list[Any] | None, upto: list[Any]) -> set[bytes]:
+def _hashes(member: RunningMember, table: str, after: list[Any] | None, upto: list[Any]) -> set[bytes]:
     """Return the hashes of the member's rows with keys in the range (after, upto]."""
     hashes: set[bytes] = set()
     while True:

@@ -21,7 +21,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import IdentityMismatch, RecoveryError, StorageError
 from raftlog.operations.inspection.read_log import DirectorySource, LogSource
-from raftlog.operations.recovery.elsewhere import Member, changed_by_others, count_missing, find_member
+from raftlog.operations.recovery.elsewhere import RunningMember, changed_by_others, count_missing, find_member
 from raftlog.operations.recovery.survivors import SurvivorError, read_directory
 from raftlog.raft.consensus.entries import SCHEMA, TRANSACTION
 from raftlog.raft.log.raft_log import load_raft_log
@@ -111,7 +111,7 @@ def _all(alias: str, tables: list[tuple[str, str]], why: str) -> Loss:
     return Loss(rows, f"{describe_rows(len(tables), rows)}: {why}") if rows else Loss()
 
 
-def _changed(settings: Settings, member: Member | None, found: Found) -> Loss:
+def _changed(settings: Settings, member: RunningMember | None, found: Found) -> Loss:
     """Count the rows that were written outside the log, or may have been because their table is unhashed."""
     tables = changed_by_others(settings.database, found.tables, unhashed=True)
     if member is None:
@@ -120,7 +120,7 @@ def _changed(settings: Settings, member: Member | None, found: Found) -> Loss:
     return _missing(settings.database, member, tables)
 
 
-def _missing(alias: str, member: Member, tables: list[tuple[str, str]]) -> Loss:
+def _missing(alias: str, member: RunningMember, tables: list[tuple[str, str]]) -> Loss:
     try:
         missing = count_missing(member, alias, tables)
     except (RaftlogError, OSError) as error:

@@ -21,14 +21,14 @@ from raftlog.raft.server.table_marks import MARK_BYTES
 from raftlog.utils import clock
 
 _WANTED_AT: Final = struct.Struct("d")  # at the start. Applications write this field
-# Lease.until, when the record was written, and the rest of the Lease.
+# ReadLease.until, when the record was written, and the rest of the ReadLease.
 _RECORD: Final = struct.Struct(f"ddqq{MARK_BYTES}s")
 _CHECKSUM_BYTES: Final = 4
 _RECORD_SLICE: Final = slice(64, 64 + _RECORD.size + _CHECKSUM_BYTES)
 READ_ATTEMPTS: Final = 3
 
 
-class Lease(NamedTuple):
+class ReadLease(NamedTuple):
     """What a host knows about its database until `until`, in monotonic seconds."""
 
     until: float = -inf
@@ -40,7 +40,7 @@ class Lease(NamedTuple):
     epoch: int = 0
 
 
-NO_LEASE: Final = Lease()
+NO_LEASE: Final = ReadLease()
 
 
 class LeasePage:
@@ -62,7 +62,7 @@ class LeasePage:
         self.want(-inf)
         self.write(NO_LEASE)
 
-    def write(self, lease: Lease) -> None:
+    def write(self, lease: ReadLease) -> None:
         marks = lease.marks.to_bytes(MARK_BYTES)
         record = _RECORD.pack(lease.until, self._monotonic(), lease.schema_version, lease.epoch, marks)
         self._memory[_RECORD_SLICE] = record + crc32(record).to_bytes(_CHECKSUM_BYTES)
@@ -78,7 +78,7 @@ class LeasePage:
         """Tell the node that its host is reading. Unlike pack_into(), this never shows the node a cleared value."""
         self._memory[: _WANTED_AT.size] = _WANTED_AT.pack(now)
 
-    def read(self) -> Lease | None:
+    def read(self) -> ReadLease | None:
         """Return the lease if the host holds one now."""
         lease = self._consistent_lease()
         now = self._monotonic()
@@ -87,7 +87,7 @@ class LeasePage:
         self.want(now)
         return lease if now < lease.until else None
 
-    def _consistent_lease(self) -> Lease:
+    def _consistent_lease(self) -> ReadLease:
         last_data, last_lease = self._last_read
         for _ in range(READ_ATTEMPTS):
             data = self._memory[_RECORD_SLICE]
@@ -97,7 +97,7 @@ class LeasePage:
                 until, written_at, schema_version, epoch, marks = _RECORD.unpack_from(data)
                 # A container may have a time namespace of its own. With a clock behind the node's, leases seem longer.
                 self._has_other_clock |= self._monotonic() < written_at
-                lease = Lease(until, int.from_bytes(marks), schema_version, epoch)
+                lease = ReadLease(until, int.from_bytes(marks), schema_version, epoch)
                 self._last_read = data, lease
                 return lease
         return NO_LEASE

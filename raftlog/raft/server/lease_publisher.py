@@ -19,7 +19,7 @@ from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.read_leases import last_possible_commit, lease_expiry
 from raftlog.raft.coordinator.visibility import CHANGE_ROWS
 from raftlog.raft.server.entry_rules import DEFAULT_RULES, EntryRules
-from raftlog.raft.server.lease_page import NO_LEASE, Lease, LeasePage
+from raftlog.raft.server.lease_page import NO_LEASE, LeasePage, ReadLease
 from raftlog.raft.server.table_marks import EVERYTHING
 
 WANTED_FOR: Final = 10.0  # seconds after a host's last query for which the node keeps asking for a lease
@@ -74,7 +74,7 @@ class LeasePublisher:
                 # Queries then do not wait for a schema entry, so the schema that they read must not get that entry's
                 # version.
                 marks, version = 0, 0
-            lease = Lease(until, marks, version, epoch)
+            lease = ReadLease(until, marks, version, epoch)
         else:
             self._term, lease = 0, NO_LEASE
         if lease != self._published:

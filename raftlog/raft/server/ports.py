@@ -23,7 +23,7 @@ from raftlog.raft.coordinator.messages import (
     WriteLockClaim,
 )
 from raftlog.raft.server.deferred import DeferredCalls
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 
 # Outcomes of proposals
 
@@ -304,7 +304,7 @@ class Proposer(Protocol):
         raises NodeUnavailable.
         """
 
-    def read_lease(self) -> Lease | None:
+    def read_lease(self) -> ReadLease | None:
         """Return this host's read lease if it holds one now. Does not block, and sends no message."""
 
     def claim_write_lock(self, claim: WriteLockClaim) -> ClaimAnswer:

@@ -35,7 +35,7 @@ from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.deferred import run
 from raftlog.raft.server.entry_rules import DEFAULT_RULES, EntryRules
 from raftlog.raft.server.event_fields import event_fields
-from raftlog.raft.server.lease_page import Lease, LeasePage, new_descriptor
+from raftlog.raft.server.lease_page import LeasePage, ReadLease, new_descriptor
 from raftlog.raft.server.log_sync import log_sync_main
 from raftlog.raft.server.monitor import Monitor
 from raftlog.raft.server.peer import Peer
@@ -441,7 +441,7 @@ class RaftServer(ports.Proposer):
         """See ports.Proposer. Monitor: takes it."""
         return self.state.cluster_time()
 
-    def read_lease(self) -> Lease | None:
+    def read_lease(self) -> ReadLease | None:
         """See ports.Proposer. Monitor: not needed."""
         return self.state.lease.page.read()
 

@@ -34,7 +34,7 @@ from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.transport import FrameRefused, RequestFailed, TransportError
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from raftlog.raft.server.ports import LONG_ENTRY, NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, Proposer
 from raftlog.raft.transport.client_calls import (
     LOST,
@@ -242,7 +242,7 @@ class NodeClient(Proposer):
         """See ports.Proposer."""
         return int(self.request("cluster_time", {}, timeout, waits=True))
 
-    def read_lease(self) -> Lease | None:
+    def read_lease(self) -> ReadLease | None:
         """See ports.Proposer. There is none before the node's first answer, or once the connection is lost."""
         connection = self._connection
         page = connection and connection.lease_page

@@ -1,1 +1,1 @@
-"""A cluster that runs inside the test's process. `Cluster` is defined in cluster.py."""
+"""A cluster that runs inside the test's process. `RaftCluster` is defined in cluster.py."""

@@ -1,6 +1,6 @@
 """An in-process cluster for tests: real nodes with their own threads and databases, and fault injection.
 
-    with Cluster(3) as cluster:
+    with RaftCluster(3) as cluster:
         buy.propose(item_id=3)
         cluster.kill_leader()
         with cluster.on("b"):
@@ -47,7 +47,7 @@ START_TIMEOUT = 30.0  # seconds: the machine may be busy
 HOOKS_TIMEOUT = 30.0  # seconds for the hooks that are still running at the end
 
 
-class Cluster:
+class RaftCluster:
     """A single-use context manager that runs a cluster. The nodes' databases are always SQLite.
 
     Only the thread that entered the cluster may call its methods, but other threads may propose commands and use the
@@ -92,7 +92,7 @@ class Cluster:
         self._cut: list[tuple[str, str]] = []  # pairs of nodes that partition() has separated, until heal()
         self._entered = ExitStack()  # what __exit__ undoes
 
-    def __enter__(self) -> Cluster:
+    def __enter__(self) -> RaftCluster:
         require_unix()
         self._check_other_databases()
         stop_background_work()

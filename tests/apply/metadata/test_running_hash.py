@@ -8,7 +8,7 @@ from django.db import connection
 
 from raftlog.apply.metadata import running_hash
 from raftlog.apply.metadata.applied import read_applied
-from raftlog.apply.metadata.running_hash import History, Link, decode_differences, extend, first_difference
+from raftlog.apply.metadata.running_hash import HashHistory, Link, decode_differences, extend, first_difference
 from raftlog.apply.modes import Mode
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import (
@@ -174,8 +174,8 @@ def test_a_refusal_that_an_earlier_entry_explains_is_not_unexplained(replicated_
 # Two histories
 
 
-def history(values: list[int], first: int = 0) -> History:
-    made = History(first, bytes([values[0]]))
+def history(values: list[int], first: int = 0) -> HashHistory:
+    made = HashHistory(first, bytes([values[0]]))
     made.extend([Link(first + n, bytes([v]), b"") for n, v in enumerate(values) if n], first + len(values) - 1)
     return made
 
@@ -196,7 +196,7 @@ def test_the_first_index_at_which_two_histories_differ_is_found(mine, theirs, di
 
 def test_a_history_remembers_so_much_and_no_more(monkeypatch):
     monkeypatch.setattr(running_hash, "REMEMBERED", 10)
-    made = History(0, EMPTY)
+    made = HashHistory(0, EMPTY)
     for index in range(1, 40):
         made.extend([Link(index, bytes([index]), b"")], index)
     assert made.value_at(39) == bytes([39])

@@ -79,7 +79,7 @@ class Text(str):
 @pytest.mark.parametrize(
     ("value", "comes_back"),
     [
-        (Colour.RED, named.Member(("RED",), "red", equals_value=False)),
+        (Colour.RED, named.EnumMember(("RED",), "red", equals_value=False)),
         (Text("safe"), "safe"),
         (mark_safe("safe"), "safe"),
         (bytearray(b"x"), b"x"),

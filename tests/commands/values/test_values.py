@@ -27,7 +27,7 @@ from raftlog.commands.decorator import Command
 from raftlog.commands.registry import decode_result, registry
 from raftlog.commands.values import codec
 from raftlog.commands.values.comparison import MAX_DEPTH
-from raftlog.commands.values.named import Member, Mismatch, member_of
+from raftlog.commands.values.named import EnumMember, Mismatch, member_of
 from raftlog.exceptions import CommandFailed, InvalidArguments
 from tests.apply.warehouse.models import Item
 
@@ -327,7 +327,7 @@ def test_a_member_that_this_code_lacks_is_a_mismatch():
     echo, _ = echo_of(Kind)
     assert echo.arguments.receive({"value": member_of(Kind.REFUND)}) == {"value": Kind.REFUND}
     with pytest.raises(Mismatch, match="has an annotation for 'value' that"):
-        echo.arguments.receive({"value": Member(("GIFT",), 2, equals_value=False)})
+        echo.arguments.receive({"value": EnumMember(("GIFT",), 2, equals_value=False)})
 
 
 def test_a_dataclass_that_rejects_its_fields_only_later_fails_the_call_and_not_the_node(node, register, monkeypatch):

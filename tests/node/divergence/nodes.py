@@ -4,7 +4,7 @@ import types
 from unittest.mock import MagicMock
 
 from raftlog.apply.held import Watch
-from raftlog.apply.metadata.running_hash import History, Link
+from raftlog.apply.metadata.running_hash import HashHistory, Link
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.node.divergence.compare import Comparison
 from raftlog.raft.consensus.configuration import Configuration, Server
@@ -35,7 +35,7 @@ def made(voters, peers, value=A, monkeypatch=None, last_index=START):
 
     The node has started with a log that ends at `last_index`. Returns the comparison, and the list of what it reports.
     """
-    history = History(START, b"0" * 16)
+    history = HashHistory(START, b"0" * 16)
     history.extend([Link(11, value, b"")], 11)
     machine = types.SimpleNamespace(watch=Watch(history, ""), alias="default", position=lambda: ("old", START, 1))
     reported = []

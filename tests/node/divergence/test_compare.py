@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from raftlog.apply.held import EntryPrimary, Held, Watch
-from raftlog.apply.metadata.running_hash import History, Link
+from raftlog.apply.metadata.running_hash import HashHistory, Link
 from raftlog.apply.transactions.results import Unexplained
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.apply import NeedsSnapshot
@@ -58,7 +58,7 @@ def test_a_node_has_diverged_if_a_majority_has_another_hash(monkeypatch, voters,
 )
 def test_the_majority_decides_about_a_held_entry(monkeypatch, voters, peers, expected):
     comparison, _ = made(voters, peers, monkeypatch=monkeypatch)
-    watch = comparison._watch = Watch(History(START, b"0" * 16), "")
+    watch = comparison._watch = Watch(HashHistory(START, b"0" * 16), "")
     watch.is_compared = True
     watch._held = Held(11, A, Unexplained("t", (1,), "is not as the transaction saw it"))
     comparison.compare()
@@ -71,7 +71,7 @@ def test_a_database_that_a_snapshot_replaces_during_a_round_has_not_diverged(mon
     watch, ask = comparison._watch, comparison._ask_peer
 
     def ask_while_a_snapshot_is_installed(*arguments):
-        watch.start_over(History(11, B), "")
+        watch.start_over(HashHistory(11, B), "")
         return ask(*arguments)
 
     comparison._ask_peer = ask_while_a_snapshot_is_installed
@@ -85,7 +85,7 @@ def test_a_database_that_arrives_during_the_diagnosis_is_not_marked_as_diverged(
 
     def diagnose_while_a_snapshot_is_installed(name):
         divergence = diagnose(name)
-        watch.start_over(History(11, B), "")
+        watch.start_over(HashHistory(11, B), "")
         return divergence
 
     comparison._diagnose = diagnose_while_a_snapshot_is_installed
@@ -120,7 +120,7 @@ def test_comparisons_slow_down_only_while_all_peers_are_in_sync_at_the_last_entr
 
 def holding(comparison):
     """Make the comparison's node hold entry 11, which its database has rejected."""
-    watch = comparison._watch = Watch(History(START, b"0" * 16), "")
+    watch = comparison._watch = Watch(HashHistory(START, b"0" * 16), "")
     watch.is_compared = True
     watch._held = Held(11, A, Unexplained("", None, "no such function", is_refusal=True))
     return watch
@@ -205,7 +205,7 @@ def test_a_peer_that_was_healed_is_in_sync_again(monkeypatch):
 
 
 def test_a_node_that_had_diverged_before_a_restart_stops_serving_at_once():
-    machine = types.SimpleNamespace(watch=Watch(History(1, A), "from before"), alias="default")
+    machine = types.SimpleNamespace(watch=Watch(HashHistory(1, A), "from before"), alias="default")
     service = Service("abc")
     Comparison(service, machine, None, None, None)
     assert service.not_serving == ["from before"]

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from raftlog.apply.held import Watch
-from raftlog.apply.metadata.running_hash import History
+from raftlog.apply.metadata.running_hash import HashHistory
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.write_set import Checksum, checksum_body
 from raftlog.backends.sqlite3.inspection.table_reader import TableReader
@@ -28,7 +28,7 @@ class Host(Database):
     def __init__(self, name, path, hosts):
         super().__init__(path)
         self.path, self.hosts, self.edits, self.proposals = path, hosts, [], []
-        self.watch = Watch(History(1, EMPTY), "")
+        self.watch = Watch(HashHistory(1, EMPTY), "")
         self.open_reader = Mock(side_effect=lambda: TableReader("default", path))
         comparison = SimpleNamespace(open_reader=self.open_reader, handle_edit=lambda name, _: self.edits.append(name))
         service = Service("abc")
@@ -178,7 +178,7 @@ def test_a_restart_scans_once_although_apply_is_slow_to_make_its_first_check(hos
 
 def test_a_snapshot_is_scanned_although_it_arrived_before_the_first_check_of_apply(hosts):
     a = hosts[0]
-    run_main(a, lambda: a.watch.start_over(History(5, EMPTY), ""), lambda: None)
+    run_main(a, lambda: a.watch.start_over(HashHistory(5, EMPTY), ""), lambda: None)
     assert a.open_reader.call_count == 1
 
 

@@ -12,7 +12,7 @@ import raftlog
 from raftlog.contrib.feed import changes
 from raftlog.contrib.locks import lock
 from raftlog.contrib.locks.singleton import singleton
-from raftlog.testing.cluster.cluster import Cluster
+from raftlog.testing.cluster.cluster import RaftCluster
 from raftlog.testing.inline import Inline
 from raftlog.testing.processes import ProcessCluster
 
@@ -41,7 +41,7 @@ USES = {
     "raft": lambda: call_command("raft", "status"),
     "migrate": lambda: call_command("migrate", database="replicated"),
     "Inline": lambda: enter(Inline()),
-    "Cluster": lambda: enter(Cluster()),
+    "RaftCluster": lambda: enter(RaftCluster()),
     "ProcessCluster": lambda: ProcessCluster(1, Path("raft")),
 }
 call_command("makemigrations", "shop", verbosity=0, skip_checks=False)

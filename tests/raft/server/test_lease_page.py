@@ -5,10 +5,10 @@ from math import inf
 
 import pytest
 
-from raftlog.raft.server.lease_page import Lease, LeasePage, new_descriptor
+from raftlog.raft.server.lease_page import LeasePage, ReadLease, new_descriptor
 from raftlog.raft.server.table_marks import EVERYTHING
 
-LEASE = Lease(until=100.5, marks=EVERYTHING - 2, schema_version=7, epoch=3)
+LEASE = ReadLease(until=100.5, marks=EVERYTHING - 2, schema_version=7, epoch=3)
 
 
 @pytest.fixture

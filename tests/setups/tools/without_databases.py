@@ -5,7 +5,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.test import SimpleTestCase
 
 from raftlog.exceptions.proposals import NodeUnavailable
-from raftlog.testing.django import Cluster, Inline, RaftInlineMixin
+from raftlog.testing.django import Inline, RaftCluster, RaftInlineMixin
 from tests.setups.callers import propose
 from tests.setups.shop.commands import note_afterwards
 
@@ -21,7 +21,7 @@ def test_a_fixture_that_is_requested_late_is_refused(request, name):
         request.getfixturevalue(name)
 
 
-@pytest.mark.parametrize("tool", [Inline, Cluster])
+@pytest.mark.parametrize("tool", [Inline, RaftCluster])
 def test_a_context_manager_is_refused(tool):
     with pytest.raises(ImproperlyConfigured, match="has no test database"), tool():
         pass

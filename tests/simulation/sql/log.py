@@ -6,7 +6,7 @@ from contextlib import nullcontext
 from typing import Any
 
 from raftlog.client.node_log import NodeLog
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from tests.simulation.sql.process import Process, current
 
 
@@ -19,7 +19,7 @@ class HostLog(NodeLog):
     def __init__(self) -> None:
         self._allocating: Any = nullcontext()
 
-    def read_lease(self) -> Lease | None:
+    def read_lease(self) -> ReadLease | None:
         return None if Process.running is None else super().read_lease()
 
     def confirm_reads(self, max_age: float) -> None:

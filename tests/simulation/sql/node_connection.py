@@ -20,7 +20,7 @@ from raftlog.raft.coordinator.messages import (
     WriteLockClaim,
 )
 from raftlog.raft.server.consensus_state import ConsensusState
-from raftlog.raft.server.lease_page import Lease, LeasePage
+from raftlog.raft.server.lease_page import LeasePage, ReadLease
 from raftlog.raft.server.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, Proposer, not_proposed
 from tests.simulation.safety import Violation
 
@@ -102,7 +102,7 @@ class NodeConnection(Proposer):
     def cluster_time(self, timeout: float) -> int:
         return self._node.state.cluster_time() if self._node.is_up else 0
 
-    def read_lease(self) -> Lease | None:
+    def read_lease(self) -> ReadLease | None:
         return self._page.read() if self._page is not None else None
 
     def read(self, timeout: float, done: ReadDone, *, accepts_lease: bool = False) -> None:

@@ -30,7 +30,7 @@ INCOMPLETE: Final = (
 )
 
 
-class Change(msgspec.Struct, array_like=True, gc=False):
+class CapturedChange(msgspec.Struct, array_like=True, gc=False):
     """One message of raftlog.add() in triggers.sql."""
 
     top: str  # the value of the setting after this change
@@ -41,7 +41,7 @@ class Change(msgspec.Struct, array_like=True, gc=False):
     path: str  # the search path under which the rows were written
 
 
-_decode_page = msgspec.msgpack.Decoder(list[Change]).decode
+_decode_page = msgspec.msgpack.Decoder(list[CapturedChange]).decode
 
 
 class ChangeStack:
@@ -49,7 +49,7 @@ class ChangeStack:
 
     def __init__(self) -> None:
         self._pages = Spool()
-        self._newest: list[Change] = []  # Invariant: empty only if there are no pages
+        self._newest: list[CapturedChange] = []  # Invariant: empty only if there are no pages
         self._newest_bytes = 0  # approximate
         self._height = 0
 
@@ -58,12 +58,12 @@ class ChangeStack:
         """The approximate number of bytes."""
         return self._pages.size + self._newest_bytes
 
-    def __iter__(self) -> Iterator[Change]:
+    def __iter__(self) -> Iterator[CapturedChange]:
         for page in self._pages:
             yield from _decode_page(page)
         yield from self._newest
 
-    def push(self, change: Change) -> None:
+    def push(self, change: CapturedChange) -> None:
         """Raises OperationalError if the file cannot be written."""
         if self._newest_bytes > PAGE_BYTES:
             self._pages.append(msgspec.msgpack.encode(self._newest))
@@ -83,7 +83,7 @@ class ChangeStack:
         if top != self._top:
             raise NotReplicable(INCOMPLETE)
 
-    def take_backwards(self) -> Iterator[Change]:
+    def take_backwards(self) -> Iterator[CapturedChange]:
         """Remove and yield each change, beginning with the newest."""
         while self._newest:
             yield self._newest[-1]
@@ -102,6 +102,6 @@ class ChangeStack:
             self._pages.truncate(len(self._pages) - 1)
 
 
-def _bytes_of(change: Change) -> int:
+def _bytes_of(change: CapturedChange) -> int:
     rows = count_records(change.content)
     return _OVERHEAD * rows + len(change.content) + len(change.payload) + len(change.path)

@@ -9,7 +9,7 @@ from raftlog.backends.postgresql.catalog.table_schema import IS_REPLICATED
 from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.sql.statements import ReadInfo
 from raftlog.client.freshness import marks_of_names
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from raftlog.raft.server.table_marks import EVERYTHING, mark_of
 from raftlog.sql.files import load_sql
 
@@ -27,10 +27,10 @@ class _Names(NamedTuple):
     built_in: frozenset[str]  # what else may stand before a parenthesis
 
 
-_names_by_version: dict[int, _Names] = {}  # by Lease.schema_version
+_names_by_version: dict[int, _Names] = {}  # by ReadLease.schema_version
 
 
-def marks_of_query(session: Session, info: ReadInfo, lease: Lease) -> int:
+def marks_of_query(session: Session, info: ReadInfo, lease: ReadLease) -> int:
     """Return the marks of a query that is about to run in this host's `session`, outside a transaction."""
     if info.has_indirect_names:
         return EVERYTHING

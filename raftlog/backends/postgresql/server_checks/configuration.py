@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from raftlog.backends.postgresql.server_checks.inspection import Attempt, ConnectionFailure, PublishedServer, ServerInfo
+from raftlog.backends.postgresql.server_checks.inspection import Attempt, InspectionFailure, PublishedServer, ServerInfo
 from raftlog.conf import Settings, parse_address
 
 # For example: no pg_hba.conf entry for host "10.0.0.2", user "shop", database "shop"
@@ -56,7 +56,7 @@ def _missing_hba_lines(
     lines = []
     for node_id, address in sorted(clients.items()):
         attempt = attempts.get(node_id)
-        if isinstance(attempt, ConnectionFailure) and (refused := _NO_HBA_ENTRY.search(attempt.error)):
+        if isinstance(attempt, InspectionFailure) and (refused := _NO_HBA_ENTRY.search(attempt.error)):
             # Use the address that the server saw, which may differ from the member's if the member's host has several.
             lines += lines_for(refused["role"], refused["host"], node_id)
         elif attempt is None or not _is_reachable(server, attempts):

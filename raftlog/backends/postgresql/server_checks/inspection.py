@@ -24,7 +24,7 @@ TRY_REQUEST: Final = "try_database_servers"
 _SQL: Final = load_sql(__name__)
 
 
-class ConnectionFailure(msgspec.Struct, frozen=True):
+class InspectionFailure(msgspec.Struct, frozen=True):
     """Why a host could not inspect a server."""
 
     error: str
@@ -50,7 +50,7 @@ class ServerInfo(msgspec.Struct, frozen=True, kw_only=True):
     own_sessions: int  # in this database, from the same client address as the connection
     other_sessions: int  # in the server's other databases
 
-    error: str = ""  # always empty, which distinguishes this response from a ConnectionFailure
+    error: str = ""  # always empty, which distinguishes this response from an InspectionFailure
 
 
 class PublishedServer(ServerInfo, frozen=True, kw_only=True):
@@ -63,10 +63,10 @@ class PublishedServer(ServerInfo, frozen=True, kw_only=True):
 
 
 # The result of one host's attempt to connect to a server.
-Attempt = ServerInfo | ConnectionFailure
+Attempt = ServerInfo | InspectionFailure
 
 
-def describe_own_server(settings: Settings, timeout: float) -> PublishedServer | ConnectionFailure:
+def describe_own_server(settings: Settings, timeout: float) -> PublishedServer | InspectionFailure:
     """Inspect this host's server, and check that something listens at its published address."""
     from psycopg.conninfo import conninfo_to_dict
 
@@ -75,8 +75,8 @@ def describe_own_server(settings: Settings, timeout: float) -> PublishedServer |
     try:
         info = inspect_server(_local_parameters(settings) | connection_parameters.direct_parameters(), timeout)
     except SettingsError as error:
-        return ConnectionFailure(str(error).strip())
-    if isinstance(info, ConnectionFailure):
+        return InspectionFailure(str(error).strip())
+    if isinstance(info, InspectionFailure):
         return info
 
     address = connection_parameters.published_address(settings.database)
@@ -108,7 +108,7 @@ def try_servers(settings: Settings, addresses: Mapping[str, str], timeout: float
     timeout = min(timeout, MAX_TIMEOUT)
     parameters = {node_id: parameters_for(local_parameters, address) for node_id, address in addresses.items()}
     attempts = in_parallel(lambda node_id: inspect_server(parameters[node_id], timeout), addresses, timeout + 1)
-    timed_out = ConnectionFailure("the connection timed out")
+    timed_out = InspectionFailure("the connection timed out")
     return {node_id: attempts.get(node_id, timed_out) for node_id in addresses}
 
 
@@ -126,7 +126,7 @@ def inspect_server(parameters: dict[str, Any], timeout: float) -> Attempt:
             is_private = connection.pgconn.ssl_in_use or connection.info.host.startswith("/")
     except psycopg.Error as error:
         first_line = str(error).strip().partition("\n")[0]
-        return ConnectionFailure(first_line.removeprefix("connection failed: "))
+        return InspectionFailure(first_line.removeprefix("connection failed: "))
     # The conversion is not strict, because current_setting() returns numbers as text.
     return msgspec.convert(row | {"is_private": is_private}, ServerInfo, strict=False)
 

@@ -13,7 +13,7 @@ import msgspec
 from django.db import connections
 
 from raftlog.backends.postgresql.server_checks import inspection
-from raftlog.backends.postgresql.server_checks.inspection import Attempt, ConnectionFailure, PublishedServer, ServerInfo
+from raftlog.backends.postgresql.server_checks.inspection import Attempt, InspectionFailure, PublishedServer, ServerInfo
 from raftlog.conf import Settings
 from raftlog.operations.ask import ask, in_parallel
 
@@ -24,7 +24,7 @@ class Survey(NamedTuple):
     """The results of all members whose nodes have responded. This host is included even if its node is not running."""
 
     # Each member's description of its own server.
-    servers: dict[str, PublishedServer | ConnectionFailure]
+    servers: dict[str, PublishedServer | InspectionFailure]
     # attempts[server_id][client_id] is the result of connecting from one member's host to the other's server.
     attempts: dict[str, dict[str, Attempt]]
 
@@ -40,7 +40,7 @@ def run(settings: Settings, members: Mapping[str, str], timeout: float) -> Surve
     def ask_member(node_id: str, request: str, **arguments: object) -> Any:
         return ask(settings, request, {"timeout": timeout, **arguments}, target=members[node_id], timeout=timeout + 2)
 
-    def describe(node_id: str) -> PublishedServer | ConnectionFailure:
+    def describe(node_id: str) -> PublishedServer | InspectionFailure:
         if node_id == settings.node_id:
             return inspection.describe_own_server(settings, timeout)
         return _decode(ask_member(node_id, inspection.DESCRIBE_REQUEST), PublishedServer)
@@ -65,7 +65,7 @@ def run(settings: Settings, members: Mapping[str, str], timeout: float) -> Surve
     return Survey(servers, by_server)
 
 
-def _decode(response: Mapping[str, Any], success_type: type[Info]) -> Info | ConnectionFailure:
+def _decode(response: Mapping[str, Any], success_type: type[Info]) -> Info | InspectionFailure:
     if response["error"]:
-        return ConnectionFailure(response["error"])
+        return InspectionFailure(response["error"])
     return msgspec.convert(response, success_type, strict=False)

@@ -8,7 +8,7 @@ from django.db import transaction
 
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import TransactionConflict
-from raftlog.raft.server.lease_page import Lease
+from raftlog.raft.server.lease_page import ReadLease
 from raftlog.utils.staleness import local_reads
 from tests.backends.cluster import SQLiteBackendCluster
 
@@ -26,7 +26,7 @@ def behind(tmp_path, django_db_blocker):
         host.catch_up()
         other.run("UPDATE t SET v = 'new' WHERE id = 1")
         other.run("INSERT INTO t VALUES (3, 'new')")
-        host.read_lease = Lease
+        host.read_lease = ReadLease
         yield host
 
 

@@ -8,7 +8,7 @@ from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Final
 
-from raftlog.testing.cluster.cluster import Cluster
+from raftlog.testing.cluster.cluster import RaftCluster
 from raftlog.testing.cluster.databases import redirected, temporary_directory
 from tests.differential.concurrent.client import WAIT_TIMEOUT
 from tests.differential.concurrent.play import Record
@@ -24,7 +24,7 @@ ELECTION_TIMEOUT: Final = 2.0  # seconds; long, because the machine may be busy
 class Sqlite:
     program = staticmethod(program)
 
-    def __init__(self, cluster: Cluster, template: Path) -> None:
+    def __init__(self, cluster: RaftCluster, template: Path) -> None:
         self._cluster = cluster
         self._template = template
 
@@ -54,6 +54,6 @@ def opened() -> Iterator[Sqlite]:
         with redirected("default", template):
             schema.create()
             schema.reset()
-        with Cluster(3, timeout=WAIT_TIMEOUT, election_timeout=ELECTION_TIMEOUT) as cluster:
+        with RaftCluster(3, timeout=WAIT_TIMEOUT, election_timeout=ELECTION_TIMEOUT) as cluster:
             schema.create()
             yield Sqlite(cluster, template)

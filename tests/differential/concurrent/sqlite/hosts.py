@@ -11,7 +11,7 @@ from typing import Any
 
 from raftlog.client import read_rounds
 from raftlog.raft.server.apply_pace import NOW, ApplyPace
-from raftlog.testing.cluster.cluster import Cluster
+from raftlog.testing.cluster.cluster import RaftCluster
 from tests.differential.concurrent.client import Client
 from tests.differential.concurrent.play import HOSTS, LONGEST, Side
 from tests.differential.concurrent.run import Disturbed
@@ -19,7 +19,7 @@ from tests.differential.concurrent.sqlite import schema
 from tests.simulation.mutation import patched
 
 
-def state_of(cluster: Cluster, node: str) -> Any:
+def state_of(cluster: RaftCluster, node: str) -> Any:
     return cluster._node(node).server.state
 
 
@@ -34,7 +34,7 @@ def lagging() -> Iterator[None]:
         yield
 
 
-def catch_up(cluster: Cluster) -> None:
+def catch_up(cluster: RaftCluster) -> None:
     """Wait until every node has applied every entry. A read makes it do so at once."""
     for node in cluster.names:
         cluster._node(node).server.read(LONGEST, lambda index, reason: None)
@@ -46,7 +46,7 @@ class Hosts(Side):
 
     names = schema.NAMES
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: RaftCluster) -> None:
         super().__init__()
         self._cluster = cluster
         self._nodes = [cluster.leader(timeout=LONGEST), *cluster.followers()]
