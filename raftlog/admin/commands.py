@@ -18,7 +18,8 @@ from raftlog.admin.log_values import readable
 from raftlog.admin.pages import TIMEOUT, may, render
 from raftlog.apply.transactions.write_set import decode_outline
 from raftlog.commands.arguments import signature_of
-from raftlog.commands.registry import CommandFunction, registry
+from raftlog.commands.function import CommandFunction
+from raftlog.commands.registry import registry
 from raftlog.commands.values import codec, named
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError

@@ -1,4 +1,7 @@
-"""The "Schedules" page: each periodic command with its last outcome and its next time."""
+"""The "Schedules" page: each periodic command with its last outcome and its next time.
+
+Every process imports the admin and few show this page, so the functions import what only they need.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,6 @@ from django.utils.translation import ngettext
 
 from raftlog.admin.confirmed_actions import ConfirmedActionsAdmin, formatted_time
 from raftlog.apply.metadata.tables import Schedule
-from raftlog.commands.lazy import periodic, schedule
 from raftlog.utils import clock
 
 NO_NEXT_TIME: Final = {
@@ -60,6 +62,8 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
 
     @admin.action(description=_("Run selected schedules now"), permissions=["run"])
     def run_now(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> HttpResponse | None:
+        from raftlog.commands.scheduling import periodic, schedule
+
         if undeclared := next((record for record in queryset if _state_of(record) == "undeclared"), None):
             text = _("Nothing was run, because this release has no schedule of %s.") % undeclared.command
             self.message_user(request, text, messages.ERROR)
@@ -76,6 +80,8 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
 
     @admin.action(description=_("Pause selected schedules"), permissions=["run"])
     def pause(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> HttpResponse | None:
+        from raftlog.commands.scheduling import periodic, schedule
+
         if not request.POST.get("post"):
             return self.confirmation(request, queryset, "pause", _("Pause these schedules?"))
         self.log_each(request, queryset, "Asked to pause it.")
@@ -85,12 +91,16 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
 
     @admin.action(description=_("Resume selected schedules"), permissions=["run"])
     def resume(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> None:
+        from raftlog.commands.scheduling import periodic, schedule
+
         self.log_each(request, queryset, "Asked to resume it.")
         count = periodic.resume(queryset, schedule.cluster_time())
         self.message_user(request, ngettext("%d schedule was resumed.", "%d schedules were resumed.", count) % count)
 
     @admin.action(description=_("Reset selected schedules"), permissions=["cancel"])
     def reset(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> HttpResponse | None:
+        from raftlog.commands.scheduling import periodic
+
         if not request.POST.get("post"):
             return self.confirmation(request, queryset, "reset", _("Reset these schedules?"))
         self.log_each(request, queryset, "Asked to reset it.")
@@ -100,4 +110,6 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
 
 
 def _state_of(record: Schedule) -> str:
+    from raftlog.commands.scheduling import periodic
+
     return periodic.states({record.command: record}, clock.wall_microseconds())[record.command]

@@ -28,7 +28,7 @@ from raftlog import conf, parts
 from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.backends.base import ReplicatedWrapper
 from raftlog.backends.creation import is_test_database
-from raftlog.commands.lazy import registry
+from raftlog.commands.registry import registry
 from raftlog.conf import Settings
 from raftlog.conf.aliases import is_second_alias, non_atomic_decorator
 from raftlog.exceptions.apply import DatabaseNotAdopted

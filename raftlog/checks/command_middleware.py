@@ -11,8 +11,7 @@ from django.core.checks import CheckMessage
 from django.core.exceptions import ImproperlyConfigured
 
 from raftlog.checks import check, error
-from raftlog.commands.lazy import loading, registry
-from raftlog.commands.middleware.base import CommandMiddleware
+from raftlog.commands.registry import registry
 from raftlog.conf import Settings
 
 # Not all of these have to be in INSTALLED_APPS, but a project that uses one has imported it with its models or backend.
@@ -22,13 +21,20 @@ _TENANT_PACKAGES: Final = ("django_tenants", "tenant_schemas", "django_pgschemas
 @check()
 def check_command_middleware(settings: Settings) -> Iterator[CheckMessage]:
     """E026: a middleware cannot be loaded. E027: commands would run without their caller's tenant."""
+    # Imported late, because every process registers the checks, but a web server runs none.
+    from raftlog.commands.middleware import loading
+    from raftlog.commands.middleware.base import CommandMiddleware
+
     try:
         chain = loading.configured()
     except ImproperlyConfigured as problem:
         yield error("E026", str(problem), "Correct the class or its path, or remove it from the list.")
         return
     package = next((name for name in _TENANT_PACKAGES if name in sys.modules), None)
-    if package and registry.has_project_commands() and not any(map(_is_for_tenants, chain)):
+    carries_tenant = any(
+        each.required and type(each).key_namespace is not CommandMiddleware.key_namespace for each in chain
+    )
+    if package and registry.has_project_commands() and not carries_tenant:
         message = (
             f"The project uses {package}, but no command middleware carries the tenant, so a command could read and "
             "write the rows of another tenant."
@@ -38,10 +44,6 @@ def check_command_middleware(settings: Settings) -> Iterator[CheckMessage]:
             "capture() and key_namespace() must return the current tenant, and its wrap() must activate that tenant."
         )
         yield error("E027", message, hint)
-
-
-def _is_for_tenants(middleware: CommandMiddleware) -> bool:
-    return middleware.required and type(middleware).key_namespace is not CommandMiddleware.key_namespace
 
 
 @check()

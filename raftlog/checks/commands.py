@@ -14,7 +14,7 @@ from django.db import DatabaseError, connections
 from raftlog.apply.administration import administration_of
 from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.checks import check, error, warning
-from raftlog.commands.lazy import codec, idempotent_result_types, is_in_use, named, registry, wrapping
+from raftlog.commands.registry import idempotent_result_types, registry
 from raftlog.conf import Settings
 from raftlog.exceptions import CommandNotSupported
 
@@ -24,8 +24,6 @@ PAGE_ROWS: Final = 200  # each may take MAX_COMMAND_BYTES
 @check()
 def check_annotations(settings: Settings) -> Iterator[CheckMessage]:
     """E029: an annotation could not be resolved at its definition, and is still unusable."""
-    if not is_in_use():
-        return
     value_types = list(idempotent_result_types.values())
     for command in filter(None, map(registry.get, registry.known())):
         value_types += [*command.arguments.types.values(), command.result_type]
@@ -39,8 +37,6 @@ def check_annotations(settings: Settings) -> Iterator[CheckMessage]:
 @check()
 def check_schedules(settings: Settings) -> Iterator[CheckMessage]:
     """E031: a periodic command could never run."""
-    if not is_in_use():
-        return
     for command in filter(None, map(registry.get, registry.known())):
         try:
             command.parse_schedule()
@@ -76,6 +72,10 @@ def _waiting_calls(alias: str) -> Iterator[tuple[str, bytes]]:
 
 def _why_unsupported(encoded: bytes) -> str:
     """Return the reason, which quotes no argument (rule: secrets), or "" if the function would be called."""
+    # Imported late, because every process registers the checks and few find a waiting call.
+    from raftlog.commands.middleware import wrapping
+    from raftlog.commands.values import codec, named
+
     try:
         body = codec.decode_command(encoded)
     except msgspec.DecodeError:

@@ -13,9 +13,10 @@ from django.core.exceptions import ImproperlyConfigured
 from raftlog.client.propose import limits
 from raftlog.commands import propose as proposing
 from raftlog.commands.context import CommandContext
+from raftlog.commands.function import DEFAULT_TIME_LIMIT, CommandFunction, Function
 from raftlog.commands.options import SCHEDULE_OPTIONS, CommandToPropose, CommandToSchedule
 from raftlog.commands.other_databases import direct_call
-from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, Function, registry
+from raftlog.commands.registry import registry
 from raftlog.commands.scheduling import schedule as scheduling
 
 P = ParamSpec("P")

@@ -12,8 +12,8 @@ from typing import Any, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack, c
 from asgiref.sync import sync_to_async
 
 from raftlog.commands import propose as proposing
+from raftlog.commands.function import CommandFunction
 from raftlog.commands.idempotency.idempotency_key import IdempotencyName
-from raftlog.commands.registry import CommandFunction
 from raftlog.commands.scheduling import schedule as scheduling
 
 P = ParamSpec("P")

@@ -20,7 +20,7 @@ from raftlog.client.reads import refuse_inside_transaction, see
 from raftlog.client.rejections import REJECTED_EVERYWHERE, conflict, rejected_only_here
 from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.commands.propose import value_of
-from raftlog.commands.registry import decode_result
+from raftlog.commands.results import decode_result
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown, RaftlogError, SessionExpired
 from raftlog.exceptions.database import (
     DatabaseLocked,

@@ -11,7 +11,7 @@ from weakref import WeakKeyDictionary
 
 from raftlog.client import effects, waits
 from raftlog.client.refusals import refusal_of
-from raftlog.commands.registry import CommandFunction
+from raftlog.commands.function import CommandFunction
 from raftlog.exceptions import Overloaded
 from raftlog.raft.server.ports import Outcome
 from raftlog.utils import clock

@@ -22,10 +22,11 @@ from raftlog.client.refusals import proposal_failure, refusal_of
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.commands import overload
 from raftlog.commands.failures import decode_failure
+from raftlog.commands.function import DEFAULT_TIME_LIMIT, CommandFunction
 from raftlog.commands.idempotency.idempotency_key import IdempotencyName
 from raftlog.commands.middleware.capturing import Captured, capture
 from raftlog.commands.middleware.loading import has_project_middleware
-from raftlog.commands.registry import DEFAULT_TIME_LIMIT, CommandFunction, decode_result
+from raftlog.commands.results import decode_result
 from raftlog.commands.running.hooks import in_hook
 from raftlog.conf.aliases import non_atomic_decorator
 from raftlog.django_internals.threads import calling_event_loop

@@ -30,7 +30,8 @@ from raftlog.client.transaction_log import InlineLog
 from raftlog.commands.context import datetime_of
 from raftlog.commands.decorator import Command
 from raftlog.commands.failures import decode_failure, encode_failure
-from raftlog.commands.registry import decode_result, registry
+from raftlog.commands.registry import registry
+from raftlog.commands.results import decode_result
 from raftlog.commands.running.hooks import Hook, run_hooks
 from raftlog.commands.running.runner import context_of, find_command, run_call
 from raftlog.commands.scheduling import periodic, schedule_table

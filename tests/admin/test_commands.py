@@ -12,7 +12,7 @@ from raftlog.admin import commands, log_reader
 from raftlog.apply.failures import read_failure
 from raftlog.commands.cron import Cron
 from raftlog.commands.failures import encode_failure
-from raftlog.commands.registry import CommandFunction
+from raftlog.commands.function import CommandFunction
 from raftlog.operations.inspection import read_log
 from raftlog.operations.status import call_durations
 from raftlog.raft.server.measures import Histogram

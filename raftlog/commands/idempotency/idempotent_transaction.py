@@ -23,9 +23,11 @@ from raftlog.apply.port import BackendPort
 from raftlog.client import effects, propose
 from raftlog.client.retry import retry_on_conflict
 from raftlog.commands.arguments import annotated_type, signature_of, without_defaults
+from raftlog.commands.function import MAX_RESULT_BYTES
 from raftlog.commands.idempotency.idempotency_key import IdempotencyName
 from raftlog.commands.middleware.capturing import key_namespace
-from raftlog.commands.registry import MAX_RESULT_BYTES, decode_result, idempotent_result_types
+from raftlog.commands.registry import idempotent_result_types
+from raftlog.commands.results import decode_result
 from raftlog.commands.scheduling.schedule import cluster_time
 from raftlog.commands.values.value_type import ValueType, encode_result
 from raftlog.exceptions import InvalidArguments, OutcomeUnknown

@@ -22,7 +22,8 @@ from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord
 from raftlog.client.handling import Retry, handling_of
 from raftlog.client.write_lock import claiming_for_commands
 from raftlog.commands.failures import encode_failure
-from raftlog.commands.registry import CommandFunction, Registry, registry
+from raftlog.commands.function import CommandFunction
+from raftlog.commands.registry import Registry, registry
 from raftlog.commands.running import suspect_table
 from raftlog.commands.running.hooks import Hook, hook_threads
 from raftlog.commands.running.request_cycle import closing_old_connections

@@ -20,13 +20,14 @@ from raftlog.apply.port import BackendPort, Blocked
 from raftlog.client.in_command import in_command
 from raftlog.commands import failures
 from raftlog.commands.context import CommandContext, datetime_of, time_of_call
+from raftlog.commands.function import CommandFunction
 from raftlog.commands.idempotency import idempotency_table
 from raftlog.commands.middleware import table_access
 from raftlog.commands.middleware.builtin import CallerTimeZone
 from raftlog.commands.middleware.loading import has_project_middleware
 from raftlog.commands.middleware.wrapping import CallerContext, check_required
 from raftlog.commands.other_databases import proposed_call
-from raftlog.commands.registry import CommandFunction, Registry
+from raftlog.commands.registry import Registry
 from raftlog.commands.running import missing_schema
 from raftlog.commands.running.hooks import Hook
 from raftlog.commands.running.request_cycle import run_like_request

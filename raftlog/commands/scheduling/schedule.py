@@ -15,8 +15,8 @@ from raftlog.client import data_migrations
 from raftlog.client.node_log import log_for
 from raftlog.client.propose import limits
 from raftlog.commands.context import EPOCH, time_of_call
+from raftlog.commands.function import CommandFunction
 from raftlog.commands.middleware.capturing import key_namespace
-from raftlog.commands.registry import CommandFunction
 from raftlog.exceptions import InsideTransaction, InvalidArguments
 from raftlog.exceptions.commands import NotMigrated
 from raftlog.utils import clock

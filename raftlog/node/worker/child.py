@@ -22,7 +22,7 @@ from django.db import connections
 
 from raftlog.apply.metadata.sessions import name_this_program
 from raftlog.apply.port import GroupPort
-from raftlog.commands.registry import CommandFunction
+from raftlog.commands.function import CommandFunction
 from raftlog.commands.running.group import run_group
 from raftlog.commands.running.hooks import hook_threads
 from raftlog.commands.running.runner import Interrupted

@@ -11,7 +11,7 @@ from django.db import connections
 
 from raftlog.apply.port import GroupPort
 from raftlog.client.propose import proposing_directly
-from raftlog.commands.registry import CommandFunction
+from raftlog.commands.function import CommandFunction
 from raftlog.commands.running.group import run_group
 from raftlog.node.worker.interface import Worker
 from raftlog.node.worker.progress import Progress, RunningCall

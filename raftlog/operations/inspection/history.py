@@ -26,7 +26,8 @@ from raftlog.client.reads import linearizable
 from raftlog.commands.context import datetime_of
 from raftlog.commands.decorator import Command
 from raftlog.commands.failures import decode_failure
-from raftlog.commands.registry import decode_result, registry
+from raftlog.commands.registry import registry
+from raftlog.commands.results import decode_result
 from raftlog.commands.values import codec, named
 from raftlog.conf import load_settings
 from raftlog.exceptions import HistoryUnavailable

@@ -24,7 +24,8 @@ from rest_framework.exceptions import ErrorDetail
 import raftlog
 from raftlog import command
 from raftlog.commands.decorator import Command
-from raftlog.commands.registry import decode_result, registry
+from raftlog.commands.registry import registry
+from raftlog.commands.results import decode_result
 from raftlog.commands.values import codec
 from raftlog.commands.values.comparison import MAX_DEPTH
 from raftlog.commands.values.named import EnumMember, Mismatch, member_of

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from raftlog.apply.port import GroupPort
 from raftlog.commands.failures import encode_failure
-from raftlog.commands.registry import CommandFunction
+from raftlog.commands.function import CommandFunction
 from raftlog.commands.running.group import run_group
 from raftlog.commands.running.hooks import Hook
 from raftlog.node.worker.dispatcher import LAST_RETRY
