@@ -304,7 +304,7 @@ class Group:
 
 
 def _with_another_attempt(call: Call) -> Call:
-    return replace(call, attempts=call.attempts + 1, blocker="")
+    return replace(call, attempts=call.attempts + 1, runs_alone=True, blocker="")
 
 
 def _blocked_error(call: Call) -> CommandBlocked:

@@ -47,8 +47,7 @@ def advance_request(schedules: Schedules) -> Call:
     """Return what asks the worker for advance(). It carries the node's schedules, so the two cannot disagree."""
     declarations = {command: _declaration_of(cron) for command, cron in schedules.items()}
     payload = client_payload(COMMAND, NO_SESSION, 0, 0, codec.encode_command("raftlog.advance_schedules", declarations))
-    # With `attempts`, it gets a batch to itself, so that an error cannot be taken for that of another call.
-    return Call(payload, attempts=1)
+    return Call(payload, runs_alone=True)
 
 
 def schedules_of(request: Call) -> Schedules:

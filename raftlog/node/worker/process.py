@@ -188,11 +188,11 @@ class ProcessWorker(Worker):
         self.progress.running = None
         if batch.marking in (Marking.READ, Marking.ADD):
             return Report(problem=f"the worker {excess}")
-        if (first := batch.calls[0]).attempts:
+        if (first := batch.calls[0]).runs_alone:
             failed = self._failed(first, CommandCrashed, f"was rolled back, because its worker {excess}", "")
             return Report([failed], durations={first.key: seconds})
-        # This is not a `problem`, after which the dispatcher may drop the scheduled calls along with their attempts.
-        return Report([replace(call, attempts=1, blocker="") for call in batch.calls])
+        # This is not a `problem`, after which the dispatcher may drop the scheduled calls and forget `runs_alone`.
+        return Report([replace(call, runs_alone=True, blocker="") for call in batch.calls])
 
     def _after_end(self, process: _Child, batch: CallBatch, *, may_finish_hooks: bool) -> Report:
         """The process cannot continue. Fail the call that it was running, if any. The others are run again."""

@@ -165,7 +165,7 @@ class CallQueue:
         size = 0
         for call in self._candidates(now):
             size += len(call.payload)
-            if batch and (len(batch) == MAX_CALLS or size > MAX_BYTES or call.attempts or batch[0].attempts):
+            if batch and (len(batch) == MAX_CALLS or size > MAX_BYTES or call.runs_alone or batch[0].runs_alone):
                 break
             batch.append(call)
         self._batch, self._taken_at = {call.key: self._calls[call.key] for call in batch}, now
@@ -238,7 +238,7 @@ class CallQueue:
             for key in takewhile(call.key.__ne__, self._batch):
                 # An unfinished call that must run alone may exhaust the memory again, so it waits for its lane's turn.
                 earlier = self._batch[key]
-                earlier.was_rolled_back = key in finished or not earlier.call.attempts
+                earlier.was_rolled_back = key in finished or not earlier.call.runs_alone
 
     def _give_up_behind(self, blocked: _Queued, now: float) -> None:
         """Fail the lane's calls whose time is up. Trying each of them would take until after their deadlines."""

@@ -28,8 +28,8 @@ class Call(msgspec.Struct, array_like=True, frozen=True):
 
     payload: bytes
     deadline: float = inf  # of its caller, by this host's monotonic clock. The call is not started after this time
-    # How often the call has made the worker roll back its group. Such a call gets a batch to itself.
-    attempts: int = 0
+    attempts: int = 0  # how often the call has made the worker roll back its group
+    runs_alone: bool = False  # whether it gets a batch to itself, so that any error of that batch is its own
     # If not empty, the call is not run again, and this failure is committed as its result.
     failure: bytes = b""
     blocker: str = ""  # the transaction whose lock has ended the latest attempt, if any (rule: blocked calls)
@@ -89,7 +89,7 @@ class CallBatch(msgspec.Struct, array_like=True, frozen=True):
 class Report(msgspec.Struct, array_like=True):
     """What a worker tells its node after an attempt at a batch."""
 
-    calls: list[Call] = []  # the calls whose `attempts`, `blocker`, `not_before` or `failure` have changed
+    calls: list[Call] = []  # the calls about which the attempt has found something out
     problem: str = ""  # why no call can commit at the moment, or ""
     # Whether the process must run no more calls, because an atomic() block that a call has left open may end in any.
     is_last: bool = False

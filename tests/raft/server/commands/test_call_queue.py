@@ -50,7 +50,7 @@ def test_a_call_that_is_resent_while_it_runs_is_answered_again(queue):
 
 
 def test_a_call_that_has_rolled_back_a_group_runs_alone_in_its_place(queue):
-    queue.update(Report([replace(queue.take(0.0)[1], attempts=1)]), now=0.0)
+    queue.update(Report([replace(queue.take(0.0)[1], runs_alone=True)]), now=0.0)
     for sequence in (1, 2, 3):
         assert take(queue) == [sequence]
         queue.answered([payload(sequence)[KEY]])
