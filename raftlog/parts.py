@@ -1,17 +1,20 @@
 """The table of the optional parts, which is all that the core knows of them.
 
-The core never imports a part by its name. It asks for a module by its role, and gets that module of each part which
-this project uses and which has one:
+The core never imports a part by its name. Where a part can add something, the core declares a Protocol and an
+ExtensionPoint, which yields the module of that name from each part that the project uses:
 
-| Module | Function | Purpose |
+| Module | Protocol in | Supplies |
 | --- | --- | --- |
-| `components` | `components(context)` | The node's components (operations/node_context.py) |
-| `checks` | `find_problems(settings)` | Messages of the system check |
-| `host_checks` | `check_host(settings, options)` | Results of `raft check-host` (operations/host_checks.py) |
-| `status` | `conditions(report, settings)` | Conditions of `raft status`. It may have `summary()` and `sentences()` |
-| `metrics` | `metrics(status)` | The node's Prometheus metrics |
-| `history` | `open_archive(...)` | Entries that the log no longer has (operations/inspection/kept_entries.py) |
-| `testing` | `stop_background_work()` | Ends its threads after each test |
+| `components` | operations/node_context.py | The node's components |
+| `checks` | checks/__init__.py | Messages of the system check |
+| `host_checks` | operations/host_checks.py | Results of `raft check-host` |
+| `status` | operations/status/extensions.py | Conditions of `raft status` |
+| `summary` | operations/status/extensions.py | The part's section and sentences in `raft status` |
+| `metrics` | node/metrics.py | The node's Prometheus metrics |
+| `history` | operations/inspection/kept_entries.py | Entries that the log no longer has |
+| `testing` | testing/isolation.py | The end of its threads after each test |
+
+mypy checks each such module against its Protocol in tests/architecture/part_interfaces.py.
 
 Each module in a part's directory `subcommands/` is a subcommand of `manage.py raft`, whether or not the project uses
 that part yet.
@@ -25,13 +28,14 @@ import sys
 from collections.abc import Collection, Iterator
 from importlib import import_module
 from pathlib import Path
-from types import ModuleType
-from typing import Final, NamedTuple
+from typing import Final, Generic, NamedTuple, TypeVar, cast
 
 from django.apps import AppConfig, apps
 from django.db import connections
 
 from raftlog.conf import Settings
+
+Interface = TypeVar("Interface")
 
 
 class Part(NamedTuple):
@@ -69,14 +73,20 @@ PARTS: Final = (
 )
 
 
-def modules(role: str, settings: Settings | None = None, *, reported: Collection[str] = ()) -> Iterator[ModuleType]:
-    """Import the module named `role` of each part that the project or the settings ask for, or that is `reported`.
+class ExtensionPoint(Generic[Interface]):
+    """The name of a module that any part may have, and which then implements the Protocol `Interface`."""
 
-    A member may report on a part that this host does not use. It names the part by the last word of its package.
-    """
-    for part in PARTS:
-        if role in _module_names(part.package) and part.is_used(settings, reported):
-            yield import_module(f"{part.package}.{role}")
+    def __init__(self, name: str) -> None:
+        self.name = name
+
+    def modules(self, settings: Settings | None = None, *, reported: Collection[str] = ()) -> Iterator[Interface]:
+        """Import this module of each part that the project or the settings ask for, or that is `reported`.
+
+        A member may report on a part that this host does not use. It names the part by the last word of its package.
+        """
+        for part in PARTS:
+            if self.name in _module_names(part.package) and part.is_used(settings, reported):
+                yield cast(Interface, import_module(f"{part.package}.{self.name}"))
 
 
 def subcommands() -> list[str]:

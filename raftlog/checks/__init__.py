@@ -9,9 +9,9 @@ from __future__ import annotations
 import importlib.util
 import shutil
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import django
 from django.apps import apps
@@ -24,7 +24,7 @@ from django.core.management import get_commands
 from django.db import connections, models, router
 from django.db.utils import load_backend
 
-from raftlog import conf, parts
+from raftlog import conf
 from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
 from raftlog.backends.base import ReplicatedWrapper
 from raftlog.backends.creation import is_test_database
@@ -35,6 +35,7 @@ from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.operations.certificates import made_certificates
 from raftlog.operations.recovery.local_state import IN_PROCESS_CACHES, local_media_root
 from raftlog.operations.status.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE, READABLE, readable_on_the_wire
+from raftlog.parts import ExtensionPoint
 from raftlog.raft.transport.certificates import HOW_TO_MAKE
 from raftlog.snapshots.published import why_path_is_published
 from raftlog.utils.lazy import LazyModule
@@ -73,6 +74,13 @@ LATE_DEPENDENCIES: Final = {
 # A check's implementation. The function is only called with valid raftlog settings.
 Finder = Callable[[Settings], Iterator[CheckMessage]]
 Check = Callable[..., list[CheckMessage]]
+
+
+class ChecksModule(Protocol):
+    def find_problems(self, settings: Settings) -> Iterable[CheckMessage]: ...
+
+
+PART_CHECKS: Final = ExtensionPoint[ChecksModule]("checks")
 
 
 def check(
@@ -191,7 +199,7 @@ def check_published_copies(settings: Settings) -> Iterator[CheckMessage]:
 @check()
 def check_parts(settings: Settings) -> Iterator[CheckMessage]:
     """The checks of the optional parts."""
-    for module in parts.modules("checks", settings):
+    for module in PART_CHECKS.modules(settings):
         yield from module.find_problems(settings)
 
 

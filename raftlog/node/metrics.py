@@ -5,11 +5,11 @@ Metrics are built on request from existing counters, so nothing is counted twice
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from itertools import accumulate
 from types import SimpleNamespace
-from typing import Any, Final, cast
+from typing import Any, Final, Protocol, cast
 
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import (
@@ -21,10 +21,10 @@ from prometheus_client.core import (
     StateSetMetricFamily,
 )
 
-from raftlog import parts
 from raftlog.node.activity import ActivityMonitor
 from raftlog.operations.status.report import ClusterReport, NodeStatus
 from raftlog.operations.status.status import count_temporary_learners
+from raftlog.parts import ExtensionPoint
 from raftlog.raft.server.measures import BUCKETS
 from raftlog.raft.server.snapshot_status import PullStatus, SnapshotStatus
 from raftlog.snapshots.tally import OUTCOMES
@@ -32,6 +32,13 @@ from raftlog.snapshots.tally import OUTCOMES
 Data = Mapping[str, Any]
 # "connections" and "frames": reason -> how many.
 Refused = Mapping[str, Mapping[str, int]]
+
+
+class MetricsModule(Protocol):
+    def metrics(self, status: NodeStatus) -> Iterable[Metric]: ...
+
+
+PART_METRICS: Final = ExtensionPoint[MetricsModule]("metrics")
 
 CONTENT_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 ROLES: Final = ("follower", "pre_candidate", "candidate", "leader")
@@ -110,7 +117,7 @@ def _of_node(status: NodeStatus) -> Iterator[Metric]:
         text = "The highest feature version that this node supports."
         yield GaugeMetricFamily("raftlog_supported_feature_version", text, status.supported_feature_version)
     yield from _of_primary(status)
-    for module in parts.modules("metrics", reported=status.parts):
+    for module in PART_METRICS.modules(reported=status.parts):
         yield from module.metrics(status)
     if expiry := status.certificate_expiry:
         text = "Unix time at which a certificate that this node has loaded expires."

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final, Protocol
+
+from raftlog.conf import Settings
+from raftlog.parts import ExtensionPoint
 
 OK: Final = "ok"
 FAILED: Final = "failed"
@@ -17,3 +20,11 @@ MissingLines = dict[str, dict[str, list[str]]]  # member -> configuration file o
 class HostResults:
     rows: list[Row] = field(default_factory=list)
     missing_lines: MissingLines = field(default_factory=dict)
+
+
+class HostChecksModule(Protocol):
+    def check_host(self, settings: Settings, options: dict[str, Any]) -> HostResults:
+        """`options` are those of the subcommand."""
+
+
+PART_HOST_CHECKS: Final = ExtensionPoint[HostChecksModule]("host_checks")

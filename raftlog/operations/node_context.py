@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Iterable
+from typing import Final, NamedTuple, Protocol
 
 from raftlog.conf import Settings
 from raftlog.operations.ask import Connections
-from raftlog.raft.server.component import AskPeer
+from raftlog.parts import ExtensionPoint
+from raftlog.raft.server.component import AskPeer, Component
 from raftlog.raft.server.server import RaftServer
 
 
@@ -17,3 +19,10 @@ class NodeContext(NamedTuple):
     ask_member: AskPeer  # like peers.ask(), but this node is a member too
     has_database: bool  # False if a test or a benchmark has given the node another state machine
     is_dedicated: bool  # whether the process is `raft run`, and not one that acts as the node while it writes
+
+
+class ComponentsModule(Protocol):
+    def components(self, context: NodeContext) -> Iterable[Component]: ...
+
+
+PART_COMPONENTS: Final = ExtensionPoint[ComponentsModule]("components")

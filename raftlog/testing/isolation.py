@@ -4,16 +4,23 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Final, Protocol
 
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 
-from raftlog import parts
 from raftlog.apply.port import BackendPort
 from raftlog.backends.creation import is_test_database
 from raftlog.django_internals.testing import calling_after_each_test
+from raftlog.parts import ExtensionPoint
+
+
+class TestingModule(Protocol):
+    def stop_background_work(self) -> None: ...
+
+
+PART_TESTING: Final = ExtensionPoint[TestingModule]("testing")
 
 
 def refuse_real_databases(alias: str) -> None:
@@ -31,7 +38,7 @@ def refuse_real_databases(alias: str) -> None:
 
 def stop_background_work() -> None:
     """End this process's leases, and the threads that would continue to use a database that is about to be emptied."""
-    for module in parts.modules("testing"):
+    for module in PART_TESTING.modules():
         module.stop_background_work()
 
 

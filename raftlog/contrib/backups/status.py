@@ -1,18 +1,15 @@
-"""What `raft status` says about backups (parts.py)."""
+"""The conditions of `raft status` that concern backups (parts.py)."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from typing import Any, Final
-
-import msgspec
+from typing import Final
 
 from raftlog.conf import Settings
-from raftlog.contrib.backups.report import PART, backup_status
+from raftlog.contrib.backups.report import backup_status
 from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.operations.status.conditions import JOB_FAILING, RAFT, Condition, describe_condition
-from raftlog.operations.status.dates import describe_moment
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.sections import Found
 
@@ -59,13 +56,6 @@ CONDITIONS: Final = {
 describe = partial(describe_condition, catalog=CONDITIONS)
 
 
-def summary(report: ClusterReport) -> dict[str, dict[str, Any]]:
-    """Return this part's field of the report, with the newest backup that any member has found."""
-    backups = [backup for row in report.members if (backup := backup_status(row).last_backup)]
-    newest = max(backups, key=lambda each: (each.made_at, not each.error), default=None)
-    return {PART: {"last_backup": msgspec.to_builtins(newest)}}
-
-
 def conditions(report: ClusterReport, settings: Settings) -> Iterator[Found]:
     has_schedule = (settings.backup_interval or settings.archive_interval) and not is_drill(report.cluster_id or "")
     if report.runs_in_clients and has_schedule:
@@ -105,20 +95,3 @@ def _of_backup_keys(report: ClusterReport) -> Iterator[Found]:
             details.append(f"{reader} cannot decrypt the files of {' and '.join(writers)}")
     if details:
         yield describe("backup_keys_differ", detail="; ".join(details))
-
-
-def sentences(report: ClusterReport, now: float) -> Iterator[str]:
-    """Describe the newest backup. `now` is a Unix time."""
-    if not (backup := backup_status(report).last_backup):
-        return
-    found = describe_moment(backup.made_at, now) if backup.made_at else "none found"
-    if backup.error:
-        yield f"Last backup: {found} ({backup.error})."
-    else:
-        advice = "" if backup.made_at else " Make one with `manage.py raft backup --storage NAME`."
-        yield f"Last backup: {found}.{advice}"
-    if others := backup.other_clusters:
-        yield (
-            f"The storage also has the files of {', '.join(others)}, which are never deleted automatically. See "
-            f"`manage.py raft backup --storage {backup.storage} --list`."
-        )

@@ -33,7 +33,6 @@ from django.core.exceptions import ImproperlyConfigured
 from django.core.management.base import CommandError, CommandParser
 from django.db import DatabaseError
 
-from raftlog import parts
 from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
 from raftlog.checks import TAG
 from raftlog.checks.commands import check_waiting_calls
@@ -45,7 +44,7 @@ from raftlog.management.start_refusal import refusal, refusal_message
 from raftlog.node.start_checks import check_start
 from raftlog.operations.ask import fetch_status, is_listening
 from raftlog.operations.certificates import server_tls
-from raftlog.operations.host_checks import FAILED, OK, WARNING, MissingLines, Row
+from raftlog.operations.host_checks import FAILED, OK, PART_HOST_CHECKS, WARNING, MissingLines, Row
 from raftlog.operations.recovery.local_state import find_local_state
 from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
 from raftlog.operations.status.report import NodeStatus
@@ -70,7 +69,7 @@ def run(options: dict[str, Any], output: Output) -> int:
             rows += migration_rows(settings)
             rows += message_rows(check_waiting_calls(databases=[settings.database]))
         rows += peer_rows(settings, lambda address: fetch_status(settings, address, timeout=options["timeout"]))
-        for module in parts.modules("host_checks", settings):
+        for module in PART_HOST_CHECKS.modules(settings):
             found = module.check_host(settings, options)
             rows += found.rows
             missing |= found.missing_lines

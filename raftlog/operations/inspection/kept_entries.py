@@ -7,10 +7,10 @@ import datetime
 from collections.abc import Iterator
 from typing import Final, Protocol
 
-from raftlog import parts
 from raftlog.conf import Settings
 from raftlog.exceptions import HistoryUnavailable
 from raftlog.operations.inspection.read_log import LogSource, agrees_with
+from raftlog.parts import ExtensionPoint
 from raftlog.raft.consensus.entries import FIRST_WRITE, EntryBatch
 from raftlog.utils import clock
 
@@ -30,6 +30,15 @@ class Archive(Protocol):
     def close(self) -> None: ...
 
 
+class HistoryModule(Protocol):
+    def open_archive(
+        self, settings: Settings, source: LogSource, limits: dict[str, int], last_index: int
+    ) -> Archive: ...
+
+
+PART_HISTORY: Final = ExtensionPoint[HistoryModule]("history")
+
+
 class KeptEntries:
     """The entries up to `last_index`, which this host's database has applied. Only one thread may use this.
 
@@ -46,7 +55,7 @@ class KeptEntries:
         self._source = source
         self._batches: list[EntryBatch] = []  # that were read from the archive last
         self._wait_for_log(last_term)
-        suppliers = parts.modules("history", settings)
+        suppliers = PART_HISTORY.modules(settings)
         opened = (module.open_archive(settings, source, archives, last_index) for module in suppliers)
         self._archive: Archive | None = next(opened, None)
 

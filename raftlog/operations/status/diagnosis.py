@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from types import ModuleType
 from typing import Any, Final
 
 from django.utils.text import capfirst
 from msgspec.structs import replace
 
-from raftlog import parts
 from raftlog.conf import Settings, load_settings
 from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.operations.status.conditions import CONDITIONS, describe_condition, readable_on_the_wire
+from raftlog.operations.status.extensions import PART_STATUS, reported_parts
 from raftlog.operations.status.lost_majority import missing_majority, without_steps_that_need_majority
 from raftlog.operations.status.reach import Errors
 from raftlog.operations.status.report import ClusterReport, HeldEntry, MemberReport
@@ -57,12 +56,6 @@ _OF_RUNNING_NODE: Final = (
 Cause = tuple[str, str]  # a key of CONDITIONS, and the {detail} for its texts
 
 
-def status_modules(report: ClusterReport, settings: Settings) -> Iterator[ModuleType]:
-    """Return the module `status` of each optional part that this host uses, or on which a member reports."""
-    reported = set(report.parts).union(*(row.parts for row in report.members))
-    return parts.modules("status", settings, reported=reported)
-
-
 def diagnose(report: ClusterReport, here: str, settings: Settings) -> list[Found]:
     """Return the conditions of each node, then the conditions of the cluster. `here` is the ID of this host's node."""
     rows = report.members
@@ -79,7 +72,7 @@ def diagnose(report: ClusterReport, here: str, settings: Settings) -> list[Found
     # These nodes are running even though they do not respond, so recovering without them would split the cluster.
     found += [each for each in _of_cluster(report) if not (is_any_alive and each.name == "no_majority")]
     found += of_cluster_warnings(each for row in rows if row.cluster_id == report.cluster_id for each in row.warnings)
-    for module in status_modules(report, settings):
+    for module in PART_STATUS.modules(settings, reported=reported_parts(report)):
         found += module.conditions(report, settings)
     found += _of_elections(report)
     # Encryption matters only if there is no other trouble.

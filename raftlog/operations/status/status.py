@@ -27,8 +27,8 @@ from raftlog.operations.status.diagnosis import (
     diagnose,
     merge_diverged,
     shows_process,
-    status_modules,
 )
+from raftlog.operations.status.extensions import PART_SUMMARY, reported_parts
 from raftlog.operations.status.lost_majority import abandoned_cluster
 from raftlog.operations.status.reach import Errors, Probe
 from raftlog.operations.status.report import (
@@ -275,9 +275,8 @@ def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, se
         feature_version=max(filter(None, (row.feature_version for row in rows)), default=None),
         first_expiry=first_expiry(rows),
     )
-    for module in status_modules(report, settings):
-        if hasattr(module, "summary"):
-            report.parts |= module.summary(report)
+    for module in PART_SUMMARY.modules(settings, reported=reported_parts(report)):
+        report.parts |= module.summary(report)
     found = diagnose(report, here, settings)
     report.conditions = merge_diverged(found, report)
     not_up = {condition.node_id for condition in found if not condition.is_up}

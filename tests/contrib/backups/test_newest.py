@@ -13,8 +13,8 @@ from raftlog.conf import load_settings
 from raftlog.contrib.backups import archiver
 from raftlog.contrib.backups import newest as module
 from raftlog.contrib.backups.newest import NewestBackup
-from raftlog.contrib.backups.status import summary
 from raftlog.contrib.backups.store import BackupStore
+from raftlog.contrib.backups.summary import summary
 from raftlog.operations.status.dates import date_sentences, first_expiry
 from raftlog.operations.status.report import ClusterReport, MemberReport
 from raftlog.utils import clock

@@ -4,9 +4,10 @@ import errno
 
 import msgspec
 
-from raftlog import conf, parts
+from raftlog import conf
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.status.conditions import CONDITIONS
+from raftlog.operations.status.extensions import PART_STATUS
 from raftlog.operations.status.report import NodeStatus
 from raftlog.operations.status.status import collect
 
@@ -15,7 +16,7 @@ WAITING_NODE = {"NODE_ID": "d", "ADDRESS": "ws://h:4"}
 CONFIGURATION = {"voters": ["a", "b", "c"], "outgoing": [], "learners": [], "goal_voters": []}
 REFUSED = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
 ALL_CONDITIONS = dict(CONDITIONS)
-for module in parts.modules("status", reported=["postgresql", "backups"]):
+for module in PART_STATUS.modules(reported=["postgresql", "backups"]):
     ALL_CONDITIONS |= module.CONDITIONS
 
 

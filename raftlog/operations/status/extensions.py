@@ -1,0 +1,32 @@
+"""What the optional parts add to the report of `raft status` (parts.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final, Protocol
+
+from raftlog.conf import Settings
+from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.sections import Found
+from raftlog.parts import ExtensionPoint
+
+
+class StatusModule(Protocol):
+    def conditions(self, report: ClusterReport, settings: Settings) -> Iterable[Found]: ...
+
+
+class SummaryModule(Protocol):
+    def summary(self, report: ClusterReport) -> dict[str, dict[str, Any]]:
+        """Return the part's item of `report.parts`, from what the members have reported."""
+
+    def sentences(self, report: ClusterReport, now: float) -> Iterable[str]:
+        """Describe that item. `now` is a Unix time."""
+
+
+PART_STATUS: Final = ExtensionPoint[StatusModule]("status")
+PART_SUMMARY: Final = ExtensionPoint[SummaryModule]("summary")
+
+
+def reported_parts(report: ClusterReport) -> set[str]:
+    """Return the names of the parts on which any member reports."""
+    return set(report.parts).union(*(row.parts for row in report.members))

@@ -1,0 +1,31 @@
+"""Assigns each module that a part supplies to its extension point's Protocol, so that mypy checks the signatures."""
+
+from raftlog.backends.postgresql import components as postgresql_components
+from raftlog.backends.postgresql import host_checks as postgresql_host_checks
+from raftlog.backends.postgresql import status as postgresql_status
+from raftlog.checks import ChecksModule
+from raftlog.contrib.backups import checks as backups_checks
+from raftlog.contrib.backups import components as backups_components
+from raftlog.contrib.backups import history as backups_history
+from raftlog.contrib.backups import host_checks as backups_host_checks
+from raftlog.contrib.backups import metrics as backups_metrics
+from raftlog.contrib.backups import status as backups_status
+from raftlog.contrib.backups import summary as backups_summary
+from raftlog.contrib.feed import components as feed_components
+from raftlog.contrib.feed import testing as feed_testing
+from raftlog.contrib.locks import testing as locks_testing
+from raftlog.node.metrics import MetricsModule
+from raftlog.operations.host_checks import HostChecksModule
+from raftlog.operations.inspection.kept_entries import HistoryModule
+from raftlog.operations.node_context import ComponentsModule
+from raftlog.operations.status.extensions import StatusModule, SummaryModule
+from raftlog.testing.isolation import TestingModule
+
+checks: list[ChecksModule] = [backups_checks]
+components: list[ComponentsModule] = [postgresql_components, backups_components, feed_components]
+history: list[HistoryModule] = [backups_history]
+host_checks: list[HostChecksModule] = [postgresql_host_checks, backups_host_checks]
+metrics: list[MetricsModule] = [backups_metrics]
+status: list[StatusModule] = [postgresql_status, backups_status]
+summary: list[SummaryModule] = [backups_summary]
+testing: list[TestingModule] = [feed_testing, locks_testing]
