@@ -61,7 +61,7 @@ configs:
       listen site
           bind :8000
           balance roundrobin
-          http-request deny deny_status 404 if { path_beg /raft/peer/ /raft/client/ /raft/page/ /raft/healthz /raft/livez /raft/readyz /raft/metrics /raft/fresh }
+          http-request deny deny_status 404 if { path_beg /raft/peer/ /raft/client/ /raft/page/ /raft/healthz /raft/livez /raft/readyz /raft/metrics }
           http-request wait-for-body time 10s
           option httpchk GET /raft/readyz
           default-server check inter 1s fall 2 resolvers docker init-addr libc,none
