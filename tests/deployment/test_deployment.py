@@ -214,7 +214,7 @@ def test_nginx_serves_new_pictures_from_the_shared_directory_while_its_node_is_s
     assert site.take_failures() == []
 
 
-def test_a_host_that_loses_power_fails_only_the_requests_that_it_was_serving(site):
+def test_a_host_that_loses_power_fails_only_its_own_requests_and_the_transactions_open_on_it(site):
     node_id = site.leader()
     host = site.hosts[node_id]
     old_lines = {name: each.log("shop-web") for name, each in site.hosts.items()}
@@ -222,23 +222,18 @@ def test_a_host_that_loses_power_fails_only_the_requests_that_it_was_serving(sit
     cut_at = time.monotonic()
     host.lose_power()
     site.wait_until_served_by(site.hosts.keys() - {node_id})
-    # On PostgreSQL, the leader's server was also running the open transactions of the other hosts' requests.
+    # On PostgreSQL, the leader's server was also running the open transactions of the other hosts (docs/limits.md).
     new_lines = {name: each.log("shop-web").removeprefix(old_lines[name]) for name, each in site.hosts.items()}
-    lost_primary = [name for name, text in new_lines.items() if "has become the primary; nothing was changed" in text]
-    failed_elsewhere = []
+    lost_primary = {name for name, text in new_lines.items() if "has become the primary; nothing was changed" in text}
     for failure in site.take_failures():
         (line,) = [line for line in site.balancer.log("haproxy").splitlines() if f"{failure.path} " in line]
-        if failure.began_at < cut_at and any(f"/{name} " in line for name in lost_primary):
-            failed_elsewhere.append(line)
-        else:
-            assert (failure.began_at < cut_at, f"/{node_id} " in line) == (True, True), (failure, line)
+        assert failure.began_at < cut_at, (failure, line)
+        assert any(f"/{name} " in line for name in {node_id, *lost_primary}), (failure, line)
 
     host.set_link("up")
     host.boot(*UNITS)
     site.wait_until_served_by("abc")
     assert site.take_failures() == []
-    if failed_elsewhere:  # only now, because the later tests need the host back
-        pytest.xfail(f"a request on another host had a transaction open on the lost primary: {failed_elsewhere}")
 
 
 def test_every_host_has_every_picture_and_the_same_rows(site):
