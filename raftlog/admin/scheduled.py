@@ -1,7 +1,4 @@
-"""The "Scheduled calls" pages: the waiting and failed calls, which a member of the staff can run or cancel.
-
-Every process imports the admin and few show these pages, so the functions import what only they need.
-"""
+"""The "Scheduled calls" pages: the waiting and failed calls, which a member of the staff can run or cancel."""
 
 from __future__ import annotations
 
@@ -22,9 +19,16 @@ from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.commands.registry import registry
 from raftlog.commands.scheduling.scheduled_states import ORDERING, in_state, state_of
 from raftlog.utils import clock
+from raftlog.utils.lazy import LazyModule
 
 if TYPE_CHECKING:
-    from raftlog.commands.values.codec import CommandBody
+    from raftlog.commands.scheduling import schedule, schedule_table
+    from raftlog.commands.values import codec, named
+else:  # every process imports the admin, but few show these pages
+    schedule = LazyModule("raftlog.commands.scheduling.schedule")
+    schedule_table = LazyModule("raftlog.commands.scheduling.schedule_table")
+    codec = LazyModule("raftlog.commands.values.codec")
+    named = LazyModule("raftlog.commands.values.named")
 
 LISTED_CHARACTERS: Final = 100  # of a call's arguments, in the list
 STATE_NAMES: Final = {
@@ -103,8 +107,6 @@ class ScheduledCallAdmin(ConfirmedActionsAdmin):
 
     @admin.display(description=_("state"))
     def state(self, call: ScheduledCall) -> str:
-        from raftlog.commands.scheduling.schedule_table import RETRY_PAUSES
-
         state = STATE_NAMES[state_of(call, clock.wall_microseconds())]
         if not call.failure:
             return str(state)
@@ -113,7 +115,7 @@ class ScheduledCallAdmin(ConfirmedActionsAdmin):
             return _("%(state)s: attempt %(number)d of %(limit)d ended with %(error)s") % {
                 "state": state,
                 "number": call.failed_attempts,
-                "limit": len(RETRY_PAUSES) + 1,
+                "limit": len(schedule_table.RETRY_PAUSES) + 1,
                 "error": name,
             }
         text = _("Failed with %(error)s at %(time)s") % {"error": name, "time": formatted_time(call.failed_at)}
@@ -145,8 +147,7 @@ class ScheduledCallAdmin(ConfirmedActionsAdmin):
 
     @admin.display(description=_("traceback"))
     def traceback(self, call: ScheduledCall) -> str:
-        from raftlog.commands.values import named
-        from raftlog.operations.inspection.secrets import failure_without_secrets
+        from raftlog.operations.inspection.secrets import failure_without_secrets  # late, as in _shown()
 
         failure, body = read_failure(bytes(call.failure)), _body_of(call)
         arguments = named.plain(body.arguments) if body else {}
@@ -160,8 +161,6 @@ class ScheduledCallAdmin(ConfirmedActionsAdmin):
 
     @admin.action(description=_("Run selected calls now"), permissions=["run"])
     def run_now(self, request: HttpRequest, queryset: Calls) -> HttpResponse | None:
-        from raftlog.commands.scheduling import schedule, schedule_table
-
         if not request.POST.get("post"):
             return self.confirmation(request, queryset, "run_now", _("Run these calls now?"))
         self.log_each(request, queryset, "Asked to run it now.")
@@ -193,23 +192,20 @@ def _may_read_arguments(request: HttpRequest) -> bool:
 
 
 def _arguments_of(call: ScheduledCall) -> list[str]:
-    from raftlog.commands.values import named
-
     if (body := _body_of(call)) is None:
         return [str(_("(stored by a newer release)"))]
     return _shown(call, named.plain(body.arguments))
 
 
 def _shown(call: ScheduledCall, values: dict[str, Any]) -> list[str]:
+    # Imported late, because every process imports the admin and few show these pages.
     from raftlog.admin.log_values import readable
     from raftlog.operations.inspection.secrets import without_secrets
 
     return [f"{name}={readable(value)!r}" for name, value in without_secrets(call.command, values).items()]
 
 
-def _body_of(call: ScheduledCall) -> CommandBody | None:
-    from raftlog.commands.values import codec
-
+def _body_of(call: ScheduledCall) -> codec.CommandBody | None:
     try:
         return codec.decode_command(call.body)
     except msgspec.DecodeError:

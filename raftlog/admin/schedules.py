@@ -1,11 +1,8 @@
-"""The "Schedules" page: each periodic command with its last outcome and its next time.
-
-Every process imports the admin and few show this page, so the functions import what only they need.
-"""
+"""The "Schedules" page: each periodic command with its last outcome and its next time."""
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from django.contrib import admin, messages
 from django.db.models import QuerySet
@@ -17,6 +14,13 @@ from django.utils.translation import ngettext
 from raftlog.admin.confirmed_actions import ConfirmedActionsAdmin, formatted_time
 from raftlog.apply.metadata.tables import Schedule
 from raftlog.utils import clock
+from raftlog.utils.lazy import LazyModule
+
+if TYPE_CHECKING:
+    from raftlog.commands.scheduling import periodic, schedule
+else:  # every process imports the admin, but few show this page
+    periodic = LazyModule("raftlog.commands.scheduling.periodic")
+    schedule = LazyModule("raftlog.commands.scheduling.schedule")
 
 NO_NEXT_TIME: Final = {
     "paused": _("Paused by %(user)s at %(paused_at)s"),
@@ -62,8 +66,6 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
 
     @admin.action(description=_("Run selected schedules now"), permissions=["run"])
     def run_now(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> HttpResponse | None:
-        from raftlog.commands.scheduling import periodic, schedule
-
         if undeclared := next((record for record in queryset if _state_of(record) == "undeclared"), None):
             text = _("Nothing was run, because this release has no schedule of %s.") % undeclared.command
             self.message_user(request, text, messages.ERROR)
@@ -80,8 +82,6 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
 
     @admin.action(description=_("Pause selected schedules"), permissions=["run"])
     def pause(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> HttpResponse | None:
-        from raftlog.commands.scheduling import periodic, schedule
-
         if not request.POST.get("post"):
             return self.confirmation(request, queryset, "pause", _("Pause these schedules?"))
         self.log_each(request, queryset, "Asked to pause it.")
@@ -91,16 +91,12 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
 
     @admin.action(description=_("Resume selected schedules"), permissions=["run"])
     def resume(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> None:
-        from raftlog.commands.scheduling import periodic, schedule
-
         self.log_each(request, queryset, "Asked to resume it.")
         count = periodic.resume(queryset, schedule.cluster_time())
         self.message_user(request, ngettext("%d schedule was resumed.", "%d schedules were resumed.", count) % count)
 
     @admin.action(description=_("Reset selected schedules"), permissions=["cancel"])
     def reset(self, request: HttpRequest, queryset: QuerySet[Schedule]) -> HttpResponse | None:
-        from raftlog.commands.scheduling import periodic
-
         if not request.POST.get("post"):
             return self.confirmation(request, queryset, "reset", _("Reset these schedules?"))
         self.log_each(request, queryset, "Asked to reset it.")
@@ -110,6 +106,4 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
 
 
 def _state_of(record: Schedule) -> str:
-    from raftlog.commands.scheduling import periodic
-
     return periodic.states({record.command: record}, clock.wall_microseconds())[record.command]

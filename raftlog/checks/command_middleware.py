@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage
@@ -13,6 +13,13 @@ from django.core.exceptions import ImproperlyConfigured
 from raftlog.checks import check, error
 from raftlog.commands.registry import registry
 from raftlog.conf import Settings
+from raftlog.utils.lazy import LazyModule
+
+if TYPE_CHECKING:
+    from raftlog.commands.middleware import base, loading
+else:  # every process registers the checks, but a web server runs none
+    base = LazyModule("raftlog.commands.middleware.base")
+    loading = LazyModule("raftlog.commands.middleware.loading")
 
 # Not all of these have to be in INSTALLED_APPS, but a project that uses one has imported it with its models or backend.
 _TENANT_PACKAGES: Final = ("django_tenants", "tenant_schemas", "django_pgschemas", "django_multitenant")
@@ -21,20 +28,13 @@ _TENANT_PACKAGES: Final = ("django_tenants", "tenant_schemas", "django_pgschemas
 @check()
 def check_command_middleware(settings: Settings) -> Iterator[CheckMessage]:
     """E026: a middleware cannot be loaded. E027: commands would run without their caller's tenant."""
-    # Imported late, because every process registers the checks, but a web server runs none.
-    from raftlog.commands.middleware import loading
-    from raftlog.commands.middleware.base import CommandMiddleware
-
     try:
         chain = loading.configured()
     except ImproperlyConfigured as problem:
         yield error("E026", str(problem), "Correct the class or its path, or remove it from the list.")
         return
     package = next((name for name in _TENANT_PACKAGES if name in sys.modules), None)
-    carries_tenant = any(
-        each.required and type(each).key_namespace is not CommandMiddleware.key_namespace for each in chain
-    )
-    if package and registry.has_project_commands() and not carries_tenant:
+    if package and registry.has_project_commands() and not any(map(_is_for_tenants, chain)):
         message = (
             f"The project uses {package}, but no command middleware carries the tenant, so a command could read and "
             "write the rows of another tenant."
@@ -44,6 +44,10 @@ def check_command_middleware(settings: Settings) -> Iterator[CheckMessage]:
             "capture() and key_namespace() must return the current tenant, and its wrap() must activate that tenant."
         )
         yield error("E027", message, hint)
+
+
+def _is_for_tenants(middleware: base.CommandMiddleware) -> bool:
+    return middleware.required and type(middleware).key_namespace is not base.CommandMiddleware.key_namespace
 
 
 @check()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections import Counter
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 from django.core.checks import CheckMessage, Tags
@@ -17,6 +17,15 @@ from raftlog.checks import check, error, warning
 from raftlog.commands.registry import idempotent_result_types, registry
 from raftlog.conf import Settings
 from raftlog.exceptions import CommandNotSupported
+from raftlog.utils.lazy import LazyModule
+
+if TYPE_CHECKING:
+    from raftlog.commands.middleware import wrapping
+    from raftlog.commands.values import codec, named
+else:  # every process registers the checks, but few find a waiting call
+    wrapping = LazyModule("raftlog.commands.middleware.wrapping")
+    codec = LazyModule("raftlog.commands.values.codec")
+    named = LazyModule("raftlog.commands.values.named")
 
 PAGE_ROWS: Final = 200  # each may take MAX_COMMAND_BYTES
 
@@ -72,10 +81,6 @@ def _waiting_calls(alias: str) -> Iterator[tuple[str, bytes]]:
 
 def _why_unsupported(encoded: bytes) -> str:
     """Return the reason, which quotes no argument (rule: secrets), or "" if the function would be called."""
-    # Imported late, because every process registers the checks and few find a waiting call.
-    from raftlog.commands.middleware import wrapping
-    from raftlog.commands.values import codec, named
-
     try:
         body = codec.decode_command(encoded)
     except msgspec.DecodeError:
