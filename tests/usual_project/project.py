@@ -3,6 +3,7 @@
 import contextlib
 import json
 import re
+import secrets
 import shutil
 import subprocess
 import sys
@@ -35,6 +36,7 @@ ADDRESSES = {addresses!r}
 DATABASES["replicated"]["NAME"] = BASE_DIR / f"replicated-{{NODE}}.sqlite3"
 RAFTLOG |= {{
     "NODE_ID": NODE,
+    "SECRET_KEYS": [{key!r}],  # a cluster refuses the SECRET_KEY of `startproject`
     "ADDRESS": ADDRESSES[NODE],
     "DATA_DIR": BASE_DIR / f"raft-{{NODE}}",
     "MEMBERS": {{node_id: ADDRESSES[node_id] for node_id in "abc"}},
@@ -87,7 +89,7 @@ class UsualProject(Tutorial):
     def start_nodes(self) -> None:
         """Give a, b, c and d settings of their own, and start the first three as a new cluster."""
         addresses = {node_id: f"ws://127.0.0.1:{port}" for node_id, port in self.ports.items()}
-        self._append("mysite/settings.py", HOSTS.format(addresses=addresses))
+        self._append("mysite/settings.py", HOSTS.format(addresses=addresses, key=secrets.token_urlsafe(40)))
         self._terminals("", "\n".join(map(RUN.format, NODES)))
 
     def start_spare_node(self, node_id: str) -> None:
