@@ -37,6 +37,7 @@ from raftlog.raft.transport.frames import MAX_FRAME_BYTES, PEER_CODEC
 from raftlog.raft.transport.handshake import CLIENT, CLIENT_PATH, PEER, PEER_PATH, ClientHandshake, Proof, Session
 from tests.marks import exhaustive
 from tests.raft.transport.conftest import SECRET, WAIT, Answers, EchoNode, channel_to, identity, proposal, vote
+from tests.waiting import wait_until
 
 
 def open_socket(node: EchoNode, path: str = "/raft/peer/", **options: Any) -> ClientConnection:
@@ -277,8 +278,9 @@ def test_a_client_that_does_not_read_is_dropped(start_echo_node: Callable[..., E
                 sock.sendall(b"".join(protocol.data_to_send()))
             except OSError:
                 break
+            if number == 0:  # a busy node may get all messages in one batch, and refuse it before it proposes any
+                wait_until(lambda: ask(node, "status")["proposed"], "the node accepts the first proposal", WAIT)
     assert ask(node, "refusals")["connections"] == {"overloaded": 1}
-    assert ask(node, "status")["proposed"]
 
 
 def test_a_peer_that_does_not_read_is_dropped(start_echo_node: Callable[..., EchoNode]) -> None:
