@@ -1,7 +1,7 @@
 """The registry of the functions that can be called as commands, by name.
 
 `@command` in commands/decorator.py registers them and adds `propose()`. Every process loads this module for the system
-checks, even in a project without commands, so it imports nothing else of the package.
+checks, even in a project without commands, so loading it imports nothing else of the package.
 """
 
 from __future__ import annotations
@@ -66,9 +66,11 @@ class Registry:
     @contextmanager
     def only_schedules(self, commands: Iterable[CommandFunction]) -> Iterator[None]:
         """Hide all other schedules from every thread, for a test. Raises ValueError unless each has a valid one."""
+        from raftlog.commands.function import CommandFunction
+
         commands = list(commands)
         for command in commands:
-            if not hasattr(command, "parse_schedule") or command.parse_schedule() is None:
+            if not isinstance(command, CommandFunction) or command.parse_schedule() is None:
                 raise ValueError(f"schedules contains {command!r}, which is not a function with @command(cron=…)")
         before, self._only_schedules = self._only_schedules, commands
         try:
