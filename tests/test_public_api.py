@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import raftlog
-from tests.api_reference import documented_members
+from tests.api_reference import documented_members, public_names
 
 ROOT = Path(__file__).parents[1]
 
@@ -104,13 +104,12 @@ def test_dir_lists_the_public_names_of_each_module():
 
 
 def test_no_internal_class_has_the_name_of_a_public_one():
-    public = {path.rpartition(".")[2] for path in documented_members()}
     definitions = Counter(
         node.name
         for path in (ROOT / "raftlog").rglob("*.py")
         if path != ROOT / "raftlog/management/commands/raft.py"  # Django requires the name Command there
         for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.ClassDef) and node.name in public
+        if isinstance(node, ast.ClassDef) and node.name in public_names()
     )
     assert {name: count for name, count in definitions.items() if count != 1} == {}
     assert "History" in definitions

@@ -3,8 +3,8 @@
 - Preserved: None, bool, int (-2**63 to 2**64-1), float, str, bytes, datetime, date, time, timedelta, Decimal, UUID.
   A datetime keeps its `ZoneInfo` or fixed offset, and REST framework's `ErrorDetail` keeps its code.
 - Containers: list and tuple, and set, frozenset and dict with items or keys of these types.
-- Named: an Enum member is decoded as a `Member`, and a dataclass or named tuple as a `Record` (named.py). value_type.py
-  restores them by annotation, and `named.plain()` prepares them for display.
+- Named: an Enum member is decoded as an `EnumMember`, and a dataclass or named tuple as a `Record` (named.py).
+  value_type.py restores them by annotation, and `named.plain()` prepares them for display.
 
 Everything else is rejected. The functions are thread-safe.
 """
