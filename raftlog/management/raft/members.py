@@ -45,7 +45,7 @@ def stable_cluster(options: dict[str, Any], output: Output) -> Cluster:
     """Return the cluster once any change started by an interrupted command has finished."""
     cluster = Cluster(load_settings())
     cluster.require_node()
-    with output.progress("completing an earlier change", counts=PERCENT) as on_progress:
+    with output.progress("waiting for any earlier change", counts=PERCENT) as on_progress:
         cluster.wait_until_stable(options["timeout"], on_progress)
     return cluster
 
