@@ -3,11 +3,13 @@
 import json
 import os
 import signal
+import time
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from raftlog.node.worker.scheduler import CLOCK_MARGIN
 from tests.hosts import TIMEOUT, HostCluster
 from tests.processes.shelf.holder import Application
 from tests.waiting import wait_until
@@ -287,6 +289,7 @@ def test_a_proposed_call_ends_a_single_node_only_twice(tmp_path):
 
 def test_a_scheduled_call_ends_only_two_leaders(cluster):
     caller, before = cluster.followers[0].application, deaths_reported(cluster)
+    time.sleep(2 * CLOCK_MARGIN)  # a call that is due just after an earlier failover is suspect from the start
     caller.send("end_node.using(schedule_key='k').schedule('due')")
     restart_nodes_until(cluster, lambda: deaths_reported(cluster) > before)
     caller.answer()
