@@ -11,6 +11,7 @@ import pytest
 
 from tests import services
 from tests.hosts import HostCluster
+from tests.waiting import wait_until
 
 TIMEOUT = 60_000  # ms
 ROOT = Path(__file__).parents[2]
@@ -37,11 +38,13 @@ transfer.using(schedule_key="rent").schedule(source="Ada", target="Bob", amount=
 
 @contextmanager
 def running_site(directory, nodes=3, **options):
-    """The nodes and their users."""
+    """The nodes, their users and the demo's schedule."""
     services.chromium()
     with HostCluster(nodes, directory, **options) as site:
         site.begin()
         site.leader.shell(USERS)
+        # The leader finds the table of schedules up to ten seconds after the first `migrate`.
+        wait_until(lambda: site.leader.query("SELECT command FROM raftlog_schedule"), "the schedule is recorded")
         site.wait_all_applied(60)
         yield site
 
