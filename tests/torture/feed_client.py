@@ -53,6 +53,7 @@ class Mirror:
         self.directory = directory
         self.models = tables()
         self.index = 0  # of the last value from the feed
+        self.resets = 0
         self.read_at = 0  # the entry after which the last reset read the tables: `rows` has all up to it
         # Table -> key -> the values of the row.
         self.rows: dict[str, dict[str, Any]] = {table: {} for table in self.models}
@@ -60,7 +61,8 @@ class Mirror:
         self._calls: list[Change] = []  # of an entry whose last call has not arrived yet
         with suppress(FileNotFoundError):
             saved = json.loads((directory / "state.json").read_text())
-            self.index, self.read_at, self.rows = saved["index"], saved["read_at"], saved["rows"]
+            self.index, self.resets, self.read_at = saved["index"], saved["resets"], saved["read_at"]
+            self.rows = saved["rows"]
         self._journal = (directory / "journal").open("a", buffering=1)
         self._note("start", self.index)
 
@@ -75,6 +77,7 @@ class Mirror:
         if isinstance(value, FeedReset):
             self._note("reset", value.index)
             again(self._read_all, value.index)
+            self.resets += 1
             self._unsaved = SAVE_EVERY
         elif isinstance(value, Change):
             self._calls.append(value)
@@ -127,7 +130,7 @@ class Mirror:
     def _save(self) -> None:
         self._unsaved = 0
         part = self.directory / "state.part"
-        saved = {"index": self.index, "read_at": self.read_at, "rows": self.rows}
+        saved = {"index": self.index, "resets": self.resets, "read_at": self.read_at, "rows": self.rows}
         part.write_text(json.dumps(saved))
         part.replace(self.directory / "state.json")
 

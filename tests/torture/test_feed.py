@@ -49,7 +49,6 @@ def test_a_gap_a_repeat_and_a_difference_are_found(lines, text):
         pytest.param([*changes(4), ("reset", 6, "")], [4], 1, id="although nothing was missed"),
         pytest.param([("reset", 3, "")], [4], 1, id="before the snapshot"),
         pytest.param([("reset", 6, "")], [4, 6], 0, id="once for two snapshots"),
-        pytest.param([("reset", 6, ""), *changes(9)], [4, 4], 0, id="the same snapshot twice"),
         pytest.param([("reset", 4, ""), START, ("reset", 6, "")], [4], 0, id="killed before saving"),
         pytest.param(changes(4, 9), [4], 0, id="already at the snapshot"),
     ],

@@ -113,7 +113,7 @@ def test_every_query_is_fresh_on_postgresql(directory):
     ("arguments", "least"),
     [
         ("exactly-once --clients 3", {"jobs": 100, "attempts": 200, "connections cut": 1}),
-        ("feed", {"snapshots installed": 1, "resets": 2, "changes read": 30}),
+        ("feed", {"snapshots installed": 1, "changes read": 30}),
         ("learners --threads 1", {"reads checked on learners": 100, "ledger lines from learners": 10}),
         ("locks --clients 3 --threads 2", {"leases": 1, "contenders paused": 1}),
         ("reads", {"writes": 10, "bounded reads": 1} | {f"linearizable reads on {name}": 1 for name in "abc"}),
