@@ -38,15 +38,22 @@ transfer.using(schedule_key="rent").schedule(source="Ada", target="Bob", amount=
 
 @contextmanager
 def running_site(directory, nodes=3, **options):
-    """The nodes, their users and the demo's schedule."""
+    """The nodes and their users."""
     services.chromium()
     with HostCluster(nodes, directory, **options) as site:
         site.begin()
         site.leader.shell(USERS)
-        # The leader finds the table of schedules up to ten seconds after the first `migrate`.
-        wait_until(lambda: site.leader.query("SELECT command FROM raftlog_schedule"), "the schedule is recorded")
         site.wait_all_applied(60)
         yield site
+
+
+def add_calls(site):
+    """Give the pages of scheduled calls and of schedules something to show."""
+    site.leader.shell(CALLS)
+    site.wait_for(lambda statuses: "call has failed" in str(statuses), 60, "the transfer has failed")
+    # The leader finds the table of schedules up to ten seconds after the first `migrate`.
+    wait_until(lambda: site.leader.query("SELECT command FROM raftlog_schedule"), "the schedule is recorded")
+    site.wait_all_applied()
 
 
 class Tab:

@@ -5,7 +5,7 @@ The tests leave a screenshot of each page in their temporary directories.
 
 import pytest
 
-from tests.browser.pages import CALLS, TOO_WIDE, Tab, browser, follow, running_site, visit_every_page
+from tests.browser.pages import TOO_WIDE, Tab, add_calls, browser, follow, running_site, visit_every_page
 from tests.browser.policy import violations_of
 
 __all__ = ["browser"]  # the fixture
@@ -39,9 +39,7 @@ CHANGE_LIST = """() => {
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     with running_site(tmp_path_factory.mktemp("site"), settings_module="tests.browser.policy") as site:
-        site.leader.shell(CALLS)
-        site.wait_for(lambda statuses: "call has failed" in str(statuses), 60, "the transfer has failed")
-        site.wait_all_applied()
+        add_calls(site)
         yield site
 
 

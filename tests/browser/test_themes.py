@@ -7,7 +7,7 @@ import os
 
 import pytest
 
-from tests.browser.pages import CALLS, Tab, browser, follow, running_site, visit_every_page
+from tests.browser.pages import Tab, add_calls, browser, follow, running_site, visit_every_page
 from tests.browser.themes import THEMES
 
 __all__ = ["browser"]  # the fixture
@@ -21,9 +21,7 @@ STYLE = "(element, name) => getComputedStyle(element)[name]"
 def site(tmp_path_factory):
     directory = tmp_path_factory.mktemp("site")
     with running_site(directory, len(THEMES), settings_module="tests.browser.theme_settings") as site:
-        site.leader.shell(CALLS)
-        site.wait_for(lambda statuses: "call has failed" in str(statuses), 60, "the transfer has failed")
-        site.wait_all_applied()
+        add_calls(site)
         yield site
 
 
