@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable
 from contextlib import ContextDecorator, suppress
 from importlib import import_module
@@ -104,8 +105,20 @@ class NodeUse(ContextDecorator):
             with self._lock:
                 self._users -= 1
                 if not self._users:
-                    for stop in self.stoppers:
-                        stop()
+                    self._stop_threads()
+
+    def _stop_threads(self) -> None:
+        running = _native_thread_ids()
+        for stop in self.stoppers:
+            stop()
+        # Before Python 3.13, join() returns before the operating system's thread has exited. Only Linux lists those.
+        for stopped in running - _native_thread_ids():
+            while os.path.exists(f"/proc/self/task/{stopped}"):
+                time.sleep(0.001)
+
+
+def _native_thread_ids() -> set[int | None]:
+    return {thread.native_id for thread in threading.enumerate()}
 
 
 def is_uwsgi_master() -> bool:

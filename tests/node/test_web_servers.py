@@ -64,6 +64,14 @@ for number in range(2):
 print(*Group.objects.order_by("pk").values_list("name", flat=True), sep=", ")
 """
 
+NATIVE_THREADS = """
+most = 0
+for number in range(30):
+    Group.objects.create(name=f"master {number}")
+    most = max(most, len(os.listdir("/proc/self/task")))
+print(most)
+"""
+
 INTERRUPTED = """
 from raftlog.backends.sqlite3.locks.write_lock import WriteLock
 holder, timed_out, following = (WriteLock(os.environ["DATABASE"], in_memory=False) for _ in range(3))
@@ -116,6 +124,11 @@ def test_greenlets_write_at_the_same_time(tmp_path, settings_text):
 def test_workers_that_were_forked_without_hooks_write(tmp_path, settings_text):
     done = run_alone(tmp_path, MASTER + SETUP + UWSGI, apps=[], settings=settings_text)
     assert done.stdout.strip() == "master, worker 0, main thread 0, worker 1, main thread 1", done.stderr
+
+
+def test_the_threads_of_uwsgis_master_have_exited_after_each_write(tmp_path):
+    done = run_alone(tmp_path, MASTER + SETUP + NATIVE_THREADS, apps=[])
+    assert done.stdout.strip() == "1", done.stderr
 
 
 def test_a_greenlet_that_stops_waiting_leaves_the_queue_of_writers(tmp_path):
