@@ -12,7 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 from django.db import connections
@@ -20,11 +20,14 @@ from django.db import connections
 from raftlog.conf import Settings
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.ask import PEER_TIMEOUT
+from raftlog.raft.log.segmented_log import SegmentedLog
 from raftlog.raft.server.component import AskPeer, Component, request
 from raftlog.raft.server.ports import RequiredSpace
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.transport.service import DeferredRequest
 from raftlog.snapshots.space import require_space
+
+COPIES_IN_DATABASE: Final = 3  # of a large transaction while it is applied: its fragments, its rows and the WAL
 
 Done = Callable[[Any], None]
 
@@ -32,10 +35,11 @@ Done = Callable[[Any], None]
 class DiskSpace(Component):
     """Tells callers whether this host and a majority have room for a transaction."""
 
-    def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
+    def __init__(self, settings: Settings, service: RaftServer, log: SegmentedLog, ask: AskPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self._settings = settings
         self._service = service
+        self._log = log
         self._ask = ask
         self._lock = threading.Lock()  # guards `_askers`
         # One thread for each peer, so that a peer that does not answer delays no question to another.
@@ -84,11 +88,17 @@ class DiskSpace(Component):
 
     def _check_here(self, space: RequiredSpace) -> str:
         data_dir, database = self._settings.data_dir, connections[self._settings.database]
+        host = f"host {self._node_id}"
         needs = [(data_dir, min(space.log, self._settings.compact_log_bytes))]
         if space.database and database.vendor == "sqlite":  # PostgreSQL does not report its server's free space
-            needs.append((Path(database.settings_dict["NAME"]).resolve(), space.database))
+            # A host that is behind has yet to write the rows of transactions that passed this check earlier.
+            unapplied = self._log.bytes_after(self._service.state.raft.last_applied)
+            if unapplied:
+                host += f", which has yet to apply up to {unapplied:,} bytes of its log,"
+            growth = space.database + COPIES_IN_DATABASE * unapplied
+            needs.append((Path(database.settings_dict["NAME"]).resolve(), growth))
         try:
-            require_space(f"host {self._node_id}", needs)
+            require_space(host, needs)
         except (SnapshotError, OSError) as error:
             return str(error)
         return ""

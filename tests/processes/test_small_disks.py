@@ -6,6 +6,7 @@ The disks are tmpfs mounts, so the test runs this file again in a mount namespac
 import contextlib
 import os
 import shutil
+import sqlite3
 import subprocess
 import sys
 
@@ -83,3 +84,19 @@ def test_what_would_fill_a_majority_is_refused(cluster):
     assert shutil.disk_usage(cluster["b"].directory).free > 4 * MIB
     for shell in (a, b):
         assert shell("for _ in range(100): Book.objects.create(title=os.urandom(8).hex())") is None
+
+
+@in_namespace
+def test_hosts_that_are_behind_keep_room_for_the_entries_that_they_have_not_applied(cluster):
+    cluster["a"].manage("raft", "transfer", "a")
+    cluster.wait_all_applied()
+    with contextlib.ExitStack() as stack:
+        for name in "bc":  # these store entries, but cannot apply them
+            blocker = stack.enter_context(contextlib.closing(sqlite3.connect(cluster[name].database, timeout=30)))
+            blocker.execute("BEGIN IMMEDIATE")
+        while (result := cluster.shells["a"](ADD_ROWS.format(30))) is None:
+            pass
+    assert "database or disk is full" in result
+    assert "which has yet to apply" in result
+    cluster.wait_all_applied()
+    assert_available(cluster)

@@ -117,6 +117,19 @@ class SegmentedLog:
     def configuration_indices(self) -> list[int]:
         return self._contents.since(self.first_index, self.last_index)[1]
 
+    def bytes_after(self, index: int) -> int:
+        """Return an upper bound on the size of the entries after `index`, without reading the disk. Thread-safe.
+
+        A batch or a sealed segment that has any of them counts as a whole.
+        """
+        view = self._view
+        sectors = sum(segment.sectors for segment in view.sealed if segment.last_index > index)
+        table = view.open.table
+        if table.last_index > index:
+            first_row = max(bisect_right(table.firsts, index + 1) - 1, 0)
+            sectors += sum(table.sectors[first_row:])
+        return sectors * SECTOR_BYTES
+
     # Writing
 
     def append(self, batch: EntryBatch) -> None:

@@ -65,6 +65,20 @@ def test_read_gives_at_least_one_entry_and_stops_at_max_bytes(storage):
     assert log.read(3, 20, max_bytes=1 << 20) == batch(3, count=18, size=99)
 
 
+def test_the_size_of_later_entries_is_bounded_across_segments_and_after_a_truncation(tmp_path):
+    segment_bytes = 64 << 10
+    with closing(opened(tmp_path, segment_bytes=segment_bytes)) as storage:
+        log = storage.log
+        assert log.bytes_after(0) == 0
+        for first_index in range(1, 100, 2):
+            log.append(batch(first_index, count=2, size=2999))
+        log.truncate_from(98)
+        for index in range(97):
+            size = log.read(index + 1, 97, max_bytes=1 << 20).payload_bytes
+            assert size <= log.bytes_after(index) <= 1.5 * size + segment_bytes
+        assert log.bytes_after(97) == 0
+
+
 def test_a_read_outside_of_the_log_raises(storage):
     storage.log.append(batch(1, count=3))
     with pytest.raises(LogCompacted):
