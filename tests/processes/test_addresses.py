@@ -27,8 +27,8 @@ def restart_at(cluster, moved, *, knows=()):
         cluster[node_id].start()
 
 
-def wait_for_addresses(cluster, addresses):
-    """Wait until each node has these addresses in its log, and hears a leader."""
+def wait_for_addresses(cluster, addresses, *, stopped=()):
+    """Wait until each node that is not in `stopped` has these addresses in its log, and hears a leader."""
 
     def are_known(statuses):
         return all(
@@ -36,7 +36,8 @@ def wait_for_addresses(cluster, addresses):
             and status["leader_id"]
             and status["commit_index"] >= status["configuration_index"]
             and {node_id: status["members"][node_id]["address"] for node_id in addresses} == addresses
-            for status in statuses.values()
+            for observer, status in statuses.items()
+            if observer not in stopped
         )
 
     return cluster.wait_for(are_known, TIMEOUT, f"the log has {addresses}")
@@ -73,6 +74,7 @@ def test_a_leader_that_has_moved_finds_another_member_that_has_moved(tmp_path):
         # b is down while c moves, so each of them knows only the other's old address.
         assert cluster["b"].stop() == 0
         restart_at(cluster, {"c": moved["c"]})
+        wait_for_addresses(cluster, {"c": moved["c"]}, stopped=["b"])
         if cluster.wait_for_leader(TIMEOUT) != "c":
             cluster["a"].manage("raft", "transfer", "c")
         restart_at(cluster, {"b": moved["b"]})
