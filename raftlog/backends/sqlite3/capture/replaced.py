@@ -13,7 +13,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from raftlog.apply.transactions.table_schema import UnsupportedTable, quoted
+from raftlog.apply.transactions.table_schema import quoted
+from raftlog.backends.sqlite3.connection.authorizer import ReplaceRefusal
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 
 MAX_ARGUMENTS: Final = 127  # of an SQL function
@@ -44,6 +45,22 @@ def replacing_triggers(schema: Schema, number: int, table_schema: SQLiteTable) -
         )
 
 
+def replace_refusal(schema: Schema, table: str) -> ReplaceRefusal | None:
+    """Return why REPLACE cannot be captured in this table, or None if it can.
+
+    The triggers cannot find the rows that conflict in a partial or expression-based index. Such an index has no
+    conflict clause of its own, so only a statement with REPLACE deletes those rows.
+    """
+    for index in schema.indexes(table):
+        if index.is_unique and index.is_computed:
+            reason = (
+                f"table {table!r} has the partial or expression-based unique index {index.name!r}. In a schema with "
+                "triggers, raftlog cannot capture the rows that REPLACE deletes from it. Use ON CONFLICT … DO UPDATE."
+            )
+            return ReplaceRefusal(reason, applies_to_triggers=schema.has_replacing_trigger())
+    return None
+
+
 def _conflicts(schema: Schema, table_schema: SQLiteTable) -> Iterator[str]:
     """Yield a condition for each key and unique index. The new row replaces every row that satisfies one of them."""
     if len(table_schema.key) == 1:
@@ -51,14 +68,8 @@ def _conflicts(schema: Schema, table_schema: SQLiteTable) -> Iterator[str]:
         # SQLite reports -1 for a rowid that it has not chosen yet.
         yield f"raftlog_old.{key} = NEW.{key} AND NEW.{key} <> -1"
     for index in schema.indexes(table_schema.name):
-        if not index.is_unique:
+        if not index.is_unique or index.is_computed:  # see replace_refusal()
             continue
-        if index.is_computed:
-            raise UnsupportedTable(
-                f"table {table_schema.name!r} has the partial or expression-based unique index {index.name!r}. In a "
-                "schema with triggers, raftlog cannot capture the rows that REPLACE deletes from it. Use ON CONFLICT "
-                "… DO UPDATE."
-            )
         yield " AND ".join(
             f'raftlog_old.{quoted(name)} = NEW.{quoted(name)} COLLATE "{collation}"'
             for name, collation in zip(index.columns, index.collations, strict=True)

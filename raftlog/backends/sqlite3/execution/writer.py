@@ -134,7 +134,9 @@ class Writer:
             self._captured_before = len(sink.changes)
             self._counted_before = transaction.connection.changes_in_sqlite
             sink.rows_left = large_statements.LARGE_ROWS if may_replay else None
-            authorizer.allow_captured_writes(info, capture.installed, capture.schema.virtual_tables)
+            authorizer.allow_captured_writes(
+                info, capture.installed, capture.replace_refusals, capture.schema.virtual_tables
+            )
             try:
                 self._execute(cursor, parameter_sets, info, is_many=is_many)
                 break

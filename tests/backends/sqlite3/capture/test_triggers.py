@@ -1,6 +1,7 @@
 """The project's own triggers: their changes are captured once, and they do not fire again on other hosts."""
 
 import sqlite3
+from contextlib import nullcontext
 
 import pytest
 from django.db import IntegrityError, transaction
@@ -158,13 +159,77 @@ def test_a_python_that_cannot_switch_triggers_off_refuses_them(database):
     assert database.run("SELECT name FROM sqlite_master WHERE type = 'trigger'") == []
 
 
-@needs_switch
-def test_a_replace_is_forgotten_after_its_transaction(database):
-    """A table with a unique index on an expression cannot have a REPLACE, but later transactions can write to it."""
+COMPUTED_INDEXES = ["ON badge (mark * 3)", "ON badge (mark) WHERE mark > 0"]
+
+
+@pytest.fixture(params=COMPUTED_INDEXES)
+def badges(request, database):
+    """A schema with triggers, and a table whose unique index is expression-based or partial."""
     make(database)
-    database.run("CREATE TABLE tripled (mark integer)")
-    database.run("CREATE UNIQUE INDEX triple ON tripled (mark * 3)")
-    database.run("REPLACE INTO parent (id, name, rank) VALUES (1, 'z', 1)")
-    database.run("INSERT INTO tripled VALUES (1)")
-    database.run("REPLACE INTO parent (id, name, rank) VALUES (1, 'y', 1)")
+    database.run("CREATE TABLE badge (id integer PRIMARY KEY, mark integer)")
+    database.run(f"CREATE UNIQUE INDEX one_mark {request.param}")
+    database.run("INSERT INTO badge VALUES (1, 1), (2, 2)")
+    return database
+
+
+@needs_switch
+@pytest.mark.parametrize("block", [nullcontext, transaction.atomic], ids=["alone", "in a transaction"])
+@pytest.mark.parametrize(
+    "elsewhere",
+    [
+        "REPLACE INTO parent (id, name, rank) VALUES (1, 'z', 1)",
+        "CREATE TABLE product (id integer PRIMARY KEY, replaced_by_id integer)",
+        "CREATE TABLE latest (id integer PRIMARY KEY ON CONFLICT REPLACE)",
+        "CREATE TRIGGER count AFTER INSERT ON badge BEGIN REPLACE INTO history VALUES (1, NEW.mark); END",
+    ],
+)
+def test_a_replace_elsewhere_does_not_prevent_writes_to_a_table_with_a_computed_index(badges, elsewhere, block):
+    with block(ALIAS):
+        badges.run(elsewhere)
+        badges.run("INSERT INTO badge VALUES (3, 3), (4, 4)")
+        badges.run("INSERT OR IGNORE INTO badge VALUES (5, 3)")
+        badges.run("UPDATE badge SET mark = 7 WHERE id = 1")
+        badges.run("DELETE FROM badge WHERE id = 2")
+    assert badges.run("SELECT * FROM badge ORDER BY id") == [(1, 7), (3, 3), (4, 4)]
+    badges.assert_equal()
+
+
+@needs_switch
+def test_a_table_with_a_computed_index_can_declare_on_conflict_replace(database):
+    make(database)
+    database.run("CREATE TABLE badge (id integer PRIMARY KEY, name text UNIQUE ON CONFLICT REPLACE, mark integer)")
+    database.run("CREATE UNIQUE INDEX one_mark ON badge (mark * 3)")
+    database.run("INSERT INTO badge VALUES (1, 'a', 1), (2, 'b', 2), (3, 'a', 3)")
+    with pytest.raises(IntegrityError):
+        database.run("INSERT INTO badge VALUES (4, 'a', 2)")
+    assert database.run("SELECT id FROM badge ORDER BY id") == [(2,), (3,)]
     database.assert_equal()
+
+
+@needs_switch
+@pytest.mark.parametrize("block", [nullcontext, transaction.atomic], ids=["alone", "in a transaction"])
+@pytest.mark.parametrize(
+    ("triggers", "statement"),
+    [
+        ([], "REPLACE INTO badge VALUES (3, 1)"),
+        ([], "UPDATE OR REPLACE badge SET mark = 1 WHERE id = 2"),
+        (["plain BEGIN INSERT INTO badge VALUES (3, 1)"], "REPLACE INTO plain VALUES (1, 1)"),
+        (["plain BEGIN REPLACE INTO badge VALUES (3, 1)"], "INSERT INTO plain VALUES (1, 1)"),
+        (["plain BEGIN UPDATE OR /* any */ replace badge SET mark = 1"], "INSERT INTO plain VALUES (1, 1)"),
+        (
+            ["plain BEGIN REPLACE INTO history VALUES (1, '')", "history BEGIN INSERT INTO badge VALUES (3, 1)"],
+            "INSERT INTO plain VALUES (1, 1)",
+        ),
+    ],
+)
+def test_a_replace_that_reaches_a_table_with_a_computed_index_is_refused(badges, triggers, statement, block):
+    """The statements of a trigger inherit the conflict clause of the statement that fires it."""
+    for number, trigger in enumerate(triggers):
+        badges.run(f"CREATE TRIGGER copy{number} AFTER INSERT ON {trigger}; END")
+    with block(ALIAS):
+        badges.run("INSERT INTO badge VALUES (9, 9)")
+        for _ in range(2):  # the second time, the capture triggers exist
+            with pytest.raises(NotReplicable, match="unique index 'one_mark'"):
+                badges.run(statement)
+    assert badges.run("SELECT * FROM badge ORDER BY id") == [(1, 1), (2, 2), (9, 9)]
+    badges.assert_equal()
