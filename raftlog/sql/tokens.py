@@ -38,7 +38,7 @@ _FIRST_LETTER: Final = rf"(?:[A-Za-z_]|{NON_ASCII})"
 _WORD: Final = rf"(?P<word>{_FIRST_LETTER}(?>(?:[\w$]++|{NON_ASCII})*))"
 _NUMBER: Final = r"(?P<number>\d[\w.]*)"
 _SQLITE: Final = (
-    r"(?P<space>\s+|--[^\n]*|/\*.*?(?:\*/|\Z))"
+    r"(?P<space>[\s\ufeff]+|--[^\n]*|/\*.*?(?:\*/|\Z))"  # SQLite skips a byte order mark before any token
     r"|(?P<string>[xX]?'(?:[^']|'')*')"
     r"""|(?P<name>"(?:[^"]|"")*"|`(?:[^`]|``)*`|\[[^\]]*\])"""
     rf"|{_WORD}|{_NUMBER}|(?P<other>.)"

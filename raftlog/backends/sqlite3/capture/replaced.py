@@ -48,8 +48,7 @@ def replacing_triggers(schema: Schema, number: int, table_schema: SQLiteTable) -
 def replace_refusal(schema: Schema, table: str) -> ReplaceRefusal | None:
     """Return why REPLACE cannot be captured in this table, or None if it can.
 
-    The triggers cannot find the rows that conflict in a partial or expression-based index. Such an index has no
-    conflict clause of its own, so only a statement with REPLACE deletes those rows.
+    The triggers cannot find the rows that conflict in a partial or expression-based index.
     """
     for index in schema.indexes(table):
         if index.is_unique and index.is_computed:
@@ -57,7 +56,9 @@ def replace_refusal(schema: Schema, table: str) -> ReplaceRefusal | None:
                 f"table {table!r} has the partial or expression-based unique index {index.name!r}. In a schema with "
                 "triggers, raftlog cannot capture the rows that REPLACE deletes from it. Use ON CONFLICT … DO UPDATE."
             )
-            return ReplaceRefusal(reason, applies_to_triggers=schema.has_replacing_trigger())
+            return ReplaceRefusal(
+                reason, is_declared=schema.declares_replace(table), applies_to_triggers=schema.has_replacing_trigger()
+            )
     return None
 
 

@@ -52,6 +52,7 @@ class ReplaceRefusal(NamedTuple):
     """Why a table's capture triggers would miss rows that REPLACE deletes (capture/replaced.py)."""
 
     reason: str
+    is_declared: bool  # the table declares ON CONFLICT REPLACE, so any write may replace rows
     # Some trigger uses REPLACE. The triggers that it fires inherit the clause, so any trigger's write may replace rows.
     applies_to_triggers: bool
 
@@ -207,7 +208,7 @@ class Authorizer:
         refusal = self._replace_refusals.get(self._captured_tables.get(table, 0))
         if refusal is None or self._is_replayed or not isinstance(info, WriteInfo):
             return ""
-        may_replace = info.replaces or (is_in_trigger and refusal.applies_to_triggers)
+        may_replace = info.replaces or refusal.is_declared or (is_in_trigger and refusal.applies_to_triggers)
         return refusal.reason if may_replace else ""
 
     def _schema_refusal(self, action: int, first: str, second: str | None, info: StatementInfo) -> str:

@@ -195,15 +195,24 @@ def test_a_replace_elsewhere_does_not_prevent_writes_to_a_table_with_a_computed_
 
 
 @needs_switch
-def test_a_table_with_a_computed_index_can_declare_on_conflict_replace(database):
+def test_a_table_with_a_computed_index_that_declares_on_conflict_replace_is_refused(database):
     make(database)
     database.run("CREATE TABLE badge (id integer PRIMARY KEY, name text UNIQUE ON CONFLICT REPLACE, mark integer)")
     database.run("CREATE UNIQUE INDEX one_mark ON badge (mark * 3)")
-    database.run("INSERT INTO badge VALUES (1, 'a', 1), (2, 'b', 2), (3, 'a', 3)")
-    with pytest.raises(IntegrityError):
-        database.run("INSERT INTO badge VALUES (4, 'a', 2)")
-    assert database.run("SELECT id FROM badge ORDER BY id") == [(2,), (3,)]
+    with pytest.raises(NotReplicable, match="unique index 'one_mark'"):
+        database.run("INSERT INTO badge VALUES (1, 'a', 1)")
     database.assert_equal()
+
+
+@needs_switch
+def test_a_trigger_that_calls_the_function_replace_can_write_to_a_table_with_a_computed_index(badges):
+    badges.run(
+        "CREATE TRIGGER copy AFTER INSERT ON plain WHEN NEW.a IS NULL OR replace(NEW.a, ' ', '') <> '' "
+        "BEGIN INSERT INTO badge VALUES (3, 3); END"
+    )
+    badges.run("INSERT INTO plain VALUES (1, 1)")
+    assert badges.run("SELECT mark FROM badge ORDER BY id") == [(1,), (2,), (3,)]
+    badges.assert_equal()
 
 
 @needs_switch
@@ -215,6 +224,8 @@ def test_a_table_with_a_computed_index_can_declare_on_conflict_replace(database)
         ([], "UPDATE OR REPLACE badge SET mark = 1 WHERE id = 2"),
         (["plain BEGIN INSERT INTO badge VALUES (3, 1)"], "REPLACE INTO plain VALUES (1, 1)"),
         (["plain BEGIN REPLACE INTO badge VALUES (3, 1)"], "INSERT INTO plain VALUES (1, 1)"),
+        (["plain BEGIN INSERT OR REPLACE INTO badge VALUES (3, 1)"], "INSERT INTO plain VALUES (1, 1)"),
+        (["plain BEGIN \ufeffREPLACE INTO badge VALUES (3, 1)"], "INSERT INTO plain VALUES (1, 1)"),
         (["plain BEGIN UPDATE OR /* any */ replace badge SET mark = 1"], "INSERT INTO plain VALUES (1, 1)"),
         (
             ["plain BEGIN REPLACE INTO history VALUES (1, '')", "history BEGIN INSERT INTO badge VALUES (3, 1)"],
@@ -233,3 +244,27 @@ def test_a_replace_that_reaches_a_table_with_a_computed_index_is_refused(badges,
                 badges.run(statement)
     assert badges.run("SELECT * FROM badge ORDER BY id") == [(1, 1), (2, 2), (9, 9)]
     badges.assert_equal()
+
+
+@needs_switch
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="the replaced row is missed, so the fingerprint is wrong")
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ["INSERT INTO badge VALUES (-1, 'c', 3)", "INSERT INTO badge VALUES (-1, 'd', 4)"],
+        [
+            "CREATE TRIGGER raise_it BEFORE INSERT ON badge BEGIN UPDATE badge SET mark = mark + 10 WHERE id = 2; END",
+            "INSERT INTO badge VALUES (3, 'a', 3)",
+        ],
+    ],
+    ids=["the key -1", "a BEFORE trigger writes to its own table"],
+)
+def test_a_row_that_a_constraint_replaces_is_captured(database, statements):
+    make(database)
+    database.run(
+        "CREATE TABLE badge (id integer PRIMARY KEY ON CONFLICT REPLACE, name UNIQUE ON CONFLICT REPLACE, mark)"
+    )
+    database.run("INSERT INTO badge VALUES (1, 'a', 1), (2, 'b', 2)")
+    for statement in statements:
+        database.run(statement)
+    database.assert_equal()
