@@ -219,6 +219,14 @@ def test_a_trigger_that_hosts_cannot_follow_is_refused_to_its_call_alone(node, d
     assert commands.run_sql(sql="SELECT name FROM sqlite_master WHERE name = 'fills'") is None
 
 
+def test_a_replace_that_cannot_be_captured_is_refused_to_its_call_alone(node):
+    commands.run_sql(sql="CREATE TRIGGER own AFTER DELETE ON warehouse_item BEGIN SELECT 1; END")
+    commands.run_sql(sql="CREATE UNIQUE INDEX any_case ON warehouse_item (lower(name))")
+    sql = "UPDATE OR REPLACE warehouse_item SET name = 'A'"
+    assert between_two_items(Caller(node), commands.run_sql, sql=sql) == "NotReplicable"
+    assert names() == ["a", "z"]
+
+
 def test_a_call_may_fill_a_search_index(node):
     commands.run_sql(sql="CREATE VIRTUAL TABLE search USING fts5(words)")
     assert between_two_items(Caller(node), commands.run_sql, sql="INSERT INTO search VALUES ('green tea')") is None

@@ -159,6 +159,18 @@ def test_a_python_that_cannot_switch_triggers_off_refuses_them(database):
     assert database.run("SELECT name FROM sqlite_master WHERE type = 'trigger'") == []
 
 
+@needs_switch
+def test_a_replace_is_forgotten_after_its_transaction(database):
+    """A table with a unique index on an expression cannot have a REPLACE, but later transactions can write to it."""
+    make(database)
+    database.run("CREATE TABLE tripled (mark integer)")
+    database.run("CREATE UNIQUE INDEX triple ON tripled (mark * 3)")
+    database.run("REPLACE INTO parent (id, name, rank) VALUES (1, 'z', 1)")
+    database.run("INSERT INTO tripled VALUES (1)")
+    database.run("REPLACE INTO parent (id, name, rank) VALUES (1, 'y', 1)")
+    database.assert_equal()
+
+
 COMPUTED_INDEXES = ["ON badge (mark * 3)", "ON badge (mark) WHERE mark > 0"]
 
 

@@ -14,7 +14,7 @@ from raftlog.backends.sqlite3.optimistic.hold_limit import IDLE_LIMIT
 from raftlog.backends.transaction import State
 from raftlog.client.effects import Effects
 from raftlog.client.retry import retry_on_conflict
-from raftlog.exceptions.database import TransactionConflict
+from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from raftlog.utils import clock
 from tests.backends.sqlite3.pauses import be_paused, elsewhere
 from tests.backends.things import cluster, things
@@ -152,6 +152,22 @@ def test_what_a_trigger_did_before_a_pause_is_not_done_twice(cluster):
         be_paused(host)
         host.run("INSERT INTO worded VALUES ('b', 8)")
     assert host.run("SELECT a FROM plain ORDER BY a") == [(7,), (8,)]
+    cluster.assert_equal()
+
+
+@pytest.mark.skipif(not can_switch_triggers_off(), reason="this Python cannot switch triggers off, and refuses them")
+def test_a_replace_that_cannot_be_captured_is_still_refused_after_a_pause(cluster):
+    host = cluster.hosts[0]
+    host.run("CREATE TRIGGER noted AFTER INSERT ON worded BEGIN INSERT INTO plain VALUES (NEW.n, 0); END")
+    host.run("CREATE UNIQUE INDEX positive ON worded (n) WHERE n > 0")
+    with Effects(), transaction.atomic(host.name):
+        host.run("INSERT INTO worded VALUES ('a', 7)")
+        for _ in range(2):  # the second time, the triggers for REPLACE exist before the pause
+            be_paused(host)
+            with pytest.raises(NotReplicable, match="unique index 'positive'"):
+                host.run("REPLACE INTO worded VALUES ('b', 7)")
+        host.run("INSERT INTO worded VALUES ('c', 8)")
+    assert host.run("SELECT word FROM worded ORDER BY word") == [("a",), ("c",)]
     cluster.assert_equal()
 
 
