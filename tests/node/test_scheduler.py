@@ -215,12 +215,15 @@ def test_a_pause_lasts_through_a_failover_and_is_in_the_status(raft_cluster, dec
 def test_a_scheduled_call_does_not_make_the_leader_read_the_schedules_again(raft_cluster, declare, monkeypatch):
     command = declare(lambda: None, cron="0 3 29 2 *")
     leader = node_of(raft_cluster(nodes=1, schedules=[command]), "a")._scheduler
-    wait_until(lambda: leader._schedule_states and not leader._has_changed)
+    wait_until(lambda: leader._schedule_states)
+    # Recording the schedule causes a read, which is over once the scheduler has queued a later call.
+    add_item.using(run_after=SOON).schedule(name="first")
+    wait_until(Item.objects.exists)
     reads = []
     read_records = periodic.read_records
     monkeypatch.setattr(periodic, "read_records", lambda alias: reads.append(alias) or read_records(alias))
     add_item.using(run_after=SOON).schedule(name="soon")
-    wait_until(Item.objects.exists)
+    wait_until(Item.objects.filter(name="soon").exists)
     assert not reads
     periodic.pause(Schedule.objects.all(), cluster_time(), "ada")
     wait_until(lambda: leader._schedule_states == {command.name: "paused"})
