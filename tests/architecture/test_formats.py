@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from raftlog.raft.consensus.entries import KINDS
-from tests.formats import CURRENT, RELEASES, RENEW, advice, samples
+from tests.formats import CURRENT, RELEASES, RENEW, advice, names, samples
 from tests.formats.overwriting import refuse_to_overwrite
 
 
@@ -26,6 +26,7 @@ def test_every_kind_of_entry_has_a_sample():
 @pytest.mark.parts
 def test_every_type_has_a_fixture_that_is_what_this_code_writes():
     stored = stored_in(CURRENT)
+    stored["types"] = {names.current_name(name): each for name, each in stored["types"].items()}
     differing = [
         name
         for section, now in samples.fixtures().items()
@@ -42,10 +43,9 @@ def test_every_type_has_a_fixture_that_is_what_this_code_writes():
 @pytest.mark.parts
 def test_stored_bytes_are_read_as_they_were_written(release):
     stored, types = stored_in(release), samples.types()
-    found = {
-        name: samples.misreading(types[name], each) if name in types else "the type is gone"
-        for name, each in stored["types"].items()
-    }
+    missing = [name for name in stored["types"] if names.current_name(name) not in types]
+    assert not missing, names.advice_for_missing(missing)
+    found = {name: samples.misreading(types[names.current_name(name)], each) for name, each in stored["types"].items()}
     for name, each in stored["entries"].items():
         read = samples.described(bytes.fromhex(each["bytes"]))
         found[name] = "" if samples.contains(read, each["value"]) else f"{each['value']} is read as {read}"
@@ -100,3 +100,20 @@ def test_the_check_accepts_what_is_appended_and_finds_a_renumbered_enum():
     stored = samples.fixture_of(enum.IntEnum("Status", "HELD LOST"))
     assert samples.misreading(enum.IntEnum("Status", "HELD LOST NEW"), stored) == ""
     assert samples.misreading(enum.IntEnum("Status", "HELD NEW LOST"), stored)
+
+
+def test_a_type_is_found_wherever_its_module_is():
+    types = names.by_class_name([struct(TERM, module="moved.here")])
+    assert names.current_name("Vote") in types
+    assert names.current_name("was.there.Vote") in types
+
+
+def test_two_types_cannot_share_a_class_name():
+    with pytest.raises(AssertionError, match=r"first\.Vote and second\.Vote"):
+        names.by_class_name([struct(TERM, module="first"), struct(TERM, module="second")])
+
+
+def test_a_renamed_type_is_found_once_it_is_recorded(monkeypatch):
+    monkeypatch.setattr(names, "RENAMED", {"Vote": "Ballot", "other.Vote": "Poll"})
+    assert names.current_name("Vote") == names.current_name("was.there.Vote") == "Ballot"
+    assert names.current_name("other.Vote") == "Poll"

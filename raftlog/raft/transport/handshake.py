@@ -3,8 +3,8 @@
     client                                   server
     Hello (who, nonce, key ids)      ->
                                      <-      Challenge (who, nonce, chosen key, the server's proof)
-    Proof, then About in a frame     ->
-                                     <-      About in a frame: accepted
+    Proof, HandshakeInfo in a frame  ->
+                                     <-      HandshakeInfo in a frame: accepted
 
 A proof is an HMAC-SHA256 of both hellos exactly as they were sent. The hellos contain the nonces, version, role,
 cluster name and ID, node IDs and incarnations. The frame keys, one per direction, are derived from the same secret and
@@ -59,7 +59,7 @@ NONCE_BYTES: Final = 32
 KEY_ID_BYTES: Final = 8
 MIN_SECRET_BYTES: Final = 16
 MAX_NAME_BYTES: Final = 255
-_ABOUT: Final = 2  # the kind of the frame that carries About
+_ABOUT: Final = 2  # the kind of the frame that carries HandshakeInfo
 
 _TO_SERVER: Final = b"frames to the server"
 _TO_CLIENT: Final = b"frames to the client"
@@ -105,7 +105,7 @@ class RemoteHello:
     version: int
     cluster_id: str
     incarnation: str
-    # The remaining fields come from About.
+    # The remaining fields come from HandshakeInfo.
     address: str = ""
     vendor: str = ""
     run: str = ""
@@ -145,7 +145,7 @@ class Proof(msgspec.Struct, array_like=True, frozen=True, tag="raftlog-proof"):
     proof: bytes
 
 
-class About(msgspec.Struct, array_like=True, frozen=True):
+class HandshakeInfo(msgspec.Struct, array_like=True, frozen=True):
     """Details that are only sent to an authenticated side. Every field is also a field of RemoteHello."""
 
     vendor: str
@@ -215,7 +215,7 @@ def _check_cluster_id(ours: str, theirs: str) -> None:
 
 
 def _about_frame(identity: Identity, writer: FrameWriter[Any], found_at: str) -> bytes:
-    body = _encode(About(identity.vendor, identity.address, identity.run, found_at, identity.feature_version))
+    body = _encode(HandshakeInfo(identity.vendor, identity.address, identity.run, found_at, identity.feature_version))
     return writer.seal(body, _ABOUT)
 
 
@@ -226,7 +226,7 @@ class _Side(Generic[T]):
         self._identity = identity
         self._role = role
         self._codec = codec
-        # Set once the other side is authenticated, and only its About is missing.
+        # Set once the other side is authenticated, and only its HandshakeInfo is missing.
         self._unfinished: Session[T] | None = None
         # Set at the end of the handshake.
         self.session: Session[T] | None = None
@@ -237,9 +237,9 @@ class _Side(Generic[T]):
         return self._unfinished
 
     def _finish(self, session: Session[T], frame: bytes) -> Session[T]:
-        """`frame` carries the other side's About. Raises HandshakeRefused."""
+        """`frame` carries the other side's HandshakeInfo. Raises HandshakeRefused."""
         try:
-            about = msgspec.msgpack.decode(session.reader.open(frame), type=About)
+            about = msgspec.msgpack.decode(session.reader.open(frame), type=HandshakeInfo)
         except FrameRefused as error:
             raise HandshakeRefused(error.code, str(error)) from error
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
