@@ -24,7 +24,9 @@ from benchmarks.output import comma_separated, describe_machine, parser_for, pri
 from benchmarks.processes import cpu_seconds
 from benchmarks.turns import ratio_of, shuffled, summarize
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.status.requests import GetNotReadyReasons
 from raftlog.raft.server.threads import in_background
+from raftlog.raft.transport.client_requests import GetReadIndex
 from raftlog.testing.processes import NodeProcess, ProcessCluster
 
 ROWS_PER_MEGABYTE = 4_700
@@ -70,7 +72,7 @@ def wait_until_ready(node: NodeProcess) -> None:
     deadline = time.monotonic() + TIMEOUT
     while time.monotonic() < deadline:
         with suppress(RaftlogError):
-            if not node.client().request("readiness"):
+            if not node.client().send(GetNotReadyReasons()):
                 return
         time.sleep(0.05)
     raise TimeoutError(f"{node.node_id} is not ready after {TIMEOUT:g} s:\n{node.output()}")
@@ -152,7 +154,7 @@ def leader_cost(cluster: ProcessCluster, write: Callable[[], object], seconds: f
         return (1000 * (cpu_seconds(leader.pid) - used) - idle * elapsed) / count
 
     def read() -> None:
-        if reason := next(readers).client().request("read_index")["reason"]:
+        if reason := next(readers).client().send(GetReadIndex()).reason:
             raise RaftlogError(reason)
 
     idle = cost_of(lambda: time.sleep(1))

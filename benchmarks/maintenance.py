@@ -22,6 +22,7 @@ from benchmarks.adopted import Site
 from benchmarks.large.remote import Client
 from benchmarks.nodes import is_ready
 from benchmarks.output import describe_machine, parser_for, print_table, tell
+from raftlog.operations.status.requests import GetStatus
 from raftlog.testing.processes import NodeProcess
 
 ROWS_PER_MEGABYTE: Final = 4_500
@@ -78,7 +79,7 @@ class Maintenance:
         return self._cluster[self._cluster.wait_for_leader(TIMEOUT)]
 
     def _term(self) -> int:
-        return int(self._leader().client().request("status", timeout=TIMEOUT)["current_term"])
+        return self._leader().client().send(GetStatus(), TIMEOUT).current_term
 
     def _join(self, name: str, transfer_interval: float = math.inf) -> None:
         learner = self._cluster.new_temporary_learner(name)

@@ -10,9 +10,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Literal
+from urllib.request import urlopen
 
 from benchmarks.processes import cpu_seconds
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.status.probe_paths import READYZ
 from raftlog.testing.processes import NodeProcess, ProcessCluster
 
 SETTINGS = "benchmarks.site.settings"
@@ -56,7 +58,9 @@ def node_cpu(cluster: ProcessCluster) -> dict[str, float]:
 
 
 def is_ready(node: NodeProcess) -> bool:
+    """Ask as a load balancer does, which also works with the build of `--baseline`."""
     try:
-        return not node.client().request("readiness")
-    except RaftlogError:
+        with urlopen(node.http_address + READYZ, timeout=TIMEOUT):
+            return True
+    except OSError:  # also the status 503
         return False

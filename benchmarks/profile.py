@@ -20,6 +20,7 @@ from benchmarks.output import comma_separated, describe_machine, parser_for, pri
 from benchmarks.systems import Target
 from benchmarks.systems.raftlog import TARGETS
 from benchmarks.threads import Used, by_name, of_process, since, whole
+from raftlog.operations.status.requests import GetMetrics, ListThreads
 from raftlog.testing.processes import NodeProcess, ProcessCluster
 
 FLAME_CLIENTS = 16
@@ -96,7 +97,7 @@ def measure(
 def stages(node: NodeProcess) -> dict[str, tuple[float, float]]:
     """Stage -> how often the node has measured it so far, and the sum of its seconds."""
     found: dict[str, dict[str, float]] = {}
-    for family in text_string_to_metric_families(node.client().request("metrics")):
+    for family in text_string_to_metric_families(node.client().send(GetMetrics())):
         if family.name == "raftlog_stage_seconds":
             for sample in family.samples:
                 found.setdefault(sample.labels["stage"], {})[sample.name.rpartition("_")[2]] = sample.value
@@ -104,7 +105,7 @@ def stages(node: NodeProcess) -> dict[str, tuple[float, float]]:
 
 
 def thread_names(node: NodeProcess) -> dict[int, str]:
-    return {each["native_id"]: each["name"] for each in node.client().request("threads") if each["native_id"]}
+    return {each.native_id: each.name for each in node.client().send(ListThreads()) if each.native_id}
 
 
 def used_row(name: str, used: Used, count: int) -> Row:

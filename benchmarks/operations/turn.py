@@ -144,7 +144,9 @@ class Turn:
         self._first.manage("raft", *arguments, timeout=TIMEOUT)
 
     def _status(self, node: NodeProcess) -> Any:
-        return node.client().request("status", timeout=TIMEOUT)
+        if (status := node.status(TIMEOUT)) is None:
+            raise TimeoutError(f"{node.node_id} gave no status within {TIMEOUT:g} s")
+        return status
 
     def _start(self, node: NodeProcess) -> None:
         node.close()

@@ -15,6 +15,7 @@ from typing import Any
 
 from django.conf import settings
 from django.db import OperationalError, connection
+from msgspec.structs import asdict
 
 from demo_site.room.held import WAITS, HeldChannel, Pace
 from raftlog import max_staleness
@@ -22,6 +23,7 @@ from raftlog.client.propose import current_session
 from raftlog.client.this_process import current_node
 from raftlog.exceptions import NotProposed, RaftlogError
 from raftlog.operations.inspection.entries import ALL_VALUES, describe
+from raftlog.operations.inspection.requests import ListElectionEvents
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.consensus.log import RaftLog
 from raftlog.utils import clock
@@ -109,7 +111,8 @@ class Witness(threading.Thread):
         changed = {key: value for key, value in seen.items() if self._reported.get(key) != value}
         if self._answers:
             changed["answers"] = self._answers[:200]
-        events = [event for event in node.history.newest_events({"count": 30}) if event["at"] > self._reported_event]
+        newest = node.history.newest_events(ListElectionEvents(30))
+        events = [asdict(event) for event in newest if event.at > self._reported_event]
         if events:
             changed["events"] = events[::-1]
         if seen["role"] != "leader":

@@ -63,7 +63,7 @@ class Comparison:
             self.error = f"{type(error).__name__}: {error}"
 
     def _note(self, members: list[MemberDigest]) -> None:
-        self.rows = {m.node_id: m.error or f"{m.status.get('rows', 0):,} rows" for m in members}
+        self.rows = {m.node_id: m.error or f"{m.status.rows:,} rows" for m in members}
 
 
 _comparison = Comparison()

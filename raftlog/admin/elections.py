@@ -8,10 +8,15 @@ from typing import Any, Final
 
 from django.http import HttpRequest, HttpResponseBase
 from django.utils.translation import gettext as _
+from msgspec.structs import asdict
 
 from raftlog.admin.pages import TIMEOUT, render, report_of_cluster
 from raftlog.conf import load_settings
-from raftlog.operations.ask import ask, in_parallel
+from raftlog.operations.ask import in_parallel, send
+from raftlog.operations.inspection.requests import (
+    ElectionEvent,
+    ListElectionEvents,
+)
 from raftlog.operations.status.report import ClusterReport
 from raftlog.raft.consensus.durations import format_duration
 from raftlog.utils import clock
@@ -78,12 +83,13 @@ def _ask_all(report: ClusterReport) -> list[dict[str, Any]]:
     settings = load_settings()
     targets = {row.node_id: row.address for row in report.members if row.reachable}
 
-    def asked(node_id: str) -> Any:
+    def asked(node_id: str) -> list[ElectionEvent]:
         target = None if node_id == report.here else targets[node_id]
-        return ask(settings, "elections", {"count": SHOWN_EVENTS}, target=target, timeout=TIMEOUT)
+        return send(settings, ListElectionEvents(SHOWN_EVENTS), target=target, timeout=TIMEOUT)
 
     # A node that has just gone down is left out, which loses little because the other nodes have the events too.
-    found = [event | {"node_id": name} for name, events in in_parallel(asked, targets).items() for event in events]
+    answers = in_parallel(asked, targets)
+    found = [asdict(event) | {"node_id": name} for name, events in answers.items() for event in events]
     return sorted(found, key=lambda event: event["at"], reverse=True)
 
 

@@ -26,9 +26,11 @@ from raftlog.admin.pages import path_of, report_of_cluster
 from raftlog.admin.tabs import LIVE, PAGES, module_of
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.operations.ask import ask
+from raftlog.operations.ask import send
 from raftlog.operations.status import probe_paths
-from raftlog.raft.server.component import request
+from raftlog.raft.server.node_request import (
+    NodeRequest,
+)
 from raftlog.utils import clock, hints
 from raftlog.utils.log_fields import log_fields
 
@@ -59,6 +61,16 @@ REFUSED: Final = gettext_noop(
 )
 
 
+class MakePageKey(NodeRequest[str], frozen=True, tag="make_page_key"):
+    """The answer is the key of a new link."""
+
+
+class UsePageKey(NodeRequest[bool], frozen=True, tag="use_page_key"):
+    """The answer says whether the link may be opened. This request consumes the key."""
+
+    key: str
+
+
 class LinkedPages:
     """An ASGI application for all paths below PATH. One for each node. Thread-safe."""
 
@@ -73,8 +85,8 @@ class LinkedPages:
 
     # The subcommand and the other nodes send these requests, which require the cluster's secret.
 
-    @request("make_page_key")
-    def make_key(self, arguments: dict[str, Any]) -> str:
+    @MakePageKey.handler
+    def make_key(self, request: MakePageKey) -> str:
         key = f"{self._settings.node_id}.{secrets.token_urlsafe(32)}"
         with self._lock:
             if len(self._until) >= MAX_KEYS:
@@ -82,10 +94,9 @@ class LinkedPages:
             self._until[key] = clock.monotonic() + KEY_LIFE
         return key
 
-    @request("use_page_key")
-    def use_key(self, arguments: dict[str, Any]) -> bool:
-        """Whether the link may be opened. This call consumes the key."""
-        given = str(arguments["key"]).encode()
+    @UsePageKey.handler
+    def use_key(self, request: UsePageKey) -> bool:
+        given = request.key.encode()
         with self._lock:
             # Compare every key in constant time, so that timing reveals nothing.
             found = [key for key in self._until if hmac.compare_digest(key.encode(), given)]
@@ -140,13 +151,13 @@ class LinkedPages:
         """Check the key with the node that issued it, so that the key can be used only once across the cluster."""
         made_by = key.rpartition(".")[0]
         if made_by == self._settings.node_id:
-            return self.use_key({"key": key})
+            return self.use_key(UsePageKey(key))
         rows = {row.node_id: row for row in report_of_cluster(self._settings).members}
         if made_by not in rows:
             return False
         try:
             address = rows[made_by].address
-            return bool(ask(self._settings, "use_page_key", {"key": key}, target=address, timeout=TIMEOUT))
+            return send(self._settings, UsePageKey(key), target=address, timeout=TIMEOUT)
         except (RaftlogError, OSError) as error:
             reason = f"{made_by} is not responding: {error}"
             logger.warning(

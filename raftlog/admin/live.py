@@ -29,8 +29,12 @@ from raftlog.admin.tickets import Ticket
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.node.live import LIVE_PATH, group, layer
-from raftlog.operations.ask import ask
+from raftlog.operations.ask import send
 from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.requests import (
+    ListSamples,
+    WatchReports,
+)
 from raftlog.operations.status.without_node import runs_without_node
 from raftlog.utils.log_fields import log_fields
 
@@ -80,9 +84,9 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
         while True:
             await until_node_is_expected()
             try:
-                samples = await asyncio.to_thread(ask, load_settings(), "watch", timeout=2.0)
+                samples = await asyncio.to_thread(send, load_settings(), WatchReports(), timeout=2.0)
                 if is_first:
-                    await self._send_json(samples=samples)
+                    await self._send_json(samples=msgspec.to_builtins(samples))
                     is_first = False
             except (RaftlogError, OSError) as error:
                 await self._send_json(off=node_not_responding(error))
@@ -150,7 +154,7 @@ def poll(request: HttpRequest, page: str) -> JsonResponse:
     if report.runs_in_clients:  # only a node takes samples
         return JsonResponse(message)
     try:
-        message["samples"] = ask(load_settings(), "samples", {"since": since}, timeout=TIMEOUT)
+        message["samples"] = msgspec.to_builtins(send(load_settings(), ListSamples(since), timeout=TIMEOUT))
     except (RaftlogError, OSError) as error:
         message["off"] = node_not_responding(error)
     return JsonResponse(message)

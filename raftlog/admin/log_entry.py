@@ -31,8 +31,11 @@ from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, decode_apply_result
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
-from raftlog.operations.ask import ask
+from raftlog.operations.ask import send
 from raftlog.operations.inspection.entries import SUCCEEDED, Visibility, change_line
+from raftlog.operations.inspection.requests import (
+    GetAppliedEntries,
+)
 from raftlog.operations.inspection.secrets import database_message
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import APPLIED, FAILED
@@ -92,20 +95,20 @@ def application_of(settings: Settings, item: dict[str, Any]) -> tuple[datetime.d
     """Return when this node applied an entry, and its apply result, as far as the node remembers them."""
     index = item["index"]
     try:
-        answer = ask(settings, "applied", {"first": index, "last": index}, timeout=TIMEOUT)
+        answer = send(settings, GetAppliedEntries(index, index), timeout=TIMEOUT)
     except (RaftlogError, OSError):  # the entry was read without a node
         return None, None
-    ends = [last for last, _time in answer["moments"]]
+    ends = [batch.last_index for batch in answer.moments]
     position = bisect.bisect_left(ends, index)
     applied_at = None
     # The node records batches by their last entry, so the oldest batch may start after this entry.
     if position < len(ends) and (position or index == ends[0]):
-        applied_at = datetime.datetime.fromtimestamp(answer["moments"][position][1], datetime.UTC)
+        applied_at = datetime.datetime.fromtimestamp(answer.moments[position].at, datetime.UTC)
     if "changes" not in item:
         return applied_at, None
     proposer = item.get("worker", item)
     key = proposal_key(bytes.fromhex(proposer["session"]), proposer["sequence"])
-    for _index, found_key, status, result in answer["outcomes"]:
+    for _index, found_key, status, result in answer.outcomes:
         if found_key == key and status in (APPLIED, FAILED):
             try:
                 return applied_at, decode_apply_result(result)

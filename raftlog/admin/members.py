@@ -22,6 +22,7 @@ from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.models import Cluster as ClusterModel
 from raftlog.operations.membership.members import ChangeUnconfirmed, Cluster, describe, tolerance
+from raftlog.operations.membership.requests import AbandonChange
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.status import temporary_learners_sentence
 from raftlog.raft.consensus.configuration import Configuration, Server
@@ -131,7 +132,7 @@ class MembershipChange:
         if self.action == "transfer":
             self.cluster.hand_over(self.node_id, f"{asked_by} in the admin")
         elif self.action == "abandon":
-            self.cluster.request("abandon_change", {})
+            self.cluster.send(AbandonChange())
         elif self.target is not None:
             self.cluster.change_to(self.target)
 

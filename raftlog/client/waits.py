@@ -22,6 +22,9 @@ import msgspec
 
 from raftlog.apply.metadata.sessions import this_program
 from raftlog.client import in_flight
+from raftlog.raft.server.node_request import (
+    NodeRequest,
+)
 from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.pid_namespace import pid_namespace
@@ -31,7 +34,6 @@ logger = logging.getLogger("raftlog.waits")
 SLOW: Final = 0.1  # seconds, from which a wait is listed
 URGENT: Final = 0.4  # seconds, from which a wait is reported at once, so that its log line can give the reason
 LOGGED: Final = 1.0  # seconds, from which a wait is logged
-REPORT_REQUEST: Final = "report_waits"
 REPORT_TIMEOUT: Final = 0.5  # seconds
 NOT_ANSWERING: Final = "this host's node is not answering: it is down, stopped, or waiting for its disk"
 REPORT_INTERVAL: Final = 0.25  # seconds between reports while a wait is urgent
@@ -88,6 +90,13 @@ class ProcessReport(msgspec.Struct):
 
 # The ID of a wait -> what it really waits for, and why.
 Causes = dict[int, tuple[WaitEvent, str]]
+
+
+class ReportWaits(NodeRequest[Causes], frozen=True, tag="report_waits"):
+    """The answer has the causes of the reported waits, as far as the node knows them."""
+
+    report: ProcessReport
+
 
 _totals: Final[ContextVar[dict[WaitEvent, float] | None]] = ContextVar("raftlog_wait_totals", default=None)
 _is_waiting: Final = ContextVar("raftlog_is_waiting", default=False)

@@ -6,29 +6,36 @@ neither knows where the other is. With C as the leader, B would never get anothe
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import PEER_TIMEOUT
 from raftlog.operations.membership.peer_addresses import PeerAddresses
-from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    NodeRequest,
+    SendToPeer,
+)
 from raftlog.raft.server.threads import OnDeath, SetStatus
 
-REQUEST: Final = "peer_addresses"
 INTERVAL: Final = 3.0  # seconds between lookups, while a member is unreachable
+
+
+class GetPeerAddresses(NodeRequest[dict[str, str]], frozen=True, tag="peer_addresses"):
+    """The answer has the address of each peer to which the node is connected."""
 
 
 class AddressLookup(Component):
     """Adds the addresses that other members report to the hints in `addresses`, which the peer threads then try."""
 
-    def __init__(self, node_id: str, addresses: PeerAddresses, ask_peer: AskPeer, on_death: OnDeath) -> None:
+    def __init__(self, node_id: str, addresses: PeerAddresses, send: SendToPeer, on_death: OnDeath) -> None:
         super().__init__(node_id, on_death)
         self._addresses = addresses
-        self._ask_peer = ask_peer
+        self._send = send
         self.add_thread("address-lookup", self._main)
 
-    @request(REQUEST)
-    def _answer(self, arguments: dict[str, Any]) -> dict[str, str]:
+    @GetPeerAddresses.handler
+    def _answer(self, request: GetPeerAddresses) -> dict[str, str]:
         return self._addresses.connected()
 
     def _main(self, set_status: SetStatus) -> None:
@@ -46,7 +53,7 @@ class AddressLookup(Component):
             if not unreachable or self.stopping.is_set():
                 return
             try:
-                reported: dict[str, str] = self._ask_peer(peer, REQUEST, {}, PEER_TIMEOUT)
+                reported = self._send(peer, GetPeerAddresses(), PEER_TIMEOUT)
             except (RaftlogError, OSError):
                 continue
             for member in unreachable & reported.keys():

@@ -8,39 +8,46 @@ from __future__ import annotations
 
 import threading
 from collections import defaultdict
-from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-import msgspec
 from django.db import connections
 
 from raftlog.conf import Settings
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.ask import PEER_TIMEOUT
 from raftlog.raft.log.segmented_log import SegmentedLog
-from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    NodeRequest,
+    Reply,
+    SendToPeer,
+)
 from raftlog.raft.server.ports import RequiredSpace
 from raftlog.raft.server.server import RaftServer
-from raftlog.raft.transport.service import DeferredRequest
+from raftlog.raft.transport.client_requests import CheckSpace
 from raftlog.snapshots.space import require_space
 
 COPIES_IN_DATABASE: Final = 3  # of a large transaction while it is applied: its fragments, its rows and the WAL
 
-Done = Callable[[Any], None]
+
+class CheckOwnSpace(NodeRequest[str], frozen=True, tag="check_own_space"):
+    """Like CheckSpace, for the answering host alone."""
+
+    space: RequiredSpace
 
 
 class DiskSpace(Component):
     """Tells callers whether this host and a majority have room for a transaction."""
 
-    def __init__(self, settings: Settings, service: RaftServer, log: SegmentedLog, ask: AskPeer) -> None:
+    def __init__(self, settings: Settings, service: RaftServer, log: SegmentedLog, send: SendToPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self._settings = settings
         self._service = service
         self._log = log
-        self._ask = ask
+        self._send = send
         self._lock = threading.Lock()  # guards `_askers`
         # One thread for each peer, so that a peer that does not answer delays no question to another.
         self._askers: dict[str, ThreadPoolExecutor] = defaultdict(partial(ThreadPoolExecutor, 1, "raftlog-space"))
@@ -52,16 +59,14 @@ class DiskSpace(Component):
             for asker in self._askers.values():
                 asker.shutdown(wait=False)
 
-    def deferred(self) -> dict[str, DeferredRequest]:
+    @CheckSpace.handler
+    def _answer_client(self, request: CheckSpace) -> str:
+        return self.check(request.space)
+
+    @CheckOwnSpace.deferred_handler
+    def _answer_peer(self, client: object, request: CheckOwnSpace, reply: Reply[str]) -> None:
         """A peer is answered outside the pool for requests, whose threads may all be waiting for that peer."""
-        return {"check_own_space": self._answer_peer}
-
-    @request("check_space")
-    def _answer_client(self, arguments: dict[str, Any]) -> str:
-        return self.check(msgspec.convert(arguments["space"], RequiredSpace))
-
-    def _answer_peer(self, client: object, arguments: dict[str, Any], done: Done) -> None:
-        done(self._check_here(msgspec.convert(arguments["space"], RequiredSpace)))
+        reply(self._check_here(request.space))
 
     def check(self, space: RequiredSpace) -> str:
         """See ports.Proposer.check_space(). A peer that does not answer counts neither for nor against."""
@@ -71,7 +76,7 @@ class DiskSpace(Component):
         lacking = len(voters) // 2 + 1 - (self._node_id in voters)
         with self._lock:
             asked = [
-                self._askers[peer].submit(self._ask, peer, "check_own_space", {"space": space}, PEER_TIMEOUT)
+                self._askers[peer].submit(self._send, peer, CheckOwnSpace(space), PEER_TIMEOUT)
                 for peer in voters
                 if peer in peers and peers[peer].connected and not self.stopping.is_set()
             ]

@@ -5,10 +5,17 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
+from raftlog.operations.inspection.requests import (
+    AppliedBatch,
+    AppliedEntries,
+    AppliedOutcome,
+    ElectionEvent,
+    GetAppliedEntries,
+    ListElectionEvents,
+)
 from raftlog.raft.consensus import events
-from raftlog.raft.server.component import request
 from raftlog.raft.server.ports import Outcome
 from raftlog.utils import clock
 
@@ -57,7 +64,7 @@ class EventHistory:
         self.counts = {"applied": 0, "failed": 0, "leader_changes": 0}
         self._node_id = node_id
         self._lock = threading.Lock()  # guards updates to the counters and to all fields below
-        self._events: deque[dict[str, Any]] = deque(maxlen=KEPT_EVENTS)
+        self._events: deque[ElectionEvent] = deque(maxlen=KEPT_EVENTS)
         self._leader = ("", 0)  # the latest known leader, if any, and its term
         self._batches: deque[Batch] = deque()  # the most recent ones, in order and without gaps
         # The number of outcomes in _batches, plus one per batch so that batches without outcomes are evicted too.
@@ -67,12 +74,12 @@ class EventHistory:
     def note_event(self, event: events.Event) -> None:
         if kind := KINDS.get(type(event)):
             leader = leader_after(event, self._node_id)
-            noted = {"at": clock.wall_microseconds() / 1e6, "term": event.term, "kind": kind}
+            noted = ElectionEvent(clock.wall_microseconds() / 1e6, event.term, kind, leader, str(event))
             with self._lock:
                 if leader and (leader, event.term) != self._leader:
                     self._leader = (leader, event.term)
                     self.counts["leader_changes"] += 1
-                self._events.append({**noted, "leader_id": leader, "text": str(event)})
+                self._events.append(noted)
         self.on_event()
 
     def note_applied(self, last_index: int, outcomes: Sequence[Outcome]) -> None:
@@ -90,29 +97,24 @@ class EventHistory:
                 self._entries -= len(forgotten.outcomes) + 1
                 self._bytes -= forgotten.size
 
-    @request("elections")
-    def newest_events(self, arguments: dict[str, Any]) -> list[dict[str, Any]]:
-        """Return the latest "count" events, newest first."""
+    @ListElectionEvents.handler
+    def newest_events(self, request: ListElectionEvents) -> list[ElectionEvent]:
         with self._lock:
-            return list(self._events)[: -int(arguments.get("count", 200)) - 1 : -1]
+            return list(self._events)[: -request.count - 1 : -1]
 
-    @request("applied")
-    def applied_between(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """Return when the entries from "first" to "last" were applied and their outcomes, as far as they are recorded.
-
-        {"moments": [[last index of a batch, when it was applied]], "outcomes": [[index, key, status, result]]}
-        "moments" starts with the batch before "first", whose end shows where the next batch begins.
-        """
-        first, last = int(arguments["first"]), int(arguments["last"])
+    @GetAppliedEntries.handler
+    def applied_between(self, request: GetAppliedEntries) -> AppliedEntries:
+        first, last = request.first, request.last
         with self._lock:
             batches = list(self._batches)
         moments, outcomes = [], []
         for batch in batches:
             if batch.last_index < first:
-                moments = [[batch.last_index, batch.at]]
+                moments = [AppliedBatch(batch.last_index, batch.at)]
                 continue
-            moments.append([batch.last_index, batch.at])
-            outcomes += [[o.index, o.key, o.status, o.result] for o in batch.outcomes if first <= o.index <= last]
+            moments.append(AppliedBatch(batch.last_index, batch.at))
+            requested = (each for each in batch.outcomes if first <= each.index <= last)
+            outcomes += [AppliedOutcome(each.index, each.key, each.status, each.result) for each in requested]
             if batch.last_index >= last:
                 break
-        return {"moments": moments, "outcomes": outcomes}
+        return AppliedEntries(moments, outcomes)

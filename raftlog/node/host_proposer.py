@@ -19,7 +19,14 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 from django.db.utils import Error as DjangoDatabaseError
 
-from raftlog.client.waits import NOT_ANSWERING, REPORT_REQUEST, REPORT_TIMEOUT, Causes, ProcessReport, WaitEvent
+from raftlog.client.waits import (
+    NOT_ANSWERING,
+    REPORT_TIMEOUT,
+    Causes,
+    ProcessReport,
+    ReportWaits,
+    WaitEvent,
+)
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
@@ -42,6 +49,7 @@ from raftlog.raft.server.commands.hook_waiters import HookWaiters
 from raftlog.raft.server.lease_page import ReadLease
 from raftlog.raft.server.ports import NOT_PROPOSED, Outcome, Proposer, RequiredSpace
 from raftlog.raft.server.threads import STOP_TIMEOUT
+from raftlog.raft.transport.client_requests import CheckSpace
 from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
 
@@ -248,7 +256,7 @@ class HostProposer(Proposer):
             service = self._service_for(use, timeout)
             if service is not self._client:
                 return service.check_space(space)
-            return str(self._client.request("check_space", {"space": space}, timeout, waits=True))
+            return self._client.send(CheckSpace(space), timeout, waits=True)
         finally:
             self._write_lock_is_over(use)
 
@@ -259,7 +267,7 @@ class HostProposer(Proposer):
     def report_waits(self, report: ProcessReport) -> Causes:
         """See waits.Reporter."""
         try:
-            return msgspec.convert(self._client.request(REPORT_REQUEST, {"report": report}, REPORT_TIMEOUT), Causes)
+            return self._client.send(ReportWaits(report), REPORT_TIMEOUT)
         except (NodeUnavailable, RequestFailed):
             unrelated = (None, WaitEvent.PRIMARY, WaitEvent.HOOKS)
             waits = [each for each in report.activities if each.event not in unrelated]

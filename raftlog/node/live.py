@@ -21,7 +21,7 @@ import msgspec
 from channels.layers import InMemoryChannelLayer, get_channel_layer
 
 from raftlog.operations.status.report import ClusterReport
-from raftlog.raft.server.component import request
+from raftlog.operations.status.requests import ListSamples, Sample, WatchReports
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.measures import BUCKETS
 from raftlog.utils import clock
@@ -65,7 +65,7 @@ class Live:
         self._make_report = make_report
         self._state = state
         # The most recent samples, one per second, from which pages draw their charts.
-        self.samples: deque[dict[str, Any]] = deque(maxlen=KEPT)
+        self.samples: deque[Sample] = deque(maxlen=KEPT)
         # The time, commit index and bucket counts of the previous sample, if there is one.
         self._last_counts: tuple[float, int, list[int]] | None = None
         # Reports are sent until this time, which watched() extends whenever a page asks.
@@ -75,16 +75,15 @@ class Live:
         # A failing layer is not logged again before this time.
         self._warn_at = float("-inf")
 
-    @request("watch")
-    def watched(self, arguments: dict[str, Any]) -> list[dict[str, Any]]:
+    @WatchReports.handler
+    def watched(self, request: WatchReports) -> list[Sample]:
         """Record that a page is open, and return the samples so far."""
         self._watched_until = clock.monotonic() + WATCHED
         return list(self.samples)
 
-    @request("samples")
-    def samples_since(self, arguments: dict[str, Any]) -> list[dict[str, Any]]:
-        """Return the samples after the Unix time "since", for a page that polls."""
-        return [sample for sample in list(self.samples) if sample["at"] > arguments["since"]]
+    @ListSamples.handler
+    def samples_since(self, request: ListSamples) -> list[Sample]:
+        return [sample for sample in list(self.samples) if sample.at > request.since]
 
     def wake(self) -> None:
         """Send the next report at once."""
@@ -120,7 +119,8 @@ class Live:
     async def _send_report(self) -> None:
         try:
             report = msgspec.to_builtins(await asyncio.to_thread(self._make_report))
-            message = {"type": "raftlog.report", "report": report, "sample": self.samples[-1] if self.samples else None}
+            sample = msgspec.to_builtins(self.samples[-1]) if self.samples else None
+            message = {"type": "raftlog.report", "report": report, "sample": sample}
             await layer().group_send(self._group, message)
         except Exception as error:  # noqa: BLE001  (the project's layer may raise anything)
             now = clock.monotonic()
@@ -133,7 +133,7 @@ class Live:
                     extra=log_fields("live_off", reason=reason),
                 )
 
-    def _take_sample(self, now: float) -> dict[str, Any]:
+    def _take_sample(self, now: float) -> Sample:
         raft = self._state.raft
         commit_index, counts = raft.commit_index, self._state.measures.as_data()["total"]["counts"]
         rate = 0.0
@@ -143,9 +143,15 @@ class Live:
             rate = max(commit_index - index, 0) / max(now - then, 0.001)
             latencies = quantiles([count - old for count, old in zip(counts, before, strict=True)], (0.5, 0.99))
         self._last_counts = (now, commit_index, list(counts))
-        at = clock.wall_microseconds() / 1_000_000
-        sample = {"at": at, "commit_index": commit_index, "per_second": round(rate, 1), "term": raft.current_term}
-        return sample | {"leader_id": raft.leader_id, "p50": latencies[0], "p99": latencies[1]}
+        return Sample(
+            at=clock.wall_microseconds() / 1_000_000,
+            commit_index=commit_index,
+            per_second=round(rate, 1),
+            term=raft.current_term,
+            leader_id=raft.leader_id,
+            p50=latencies[0],
+            p99=latencies[1],
+        )
 
 
 def quantiles(counts: list[int], wanted: tuple[float, ...]) -> list[float | None]:

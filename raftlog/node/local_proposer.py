@@ -6,7 +6,7 @@ import atexit
 import threading
 
 from raftlog.client.this_process import current_node
-from raftlog.client.waits import reporter
+from raftlog.client.waits import ReportWaits, reporter
 from raftlog.commands.running.hooks import hook_threads
 from raftlog.conf import load_settings
 from raftlog.node.host_proposer import HostProposer
@@ -34,7 +34,8 @@ def local_proposer() -> Proposer:
     global _host
     current = current_node()
     if current is not None:
-        reporter.has_node, reporter.send = (lambda: True), lambda report: current.activity.receive({"report": report})
+        reporter.has_node = lambda: True
+        reporter.send = lambda report: current.activity.receive(ReportWaits(report))
         service: Proposer = current.service
         return service
     with _guard:

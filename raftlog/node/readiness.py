@@ -16,11 +16,15 @@ from django.db import connections
 from raftlog.apply.port import port_of
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.node.shared_trouble import HostCondition, affects_all_hosts
+from raftlog.node.shared_trouble import GetHostCondition, HostCondition, affects_all_hosts
 from raftlog.operations.status.report import NodeStatus
+from raftlog.operations.status.requests import FollowDrainMarker
 from raftlog.raft.consensus.quorum import VoteResult, vote_result
 from raftlog.raft.log.markers import CREATED_ALONE, DRAINED, OPEN_WORK, REQUESTS, STOPPING, is_marked, mark
-from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    SendToPeer,
+)
 from raftlog.raft.server.problems import Problem, ProblemCode, WarningCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import in_background
@@ -31,7 +35,6 @@ logger = logging.getLogger("raftlog.node")
 
 READ_TIMEOUT: Final = 1.5  # seconds for the leader to confirm a read, and for this host to catch up with that read
 PEER_TIMEOUT: Final = 0.6  # seconds for the members to describe their hosts; a probe has time for both
-HOST_CONDITION: Final = "host_condition"  # the request for that
 # A follower syncs inside the monitor, so each step of a check can wait for another sync (rule: adaptive timeouts).
 EXTENSIONS_PER_CHECK: Final = 4
 MAX_DELAY: Final = 30.0  # seconds
@@ -64,11 +67,11 @@ def _cannot_commit(status: NodeStatus) -> list[NotReadyReason]:
 class Readiness(Component):
     """The marker in the data directory decides whether the host is drained, so that this state survives a restart."""
 
-    def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
+    def __init__(self, settings: Settings, service: RaftServer, send: SendToPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self._settings = settings
         self._service = service
-        self._ask = ask
+        self._send = send
         self.is_stopping = False  # `raft run` sets this when it is asked to stop
         # What the latest check has found.
         self._knows_faster_host = False
@@ -79,7 +82,7 @@ class Readiness(Component):
         mark(self._settings.data_dir, OPEN_WORK)
         with contextlib.suppress(OSError):
             (self._settings.data_dir / STOPPING).unlink()  # of a node that was killed while it waited
-        self.follow_marker({})
+        self.follow_marker(FollowDrainMarker())
         if reason := self._describe_separate_cluster():
             logger.warning(
                 "%s %s", self._node_id, reason, extra=log_fields("separate_cluster", node=self._node_id, reason=reason)
@@ -110,8 +113,8 @@ class Readiness(Component):
             f"data, stop it and start it with an empty database and without {settings.data_dir}"
         )
 
-    @request("follow_drain_marker")
-    def follow_marker(self, arguments: dict[str, Any]) -> None:
+    @FollowDrainMarker.handler
+    def follow_marker(self, request: FollowDrainMarker) -> None:
         is_drained = is_marked(self._settings.data_dir, DRAINED)
         if is_drained != bool(self._service.state.reasons_not_to_lead["drained"]):
             self._service.state.prefer_other_leader("drained", "its host is drained" if is_drained else "")
@@ -170,11 +173,11 @@ class Readiness(Component):
     def _ask_members(self, timeout: float) -> dict[str, HostCondition]:
         """Return the conditions of the other members that answer in time."""
         asked = {
-            in_background("asks-member", partial(self._ask, peer, HOST_CONDITION, {}, timeout)): peer
+            in_background("asks-member", partial(self._send, peer, GetHostCondition(), timeout)): peer
             for peer in self._service.state.raft.configuration.servers.keys() - {self._node_id}
         }
         answers = [each for each in wait(asked, timeout).done if each.exception() is None]
-        return {asked[each]: msgspec.convert(each.result(), HostCondition) for each in answers}
+        return {asked[each]: each.result() for each in answers}
 
     def host_condition(self, status: NodeStatus) -> HostCondition:
         """Monitor: takes it."""

@@ -8,23 +8,37 @@ of another cluster refuses a peer before either side has proved that it has the 
 from __future__ import annotations
 
 import logging
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
 
 from raftlog.conf import Settings
-from raftlog.operations.ask import PEER_TIMEOUT, ask, in_parallel
+from raftlog.operations.ask import PEER_TIMEOUT, in_parallel, send
 from raftlog.operations.recovery.found_restores import FoundRestore, load_restores, save_restores
 from raftlog.raft.consensus.configuration import Server
 from raftlog.raft.log.storage import Storage
-from raftlog.raft.server.component import Component, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    NodeRequest,
+)
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
 
-REQUEST: Final = "replaced_incarnations"
 INTERVAL: Final = 1.0  # seconds between checks
 TIMEOUT: Final = 2.0  # seconds for an answer. At startup, a host that is down may cost only PEER_TIMEOUT
+
+
+class ReplacedIncarnations(msgspec.Struct, frozen=True):
+    cluster_id: str  # of the answering node
+    incarnations: Sequence[str]  # of the data directories that restores on its host have moved aside
+
+
+class GetReplacedIncarnations(NodeRequest[ReplacedIncarnations], frozen=True, tag="replaced_incarnations"):
+    pass
 
 
 class RestoreCheck(Component):
@@ -40,10 +54,10 @@ class RestoreCheck(Component):
         self._restores = load_restores(storage, service.state.raft.configuration.cluster_id)
         self.add_thread("restore-check", self._main)
 
-    @request(REQUEST)
-    def _answer(self, arguments: dict[str, Any]) -> dict[str, Any]:
+    @GetReplacedIncarnations.handler
+    def _answer(self, request: GetReplacedIncarnations) -> ReplacedIncarnations:
         metadata = self._storage.metadata
-        return {"cluster_id": metadata.cluster_id, "incarnations": metadata.replaced_incarnations}
+        return ReplacedIncarnations(metadata.cluster_id, metadata.replaced_incarnations)
 
     def check_before_start(self) -> None:
         """Check before Raft's threads start, or the old members could elect a leader and accept a write first."""
@@ -66,13 +80,14 @@ class RestoreCheck(Component):
 
     def _find(self, timeout: float) -> FoundRestore | None:
         cluster_id, voters = self._disconnected_voters()
+        request = GetReplacedIncarnations()
         answers = in_parallel(
-            lambda voter: ask(self._settings, REQUEST, target=voters[voter].address, timeout=timeout), voters, timeout
+            lambda voter: send(self._settings, request, target=voters[voter].address, timeout=timeout), voters, timeout
         )
         known = {cluster_id, *(each.new_cluster_id for each in self._restores)}
         for voter, answer in answers.items():
-            if voters[voter].incarnation in answer["incarnations"] and answer["cluster_id"] not in known:
-                return FoundRestore(voter, cluster_id, answer["cluster_id"])
+            if voters[voter].incarnation in answer.incarnations and answer.cluster_id not in known:
+                return FoundRestore(voter, cluster_id, answer.cluster_id)
         return None
 
     def _disconnected_voters(self) -> tuple[str, dict[str, Server]]:

@@ -12,6 +12,9 @@ import msgspec
 
 from raftlog.raft.consensus.configuration import Configuration
 from raftlog.raft.consensus.quorum import VoteResult, vote_result
+from raftlog.raft.server.node_request import (
+    NodeRequest,
+)
 
 
 class HostCondition(msgspec.Struct, frozen=True, kw_only=True):
@@ -22,6 +25,10 @@ class HostCondition(msgspec.Struct, frozen=True, kw_only=True):
     has_failed_to_read: bool = False  # in its latest check
     disk_extension: float = 0.0  # the seconds that slow disks add to its timeouts
     can_serve: bool = True  # it has a working leader, and nothing that is never excused, such as draining
+
+
+class GetHostCondition(NodeRequest[HostCondition], frozen=True, tag="host_condition"):
+    pass
 
 
 def affects_all_hosts(configuration: Configuration, hosts: Mapping[str, HostCondition], missing_index: int) -> bool:

@@ -21,14 +21,18 @@ from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.exceptions.transport import RequestFailed
 from raftlog.node.from_settings import vendor_of
-from raftlog.operations.ask import ask
+from raftlog.operations.ask import send
 from raftlog.operations.membership.members import poll
 from raftlog.operations.membership.peer_addresses import PeerAddresses
 from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.raft.consensus.configuration import Server
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.log.storage import Storage
-from raftlog.raft.server.component import Component, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    Answer,
+    NodeRequest,
+)
 from raftlog.raft.server.problems import Problem, ProblemCode, WarningCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus, in_background
@@ -37,9 +41,6 @@ from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
 
-FIND_LEADER: Final = "find_leader"
-JOIN: Final = "join_temporarily"
-LEAVE: Final = "leave_temporarily"
 INTERVAL: Final = 0.5  # seconds between attempts to join
 REQUEST_TIMEOUT: Final = 2.0  # seconds
 LEAVE_TIMEOUT: Final = 3.0  # seconds, after which the leader is left to notice the silence
@@ -47,11 +48,29 @@ REPLACED_AFTER: Final = 10.0  # seconds in which only another cluster has a lead
 
 
 class KnownLeader(msgspec.Struct, frozen=True):
-    """A member's answer to FIND_LEADER."""
-
     cluster_id: str
     node_id: str
     address: str
+
+
+class FindLeader(NodeRequest[KnownLeader], frozen=True, tag="find_leader"):
+    """A member that knows no leader refuses."""
+
+
+class JoinTemporarily(NodeRequest[str], frozen=True, kw_only=True, tag="join_temporarily"):
+    """The answer says why the leader cannot connect to the learner, or is "" if it can or has not tried yet."""
+
+    node_id: str
+    address: str
+    incarnation: str
+    cluster_id: str
+    feature_version: int  # the highest that the learner supports
+
+
+class EndTemporaryMembership(NodeRequest[bool], frozen=True, tag="leave_temporarily"):
+    """The answer says whether the removal of the temporary learner is committed."""
+
+    node_id: str
 
 
 class JoinRequests(Component):
@@ -66,8 +85,8 @@ class JoinRequests(Component):
         self._machine = machine
         self._addresses = addresses
 
-    @request(FIND_LEADER)
-    def _find_leader(self, arguments: dict[str, Any]) -> KnownLeader:
+    @FindLeader.handler
+    def _find_leader(self, request: FindLeader) -> KnownLeader:
         state = self._service.state
         with state.monitor:
             raft = state.raft
@@ -78,29 +97,27 @@ class JoinRequests(Component):
             raise RaftlogError(f"{self._node_id} knows no leader")
         return KnownLeader(cluster_id, leader_id, self._addresses.of(leader_id))
 
-    @request(JOIN)
-    def _join(self, arguments: dict[str, Any]) -> str:
-        """Return why the leader cannot connect to the learner, or "" if it can or has not tried yet."""
-        node_id, cluster_id = str(arguments["node_id"]), str(arguments["cluster_id"])
+    @JoinTemporarily.handler
+    def _join(self, request: JoinTemporarily) -> str:
+        node_id, cluster_id = request.node_id, request.cluster_id
         if self._vendor != "sqlite":
             raise ConfigurationChangeRefused(f"temporary learners require SQLite, but the cluster uses {self._vendor}")
-        required, supported = self._machine.feature_version, int(arguments["feature_version"])
+        required, supported = self._machine.feature_version, request.feature_version
         if supported < required:
             raise ConfigurationChangeRefused(
                 f"the cluster has feature version {required}, but {node_id} supports only {supported}. "
                 "Install the release of raftlog that the voters run"
             )
-        server = Server(str(arguments["address"]), str(arguments["incarnation"]))
+        server = Server(request.address, request.incarnation)
         self._service.state.call_locked(lambda raft, now: raft.request_join(node_id, server, cluster_id, now))
         if (peer := self._service.peers.get(node_id)) is None:
             return ""
         peer.retry_now()
         return peer.last_error
 
-    @request(LEAVE)
-    def _leave(self, arguments: dict[str, Any]) -> bool:
-        """Return whether the learner's removal is committed."""
-        node_id = str(arguments["node_id"])
+    @EndTemporaryMembership.handler
+    def _leave(self, request: EndTemporaryMembership) -> bool:
+        node_id = request.node_id
 
         def leave(raft: Raft, now: float) -> bool:
             raft.request_leave(node_id, now)
@@ -173,15 +190,15 @@ class TemporaryMembership(Component):
         self._storage.set_cluster_id(leader.cluster_id)
         self._addresses.add_reported(leader.node_id, leader.address)
         self._may_be_member = True
-        arguments = {
-            "node_id": self._node_id,
-            "address": address,
-            "incarnation": self._storage.metadata.incarnation,
-            "cluster_id": leader.cluster_id,
-            "feature_version": features.SUPPORTED,
-        }
+        request = JoinTemporarily(
+            node_id=self._node_id,
+            address=address,
+            incarnation=self._storage.metadata.incarnation,
+            cluster_id=leader.cluster_id,
+            feature_version=features.SUPPORTED,
+        )
         try:
-            error = self._ask(leader.address, JOIN, arguments)
+            error = self._send(leader.address, request)
         except RequestFailed as failure:
             if failure.error == ConfigurationChangeRefused.__name__:
                 raise ConfigurationChangeRefused(failure.text) from failure
@@ -201,12 +218,12 @@ class TemporaryMembership(Component):
         """
         members = set(self._settings.members.values())
         addresses = members | {server.address for server in self._state.raft.configuration.servers.values()}
-        asked = {in_background("finds-leader", partial(self._ask, each, FIND_LEADER)): each for each in addresses}
+        asked = {in_background("finds-leader", partial(self._send, each, FindLeader())): each for each in addresses}
         own_id = self._storage.metadata.cluster_id
         errors, foreign = [], {}
         for answer in as_completed(asked):
             try:
-                leader = msgspec.convert(answer.result(), KnownLeader)
+                leader = answer.result()
             except (RaftlogError, OSError) as error:
                 errors.append(f"{asked[answer]}: {error}")
                 continue
@@ -238,8 +255,8 @@ class TemporaryMembership(Component):
             self._foreign_since = clock.monotonic()
         return clock.monotonic() - self._foreign_since >= REPLACED_AFTER
 
-    def _ask(self, address: str, name: str, arguments: dict[str, Any] | None = None) -> Any:
-        return ask(self._settings, name, arguments, target=address, timeout=REQUEST_TIMEOUT)
+    def _send(self, address: str, request: NodeRequest[Answer]) -> Answer:
+        return send(self._settings, request, target=address, timeout=REQUEST_TIMEOUT)
 
     def _note_problem(self, problem: str) -> None:
         if problem and problem != self._problem:
@@ -256,7 +273,7 @@ class TemporaryMembership(Component):
     def _ask_to_leave(self) -> str:
         """Return why this node is still a member, or ""."""
         try:
-            has_left = self._ask(self._find_leader().address, LEAVE, {"node_id": self._node_id})
+            has_left = self._send(self._find_leader().address, EndTemporaryMembership(self._node_id))
         except (RaftlogError, OSError) as error:
             return str(error)
         return "" if has_left else "its removal is not committed"

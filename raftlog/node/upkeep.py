@@ -12,7 +12,8 @@ from raftlog.apply.transactions.write_set import UpkeepStatement
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.status.sections import VacuumStatus
-from raftlog.raft.server.component import Component, request
+from raftlog.operations.vacuum import StartVacuum
+from raftlog.raft.server.component import Component
 from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.snapshots.engine import snapshot_engine
@@ -45,9 +46,8 @@ class Upkeep(Component):
 
     # Vacuum
 
-    @request("vacuum")
-    def _start_vacuum(self, arguments: dict[str, Any]) -> None:
-        """Start a vacuum unless one is running. The status shows its progress and its result."""
+    @StartVacuum.handler
+    def _start_vacuum(self, request: StartVacuum) -> None:
         if not self._machine.healthy:
             raise RaftlogError(f"it cannot apply {self._machine.last_error}. See `manage.py raft status`")
         with self._lock:

@@ -7,13 +7,18 @@ from typing import Any, Final
 
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.ask import fetch_status, send
 from raftlog.operations.status.catching_up import CatchingUp, OnProgress
 from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.server.node_request import NodeRequest
 from raftlog.utils import clock
 
 POLL_INTERVAL: Final = 0.1  # seconds
 TIMEOUT: Final = 30.0  # seconds to wait for an answer, and for a node that does not catch up
+
+
+class StartVacuum(NodeRequest[None], frozen=True, tag="vacuum"):
+    """Start a vacuum unless one is running. The node's status shows its progress and its result."""
 
 
 def vacuum_members(
@@ -42,7 +47,7 @@ def _vacuum(
     nodes = _wait_until_applied(settings, address, node_id, index, on_progress)
     if nodes.behind(index):
         return {"error": f"it has not applied entry {index}. Try again once it has caught up.{nodes.problems()}"}
-    ask(settings, "vacuum", target=address, timeout=TIMEOUT)
+    send(settings, StartVacuum(), target=address, timeout=TIMEOUT)
     while not (state := (status := fetch_status(settings, address, TIMEOUT)).vacuum) or not state.is_over:
         if state is None or (not state.total and any(each.blocks_apply for each in status.problems)):
             return {"error": "the node has restarted, or cannot apply entries: see `manage.py raft status`"}

@@ -21,14 +21,14 @@ import sys
 import threading
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from raftlog.conf import COMPACT_LOG_ENTRIES, Settings
 from raftlog.exceptions.storage import LogCompacted, LogTruncated, SnapshotError
 from raftlog.raft.server import snapshots
-from raftlog.raft.server.component import request
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.snapshot_status import CompactionStatus
+from raftlog.snapshots.requests import CompactLog
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
@@ -98,10 +98,9 @@ class Compactor:
             kept_for=self._kept_for,
         )
 
-    @request("compact_log")
-    def _ask(self, arguments: dict[str, Any]) -> None:
-        """Remove the entries up to "index" as soon as possible. The status shows how far that has got."""
-        self._asked_to = max(self._asked_to, int(arguments["index"]))
+    @CompactLog.handler
+    def compact_soon(self, request: CompactLog) -> None:
+        self._asked_to = max(self._asked_to, request.index)
 
     def main(self, set_status: Callable[[str], None]) -> None:
         """Check the log periodically until the node stops. Acquires the monitor. Raises StorageFailed."""

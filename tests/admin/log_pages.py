@@ -15,6 +15,7 @@ from raftlog.apply.transactions.write_set import FORMAT, CallGroup, CallRecord, 
 from raftlog.commands.failures import encode_failure
 from raftlog.commands.values import codec
 from raftlog.operations.inspection.entries import Columns
+from raftlog.operations.inspection.requests import AppliedEntries
 from raftlog.raft.consensus.entries import COMMAND, TRANSACTION, EntryBatch, Run, client_payload
 from raftlog.raft.server.ports import APPLIED, FAILED
 from tests.management.raft.log_output import SESSION, START
@@ -141,5 +142,5 @@ def pages(with_admin, db, settings, rf, monkeypatch):
     monkeypatch.setattr(log_reader, "open_source", lambda settings, node_id, directory: made)
     monkeypatch.setattr(log_reader, "columns_of", lambda database: contextlib.nullcontext(made.columns))
     monkeypatch.setattr(log_reader, "rejections_of", lambda settings, source: made.rejections)
-    monkeypatch.setattr(log_entry, "ask", lambda *_, timeout: {"moments": [], "outcomes": made.remembered})
+    monkeypatch.setattr(log_entry, "send", lambda *_, timeout: AppliedEntries([], made.remembered))
     return made

@@ -15,6 +15,7 @@ from raftlog.commands.failures import encode_failure
 from raftlog.commands.function import CommandFunction
 from raftlog.operations.inspection import read_log
 from raftlog.operations.status import call_durations
+from raftlog.operations.status.call_durations import DurationHistogram
 from raftlog.raft.server.measures import Histogram
 from tests.admin.log_pages import call, text_of
 
@@ -48,16 +49,17 @@ def test_only_the_newest_entries_are_counted_and_the_page_says_which(page, monke
 
 
 def test_the_duration_is_the_median_of_all_members_that_respond(page, monkeypatch):
-    def ask(settings, name, target, timeout):
+    def send(settings, request, target, timeout):
         if target == "down":
             raise ConnectionRefusedError
         histogram = Histogram()
         histogram.observe(*{None: (0.0001, 3), "b": (0.003, 2), "c": (4.0, 3)}[target])
-        return {"bank.transfer": histogram.as_data(), "bank.pay_in": Histogram().as_data()}
+        histograms = {"bank.transfer": histogram, "bank.pay_in": Histogram()}
+        return {command: DurationHistogram(**each.as_data()) for command, each in histograms.items()}
 
     status = SimpleNamespace(members={name: SimpleNamespace(address=name) for name in ("b", "c", "down")})
     monkeypatch.setattr(call_durations, "fetch_status", lambda settings, timeout: status)
-    monkeypatch.setattr(call_durations, "ask", ask)
+    monkeypatch.setattr(call_durations, "send", send)
     text = text_of(page.markup())
     assert ("3 2 1 2–5 ms" in text, "None 0 0 0 –" in text) == (True, True)
 

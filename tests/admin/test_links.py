@@ -8,10 +8,11 @@ from msgspec.structs import replace
 
 from raftlog import conf
 from raftlog.admin import cluster, elections, links, members
+from raftlog.admin.links import MakePageKey
 from raftlog.conf import load_settings
 from raftlog.operations.status.report import MemberStatus, NodeStatus
 from raftlog.operations.status.status import StatusAnswer, summarize
-from raftlog.raft.server.component import requests_of
+from raftlog.raft.server.node_request import answer_locally, handlers_of
 from raftlog.raft.transport.connection_failures import failure_of
 from raftlog.utils import clock
 
@@ -63,7 +64,7 @@ def pages():
 
 
 def make(pages):
-    return pages.make_key({})
+    return pages.make_key(MakePageKey())
 
 
 def test_a_link_opens_once_and_the_browser_sees_the_pages_from_then_on(pages):
@@ -113,11 +114,11 @@ def test_links_and_cookies_expire(pages, monkeypatch):
 def test_a_link_that_reaches_another_node_opens_once_too(pages, monkeypatch):
     key, other = make(pages), node("b")
 
-    def ask(settings, name, arguments, *, target, timeout):
+    def send(settings, request, *, target, timeout):
         assert target == "ws://a:8000"
-        return requests_of(pages)[name](arguments)
+        return answer_locally(handlers_of(pages), request)
 
-    monkeypatch.setattr(links, "ask", ask)
+    monkeypatch.setattr(links, "send", send)
     opened(other, key)
     assert get(other, f"/raft/page/?key={key}").status == 403
     assert get(pages, f"/raft/page/?key={key}").status == 403

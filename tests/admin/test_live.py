@@ -24,7 +24,7 @@ def live(settings, monkeypatch, tmp_path):
 
     channels = InMemoryChannelLayer()
     monkeypatch.setattr(live, "layer", lambda: channels)
-    monkeypatch.setattr(live, "ask", lambda *args, **kwargs: [])
+    monkeypatch.setattr(live, "send", lambda *args, **kwargs: [])
     monkeypatch.setattr(live, "fragment", lambda page, report, rights: f"<p>{page}</p>")
     live.channels = channels
     return live
@@ -96,11 +96,11 @@ def test_a_page_without_a_valid_ticket_gets_nothing(live, text):
 
 
 def test_a_single_member_without_a_node_is_sent_no_error(live, settings, monkeypatch, tmp_path):
-    def ask(*args, **kwargs):
+    def send(*args, **kwargs):
         raise OSError("no node")
 
     settings.RAFTLOG = {"DATA_DIR": str(tmp_path)}
-    monkeypatch.setattr(live, "ask", ask)
+    monkeypatch.setattr(live, "send", send)
     monkeypatch.setattr(live, "SILENCE", 0.05)
 
     async def main():

@@ -15,6 +15,7 @@ from raftlog.management.raft.status import size
 from raftlog.operations.inspection import read_log
 from raftlog.operations.inspection.entries import ALL_VALUES
 from raftlog.operations.inspection.read_log import Reader
+from raftlog.operations.inspection.requests import ElectionEvent
 from raftlog.operations.status.report import ClusterReport, MemberReport, MemberStatus
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.entries import COMMAND, EntryBatch, Run, client_payload
@@ -118,12 +119,12 @@ def test_viewers_share_the_answers_of_the_nodes_until_the_leader_changes(with_ad
     asked = []
     proceed = threading.Event()
 
-    def ask(settings, name, arguments, *, target, timeout):
+    def send(settings, request, *, target, timeout):
         asked.append(target)
         proceed.wait(30)
-        return [{"at": 1.0, "term": 2, "kind": "leader", "leader_id": "a", "text": "a leads"}]
+        return [ElectionEvent(at=1.0, term=2, kind="leader", leader_id="a", text="a leads")]
 
-    monkeypatch.setattr(elections, "ask", ask)
+    monkeypatch.setattr(elections, "send", send)
     monkeypatch.setattr(elections, "SHARED", 3600.0)
     monkeypatch.setattr(elections, "_shared", elections.SharedAnswer())
     rows = [MemberReport(node_id=name, address=f"ws://{name}", reachable=name != "c") for name in "abc"]

@@ -9,7 +9,8 @@ import msgspec
 import pytest
 
 from raftlog.raft.consensus.entries import KINDS
-from tests.formats import CURRENT, RELEASES, RENEW, advice, names, samples
+from raftlog.raft.server.node_request import NodeRequest
+from tests.formats import CURRENT, RELEASES, RENEW, REQUESTS, advice, names, requests, samples
 from tests.formats.overwriting import refuse_to_overwrite
 
 
@@ -50,6 +51,21 @@ def test_stored_bytes_are_read_as_they_were_written(release):
         read = samples.described(bytes.fromhex(each["bytes"]))
         found[name] = "" if samples.contains(read, each["value"]) else f"{each['value']} is read as {read}"
     found["constants"] = "" if samples.contains(samples.constants(), stored["constants"]) else "they have changed"
+    assert not {name: text for name, text in found.items() if text}, advice(release)
+
+
+@pytest.mark.parts
+def test_every_request_has_a_fixture_that_is_what_this_code_sends():
+    stored, now = json.loads(REQUESTS[CURRENT.name].read_text()), requests.fixtures()
+    differing = sorted(name for name in now.keys() | stored.keys() if now.get(name) != stored.get(name))
+    assert not differing, f"these requests have no fixture, or have changed: {differing}. {advice(CURRENT)}"
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+@pytest.mark.parts
+def test_stored_requests_and_answers_are_read_as_they_were_written(release):
+    stored, kinds = json.loads(REQUESTS[release.name].read_text()), requests.by_wire_name()
+    found = {name: requests.misreading(kinds.get(name), each) for name, each in stored.items()}
     assert not {name: text for name, text in found.items() if text}, advice(release)
 
 
@@ -100,6 +116,37 @@ def test_the_check_accepts_what_is_appended_and_finds_a_renumbered_enum():
     stored = samples.fixture_of(enum.IntEnum("Status", "HELD LOST"))
     assert samples.misreading(enum.IntEnum("Status", "HELD LOST NEW"), stored) == ""
     assert samples.misreading(enum.IntEnum("Status", "HELD NEW LOST"), stored)
+
+
+def request(answer, *fields):
+    class Base(NodeRequest[answer], frozen=True):
+        pass
+
+    namespace = {"answer_type": Base.answer_type}
+    return msgspec.defstruct("Ask", fields, bases=(Base,), namespace=namespace, tag="ask")
+
+
+def answer(*fields):
+    return msgspec.defstruct("Answer", fields)
+
+
+REQUEST_CHANGES = {
+    "a renamed argument": request(answer(GRANTED), ("period", int, 0)),
+    "a new argument without a default": request(answer(GRANTED), TERM, EARLY),
+    "a renamed field of its answer": request(answer(("given", bool, True)), TERM),
+    "an answer of another type": request(bool, TERM),
+    "no class": None,
+}
+
+
+@pytest.mark.parametrize("change", REQUEST_CHANGES)
+def test_the_check_finds_a_request_with(change):
+    assert requests.misreading(REQUEST_CHANGES[change], requests.fixture_of(request(answer(GRANTED), TERM)))
+
+
+def test_the_check_accepts_a_request_and_an_answer_with_new_defaults():
+    stored = requests.fixture_of(request(answer(GRANTED), TERM))
+    assert requests.misreading(request(answer(GRANTED, ("new", int, 0)), TERM, ("new", int, 0)), stored) == ""
 
 
 def test_a_type_is_found_wherever_its_module_is():

@@ -17,7 +17,7 @@ class Member:
         digest = Digest(reader, [], "")
         digest._hash()
         digest.state = "done"
-        self.node_id, self.status, self.ask_about_rows = node_id, digest.status(), digest.ask
+        self.node_id, self.status, self.read_rows = node_id, digest.status(), digest.read_rows
         self.hashes = dict.fromkeys(range(100), (0, b"x"))
 
 

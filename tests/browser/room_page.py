@@ -13,8 +13,11 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from raftlog import conf
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.status.requests import GetStatus
 from raftlog.raft.transport.client import NodeClient
 from raftlog.utils import clock
 from tests.browser.film import Film
@@ -68,7 +71,7 @@ class Demo:
     def status(self, node_id: str) -> dict[str, Any] | None:
         """The status that the node itself gives, without the room in between. None: it does not answer."""
         try:
-            return self._clients[node_id].request("status", timeout=5)
+            return msgspec.to_builtins(self._clients[node_id].send(GetStatus(), 5))
         except RaftlogError:
             return None
 

@@ -9,6 +9,7 @@ import pytest
 from django.db import transaction
 
 from raftlog.client import waits
+from raftlog.client.waits import ReportWaits
 from raftlog.commands import overload
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown, Overloaded
 from raftlog.node.requests import NodeRequests
@@ -89,7 +90,7 @@ def test_a_task_that_retries_at_once_lets_other_tasks_run(paused):
 
 def test_the_metrics_count_the_refusals_of_a_process(paused, monkeypatch):
     monkeypatch.setattr(waits, "reporter", waits.Reporter())
-    waits.reporter.send = lambda report: paused.node.activity.receive({"report": report})
+    waits.reporter.send = lambda report: paused.node.activity.receive(ReportWaits(report))
     for _ in range(2):
         with pytest.raises(Overloaded):
             paused.command.propose()

@@ -13,6 +13,8 @@ ROOT = Path(__file__).parents[2]
 STORED = Path(__file__).parent / "stored"
 CURRENT = STORED / raftlog.__version__
 RELEASES = sorted({CURRENT, *STORED.glob("*/")})
+# The fixtures of 0.1.0 were released without its requests, so those are kept beside them.
+REQUESTS = {release.name: release / "requests.json" for release in RELEASES} | {"0.1.0": STORED / "0.1.0-requests.json"}
 RENEW = "python -m tests.formats --replace"
 
 # A host's clock starts at one of these times. Otherwise today's date would decide which stored calls are due, and

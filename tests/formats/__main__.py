@@ -17,10 +17,11 @@ refuse_to_overwrite(CURRENT, replace=parser.parse_args().replace)
 os.environ["DJANGO_SETTINGS_MODULE"] = "tests.settings"
 django.setup()
 
-from tests.formats import host, samples  # noqa: E402
+from tests.formats import host, requests, samples  # noqa: E402
 
 CURRENT.mkdir(exist_ok=True)
 (CURRENT / "formats.json").write_text(json.dumps(samples.fixtures(), indent=1) + "\n")
+(CURRENT / "requests.json").write_text(json.dumps(requests.fixtures(), indent=1) + "\n")
 for vendor in host.VENDORS:
     host.store(vendor, CURRENT / f"{vendor}.zip")
 sys.stdout.write(f"Wrote {CURRENT}\n")

@@ -10,6 +10,7 @@ import uuid
 import zipfile
 from pathlib import Path
 
+from raftlog.operations.divergence.requests import GetRunningHashes
 from tests import services
 from tests.formats import ROOT, WRITTEN_AT
 from tests.hosts import HostCluster
@@ -62,7 +63,7 @@ class Host:
         """
         with contextlib.closing(self._connect()) as raw:
             rows = raw.execute(ROWS).fetchall()
-        running_hash = self.node.client().request("fingerprint", {"index": index}, timeout=BOUND)["at"]
+        running_hash = self.node.client().send(GetRunningHashes(index), BOUND).at
         return {"rows": dict(rows), "index": index, "running hash": running_hash.hex()}
 
 

@@ -4,6 +4,7 @@ import contextlib
 import io
 import itertools
 
+import msgspec
 import pytest
 from django.core.management import CommandError, call_command
 
@@ -56,9 +57,9 @@ class Leader:
             former_members=former_members(self.history),
         )
 
-    def ask(self, settings, name, arguments, **options):
+    def send(self, settings, request, **options):
         assert not self.coming, "another change is under way"
-        target = configuration_from_data(arguments["target"])
+        target = configuration_from_data(msgspec.to_builtins(request.target))
         self.coming = [_joint(self.history[-1], target)] * 2 + [target]
 
 
@@ -67,7 +68,7 @@ def leader_that_kills_at(monkeypatch, settings):
     def make(number):
         leader = Leader(number)
         monkeypatch.setattr(members, "fetch_status", leader.fetch_status)
-        monkeypatch.setattr(members, "ask", leader.ask)
+        monkeypatch.setattr(members, "send", leader.send)
         monkeypatch.setattr(members, "collect", lambda *_: ALL_UP)
         return leader
 

@@ -4,7 +4,7 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from raftlog.client.waits import Activity, ProcessReport, WaitEvent
+from raftlog.client.waits import Activity, ProcessReport, ReportWaits, WaitEvent
 from raftlog.node.activity import COMMITTING, ActivityMonitor
 from raftlog.operations.status.activity import NodeActivity
 from raftlog.raft.coordinator.claims import Claims
@@ -21,10 +21,10 @@ def cause_after(*explanations):
     monitor._explain = MagicMock(side_effect=[[(WaitEvent.LOCK, each)] for each in explanations])
     monitor.wait_for_work = MagicMock(side_effect=[*(True for _ in explanations), False])
     monitor.stopping.set()
-    arguments = {"report": ProcessReport("shell", [Activity(WaitEvent.PRIMARY, "shell", 1.0, id=1)], {}, {}, {})}
-    monitor.receive(arguments)
+    request = ReportWaits(ProcessReport("shell", [Activity(WaitEvent.PRIMARY, "shell", 1.0, id=1)], {}, {}, {}))
+    monitor.receive(request)
     monitor._main(lambda status: None)
-    return monitor.receive(arguments)[1][1]
+    return monitor.receive(request)[1][1]
 
 
 def test_the_holder_of_a_lock_is_still_named_once_it_commits():
@@ -41,7 +41,7 @@ def test_processes_with_the_same_pid_in_two_containers_are_both_listed():
     monitor._delay = lambda: (None, "")
     for namespace in (1, 2):
         waits = [Activity(WaitEvent.LOCK, "celery", 1.0, id=1)]
-        monitor.receive({"report": ProcessReport("celery (process 1)", waits, {}, {}, {}, pid_namespace=namespace)})
+        monitor.receive(ReportWaits(ProcessReport("celery (process 1)", waits, {}, {}, {}, pid_namespace=namespace)))
     assert len(monitor._current()) == 2
 
 
@@ -51,7 +51,7 @@ def test_a_node_applies_entries_at_once_while_a_process_reads_the_change_feed(ha
     pace = service.state.apply_pace = ApplyPace()
     pace.max_entries, pace.ended_at = 256, clock.monotonic()
     report = ProcessReport("shell", [], {}, {}, {}, has_read_feed)
-    ActivityMonitor(service, MagicMock(), "default").receive({"report": report})
+    ActivityMonitor(service, MagicMock(), "default").receive(ReportWaits(report))
     assert (pace.due_at(1, is_awaited=False) == NOW) is has_read_feed
 
 
@@ -59,12 +59,12 @@ def test_a_node_applies_entries_at_once_while_a_process_reads_the_change_feed(ha
     ("event", "age", "requests"), [(WaitEvent.LOCK, 0.0, 0), (WaitEvent.LOCK, 60.0, 2), (WaitEvent.COMMIT, 0.0, 2)]
 )
 def test_a_queue_for_the_write_lock_is_explained_without_asking_other_hosts(event, age, requests):
-    service, ask = MagicMock(), MagicMock(return_value={"delay": ""})
+    service, ask = MagicMock(), MagicMock(return_value=NodeActivity(""))
     service.state.raft.node_id, service.state.raft.configuration.servers = "a", dict.fromkeys("abc")
     claims = service.state.coordinator.claims = Claims(service.state.raft)
     claims.receive(CoordinatorResponse(2, "c", "a", {}, {}, HOLDER, 0.0, False), clock.monotonic() - age)
     monitor = ActivityMonitor(service, ask, "default")
-    monitor._delay, monitor.describe = lambda: (None, ""), lambda arguments: NodeActivity("")
+    monitor._delay, monitor.describe = lambda: (None, ""), lambda request: NodeActivity("")
     assert monitor._explain([Activity(event, "shell", 1.0)]) == [(event, "" if requests else HOLDER)]
     assert ask.call_count == requests
 
@@ -78,14 +78,14 @@ def test_a_call_in_a_long_queue_is_blamed_on_a_lock_only_once_that_queue_stands_
     monitor.stopping.set()
     commands = ["shop.buy", "shop.sell", ""]
     waits = [Activity(WaitEvent.COMMIT, "web", 1.0, id=number, command=name) for number, name in enumerate(commands)]
-    arguments = {"report": ProcessReport("web", waits, {}, {}, {})}
-    monitor.receive(arguments)
+    request = ReportWaits(ProcessReport("web", waits, {}, {}, {}))
+    monitor.receive(request)
     monitor._main(lambda status: None)
-    assert monitor.receive(arguments) == {
+    assert monitor.receive(request) == {
         0: (WaitEvent.QUEUE, "'shop.buy' is overloaded: 1,200 calls are waiting for the worker"),
         1: (WaitEvent.LOCK, HOLDER),
         2: (WaitEvent.LOCK, HOLDER),
     }
     monitor._long_queues_until = 0.0
     monitor._main(lambda status: None)
-    assert monitor.receive(arguments)[0] == (WaitEvent.LOCK, HOLDER)
+    assert monitor.receive(request)[0] == (WaitEvent.LOCK, HOLDER)

@@ -4,9 +4,10 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 from raftlog.exceptions.proposals import NodeUnavailable
-from raftlog.node.address_lookup import REQUEST, AddressLookup
+from raftlog.node.address_lookup import AddressLookup, GetPeerAddresses
 from raftlog.operations.membership.peer_addresses import PeerAddresses
 from raftlog.raft.consensus.configuration import Configuration, Server
+from raftlog.raft.server.node_request import answer_locally
 from raftlog.raft.transport.handshake import PEER, RemoteHello
 
 CONFIGURATION = Configuration("c" * 32, {name: Server(f"{name}:log", name) for name in "abcd"}, tuple("abcd"))
@@ -41,4 +42,6 @@ def test_no_peer_is_asked_while_all_members_are_connected():
 def test_a_node_reports_only_the_peers_to_which_it_is_still_connected():
     addresses = connected_to("bc")
     addresses.lost("c")
-    assert AddressLookup("a", addresses, Mock(), Mock()).requests()[REQUEST]({}) == {"b": "b:log"}
+    assert answer_locally(AddressLookup("a", addresses, Mock(), Mock()).handlers(), GetPeerAddresses()) == {
+        "b": "b:log"
+    }

@@ -11,9 +11,7 @@ def times_on_page(monkeypatch, first, last):
         with monkeypatch.context() as patch:
             patch.setattr("raftlog.utils.clock.wall_microseconds", lambda second=second: second * 1_000_000)
             history.note_applied(10 * second, [])
-    monkeypatch.setattr(
-        "raftlog.admin.log_entry.ask", lambda _, name, indices, timeout: history.applied_between(indices)
-    )
+    monkeypatch.setattr("raftlog.admin.log_entry.send", lambda _, request, timeout: history.applied_between(request))
     times = {index: application_of(None, {"index": index})[0] for index in range(first, last + 1)}
     return {index: time.timestamp() for index, time in times.items() if time}
 

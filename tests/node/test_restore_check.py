@@ -9,7 +9,7 @@ from raftlog import conf
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.storage import StorageFailed
 from raftlog.node import restore_check
-from raftlog.node.restore_check import RestoreCheck
+from raftlog.node.restore_check import ReplacedIncarnations, RestoreCheck
 from raftlog.operations.recovery.found_restores import FoundRestore, save_restores
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.log.data_directory import RESTORES
@@ -20,7 +20,7 @@ SERVERS = {name: Server(f"ws://{name}", name * 32) for name in "abcd"}
 
 
 def restored_over(*node_ids, cluster_id="new"):
-    return {"cluster_id": cluster_id, "incarnations": [SERVERS[node_id].incarnation for node_id in node_ids]}
+    return ReplacedIncarnations(cluster_id, [SERVERS[node_id].incarnation for node_id in node_ids])
 
 
 @pytest.fixture
@@ -34,12 +34,12 @@ def stops(storage, tmp_path, monkeypatch):
     """Start b, whose cluster has the learner d, while these addresses answer. Return whether b stops serving."""
 
     def start(answers, servers=SERVERS, cluster_id="old"):
-        def ask(settings, name, *, target, timeout):
+        def send(settings, request, *, target, timeout):
             if target not in answers:
                 raise NodeUnavailable("refused")
             return answers[target]
 
-        monkeypatch.setattr(restore_check, "ask", ask)
+        monkeypatch.setattr(restore_check, "send", send)
         reasons = []
         raft = SimpleNamespace(configuration=Configuration(cluster_id).with_members(servers, "abc"))
         state = SimpleNamespace(monitor=Monitor(), raft=raft, stop_serving=reasons.append)

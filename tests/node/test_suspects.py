@@ -16,8 +16,9 @@ from raftlog.commands.scheduling import schedule_table
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.models import ScheduledCall, SuspectCall
 from raftlog.node.worker import suspects
-from raftlog.node.worker.deaths import Evidence, LeaderDeaths
+from raftlog.node.worker.deaths import Evidence, GetTermOfDeath, LeaderDeaths
 from raftlog.raft.server.commands.calls import Call, CallBatch, Mark, Marking, Report
+from raftlog.raft.server.node_request import answer_locally
 from raftlog.raft.transport.client import NodeClient
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import add_item
@@ -66,7 +67,7 @@ class Leaders:
 
     def finish(self, calls, ask=None):
         """The next leader runs the calls. By default, the former one has been restarted, and answers."""
-        deaths = self._deaths(ask or (lambda *_: self._deaths().died_in_term({})))
+        deaths = self._deaths(ask or (lambda *_: self._deaths().died_in_term(GetTermOfDeath())))
         running = suspects.Suspects("b", deaths)
         while calls:
             report = running.run(CallBatch(TERM, self._node.log_time, calls), self._attempt)
@@ -103,7 +104,7 @@ def refuse(node_id, *arguments):
     with socket.create_server(("127.0.0.1", 0)) as unused:
         address = f"ws://127.0.0.1:{unused.getsockname()[1]}"
     with closing(NodeClient(address, [b"k" * 32], "test")) as client:
-        return client.request(*arguments)
+        return client.send(*arguments)
 
 
 @pytest.mark.parametrize("ask", [None, refuse])
@@ -126,7 +127,7 @@ def test_an_election_or_a_release_fails_no_call(leaders, caller, ask):
 def test_a_leader_that_has_announced_its_stop_is_not_taken_for_dead(tmp_path):
     successor = LeaderDeaths("b", tmp_path, refuse, pytest.fail)
     stopping = LeaderDeaths(
-        "a", tmp_path, lambda peer, name, notice, _: successor.requests()[name](notice), pytest.fail
+        "a", tmp_path, lambda peer, notice, _: answer_locally(successor.handlers(), notice), pytest.fail
     )
     stopping.marked_terms.add(3)
     stopping.announce_stop(["b"])

@@ -26,12 +26,12 @@ def test_a_learner_gives_up_only_if_its_cluster_was_replaced(monkeypatch, rounds
     membership = TemporaryMembership(settings, service, storage, Mock(), Mock())
 
     def is_refused(number, clusters):
-        def ask(address, name):
+        def send(address, request):
             if address not in clusters:
                 raise ConnectionRefusedError
             return KnownLeader(clusters[address], address, address)
 
-        membership._ask = ask
+        membership._send = send
         monkeypatch.setattr(temporary_membership, "clock", Mock(monotonic=lambda: number * REPLACED_AFTER))
         try:
             membership._find_leader()
@@ -46,6 +46,6 @@ def test_a_learner_gives_up_only_if_its_cluster_was_replaced(monkeypatch, rounds
 def test_the_port_is_blamed_only_if_the_leader_fails_to_connect_again():
     membership = TemporaryMembership(Mock(node_id="x"), Mock(), Mock(), Mock(), Mock())
     membership._find_leader = Mock(return_value=KnownLeader("cluster", "a", "ws://a:8000"))
-    membership._ask = Mock(return_value="Connection refused")
+    membership._send = Mock(return_value="Connection refused")
     assert membership._ask_to_join() == ""
     assert "Open that port" in membership._ask_to_join()

@@ -93,7 +93,7 @@ server = socket.create_server(("127.0.0.1", 0))
 client = NodeClient(f"ws://127.0.0.1:{server.getsockname()[1]}", [b"k" * 32], "cluster", connect_timeout=2)
 try:
     with gevent.Timeout(20):
-        client.status()
+        client.send(GetStatus())
 except NodeUnavailable as error:
     print(error)
 """

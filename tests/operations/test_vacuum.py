@@ -23,7 +23,7 @@ class Follower:
         self.applied += self.step
         return NodeStatus(commit_index=10, last_applied=self.applied, vacuum=OVER if self.vacuumed_at else None)
 
-    def ask(self, settings, name, target, timeout):
+    def send(self, settings, request, target, timeout):
         self.vacuumed_at = self.applied
 
 
@@ -31,7 +31,7 @@ class Follower:
 def vacuum_of(monkeypatch):
     def vacuum_of(follower):
         monkeypatch.setattr(vacuum, "fetch_status", follower.fetch_status)
-        monkeypatch.setattr(vacuum, "ask", follower.ask)
+        monkeypatch.setattr(vacuum, "send", follower.send)
         return vacuum.vacuum_members(load_settings({"NODE_ID": "a"}), LEADER, ["b"], lambda *progress: None)["b"]
 
     monkeypatch.setattr(vacuum, "POLL_INTERVAL", 0.0)

@@ -11,6 +11,7 @@ import pytest
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.transport import HandshakeRefused, TransportError
+from raftlog.operations.status.requests import GetStatus
 from raftlog.raft.consensus.entries import CONFIGURATION, NO_OP_PAYLOAD, EntryBatch, Run
 from raftlog.raft.consensus.messages import TimeoutNow
 from raftlog.raft.transport.client import NodeClient
@@ -106,7 +107,7 @@ def test_a_client_with_a_wrong_secret_is_refused(node):
     client = NodeClient(f"unix:{node.settings.socket_path}", [b"not the secret of this node"], node.settings.cluster)
     try:
         with pytest.raises((NodeUnavailable, RaftlogError), match="secret"):
-            client.request("status")
+            client.send(GetStatus())
     finally:
         client.close()
     assert is_alive_and_well(node)

@@ -11,6 +11,7 @@ import subprocess
 import pytest
 
 from raftlog.exceptions import RaftlogError
+from raftlog.raft.transport.client_requests import GetReadIndex
 from raftlog.utils import clock
 from tests.hosts import HostCluster
 from tests.processes.orm_site import contents
@@ -90,9 +91,9 @@ def wait_for_divergence(cluster, victim, began):
 
 
 def assert_serves_no_reads(node):
-    answer = node.client().request("read_index", {"timeout": 5.0}, timeout=10)
-    assert answer["index"] == 0
-    assert "has diverged" in answer["reason"]
+    answer = node.client().send(GetReadIndex(5.0), timeout=10)
+    assert answer.index == 0
+    assert "has diverged" in answer.reason
 
 
 def assert_kept_apart(cluster, victim):
@@ -106,7 +107,7 @@ def assert_kept_apart(cluster, victim):
     written = f"{IMPORTS}\nprint(Account.objects.get_or_create(name='after {victim}', balance=0, paid_in=0)[0].name)"
     assert f"after {victim}" in others[0].manage(*SHELL, written, timeout=BOUND)
     for other in others:
-        assert other.client().request("read_index", {"timeout": 20.0}, timeout=30)["index"] > 0
+        assert other.client().send(GetReadIndex(20.0), timeout=30).index > 0
     cluster.wait_for(
         lambda found: all(list(found[other.node_id]["differing_peers"]) == [victim] for other in others),
         BOUND,

@@ -5,6 +5,7 @@ import select
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from raftlog.operations.status.requests import GetMetrics
 from tests.marks import POSTGRESQL
 from tests.processes.gate import OPEN, WAITS
 from tests.processes.rejecting_site import running, site
@@ -37,7 +38,7 @@ def test_every_way_to_read_waits_for_a_commit_that_its_host_has_not_applied(site
 
 
 def forwarded_queries(host):
-    families = text_string_to_metric_families(host.client().request("metrics"))
+    families = text_string_to_metric_families(host.client().send(GetMetrics()))
     return next(family.samples[0].value for family in families if family.name == "raftlog_forwarded_queries")
 
 

@@ -3,6 +3,8 @@
 import pytest
 
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.inspection.requests import ReadLog
+from raftlog.snapshots.requests import CompactLog
 from tests.hosts import HostCluster
 from tests.waiting import wait_until
 
@@ -50,13 +52,10 @@ def test_a_rebuilt_host_reads_the_history_from_the_archive_without_a_rejected_gr
         last_index = cluster.leader.status()["commit_index"]
 
         def is_compacted():
-            return all(
-                host.client().request("log_read", {"first": 1, "last": 0})["first_index"] > last_index
-                for host in cluster
-            )
+            return all(host.client().send(ReadLog(1, 0)).first_index > last_index for host in cluster)
 
         for host in cluster:
-            host.client().request("compact_log", {"index": last_index})
+            host.client().send(CompactLog(last_index))
         wait_until(is_compacted)
         follower.stop()
         for path in follower.directory.glob("db.sqlite3*"):

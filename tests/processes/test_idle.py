@@ -13,6 +13,7 @@ import pytest
 from websockets.sync.client import connect
 
 from raftlog.node.live import LIVE_PATH
+from raftlog.operations.status.requests import GetStatus
 from raftlog.raft.transport.client import NodeClient
 from tests.browser.redis_server import Redis
 from tests.hosts import TIMEOUT, HostCluster
@@ -90,7 +91,7 @@ def test_every_connection_works_after_an_idle_minute(cluster, tmp_path):
         remote = stack.enter_context(
             closing(NodeClient(host.address, host.settings.secret_keys, host.settings.cluster))
         )
-        assert remote.request("status", timeout=TIMEOUT)
+        assert remote.send(GetStatus(), timeout=TIMEOUT)
         browser = stack.enter_context(connect(f"{host.address}/changes/", open_timeout=TIMEOUT))
         browser.send(json.dumps({"subscribe": ["bank.account"], "since": host.status(TIMEOUT)["last_applied"]}))
         assert json.loads(browser.recv(TIMEOUT))["type"] == "subscribed"
@@ -106,7 +107,7 @@ def test_every_connection_works_after_an_idle_minute(cluster, tmp_path):
         assert application.result() == "2 insert"
 
         assert json.loads(browser.recv(TIMEOUT))["rows"][0]["operation"] == "insert"
-        assert remote.request("status", timeout=TIMEOUT)
+        assert remote.send(GetStatus(), timeout=TIMEOUT)
         now = time.time()
         wait_until(lambda: any(each["at"] > now for each in json.loads(page.recv(TIMEOUT)).get("samples", [])))
         assert lost_connections(cluster) == lost_before

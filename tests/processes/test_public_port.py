@@ -10,6 +10,7 @@ from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.status.requests import GetStatus
 from raftlog.raft.transport.client import NodeClient
 from tests.hosts import TIMEOUT, HostCluster
 from tests.processes.http_requests import MIB, open_http, peak_bytes, request
@@ -48,7 +49,7 @@ def is_closed(sock):
 
 def member_can_connect(node):
     with closing(NodeClient(node.address, node.settings.secret_keys, node.settings.cluster)) as client:
-        return client.request("status", timeout=TIMEOUT)["node_id"] == node.node_id
+        return client.send(GetStatus(), timeout=TIMEOUT).node_id == node.node_id
 
 
 @pytest.mark.parametrize("content_type", ["application/octet-stream", "application/x-www-form-urlencoded"])

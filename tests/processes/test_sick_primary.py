@@ -7,6 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.status.requests import GetMetrics
 from tests import server_faults, services
 from tests.processes.http_requests import get
 from tests.processes.postgresql_application import Application, statements_of
@@ -110,7 +111,7 @@ def test_a_single_host_that_cannot_commit_fails_its_readiness_probe(cluster):
         wait_until(lambda: probe(c) == ["cannot_commit"], "c is not ready")
         assert probe(a) == probe(b) == []
         assert "c cannot commit on the primary, a: " in conditions(b)["cannot_commit"]
-        assert 'raftlog_commit_failure{cause="unreachable",primary="a"} 1.0' in c.client().request("metrics")
+        assert 'raftlog_commit_failure{cause="unreachable",primary="a"} 1.0' in c.client().send(GetMetrics())
     wait_until(lambda: probe(c) == [], "c is ready again")
     assert a.status()["current_term"] == term
 

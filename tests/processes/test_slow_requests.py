@@ -10,6 +10,8 @@ from contextlib import ExitStack, closing
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from raftlog.operations.status.activity import GetActivity
+from raftlog.operations.status.requests import GetMetrics
 from tests.hosts import HostCluster
 from tests.marks import VENDORS
 from tests.processes import recipes
@@ -68,7 +70,7 @@ def find(cluster, cause):
 
 
 def samples(host, name):
-    families = text_string_to_metric_families(host.client().request("metrics"))
+    families = text_string_to_metric_families(host.client().send(GetMetrics()))
     return {(*each.labels.values(),): each.value for family in families for each in family.samples if each.name == name}
 
 
@@ -77,7 +79,7 @@ def test_a_held_lock_names_the_host_process_and_request_of_its_holder(cluster):
     with ThreadPoolExecutor() as pool, Application(waiter) as application:
         application.run("SELECT 1")
         held = pool.submit(get, holder, "/write/5/?token=secret")
-        wait_until(lambda: "/write/" in str([host.client().request("activity") for host in cluster]), timeout=30)
+        wait_until(lambda: "/write/" in str([host.client().send(GetActivity()) for host in cluster]), timeout=30)
         assert application.run(WRITE) == []
         held.result()
         text = find(cluster, "A held lock")

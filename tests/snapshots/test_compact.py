@@ -15,10 +15,10 @@ from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.settings import RaftSettings
 from raftlog.raft.log.storage import open_storage
 from raftlog.raft.server import snapshots
-from raftlog.raft.server.component import requests_of
 from raftlog.snapshots.compact import Compactor, LogFile, keep_from, why_compact
 from raftlog.snapshots.component import log_files
 from raftlog.snapshots.heal import refuse_lost
+from raftlog.snapshots.requests import CompactLog
 from raftlog.utils import clock
 from tests.snapshots.cluster import SnapshotCluster
 
@@ -177,14 +177,14 @@ def test_a_log_that_is_larger_than_the_free_space_is_compacted_as_far_as_followe
 
 def test_a_request_waits_for_a_running_follower_but_not_for_one_that_is_down(quiet, tmp_path):
     follower = quiet._state.raft.progress["b"] = Mock(match_index=2, acked_at=99.0)
-    requests_of(quiet)["compact_log"]({"index": 2})
+    quiet.compact_soon(CompactLog(2))
     assert (quiet.compact_if_due(), quiet.status().kept_for) == (0, "a follower that is catching up")
     follower.acked_at = 0.0
     assert (quiet.compact_if_due(), quiet.status().first_index, has_secret(tmp_path)) == (3, 4, False)
 
 
 def test_the_base_has_the_time_of_its_own_entry_although_that_has_left_memory(quiet):
-    quiet._ask({"index": 3})
+    quiet.compact_soon(CompactLog(3))
     assert quiet.compact_if_due() == 3
     assert quiet._state.log_store.base.log_time == BEGAN_AT
 

@@ -12,6 +12,7 @@ from raftlog.snapshots import pull as pulling
 from raftlog.snapshots import serve as serving
 from raftlog.snapshots.file import read_header
 from raftlog.snapshots.incoming import About, Incoming
+from raftlog.snapshots.requests import OpenSnapshot, ReadSnapshot
 from tests.snapshots.cluster import SnapshotCluster
 
 pytestmark = pytest.mark.slow
@@ -49,8 +50,8 @@ def hold(cluster, node_id, after):
     waits, resume = threading.Event(), threading.Event()
     seen = []
 
-    def before(asker, peer, name, arguments):
-        if asker == node_id and name == "snapshot_read":
+    def before(asker, peer, request):
+        if asker == node_id and isinstance(request, ReadSnapshot):
             seen.append(peer)
             if len(seen) > after and not resume.is_set():
                 waits.set()
@@ -116,8 +117,8 @@ def test_a_database_that_somebody_writes_during_the_pull_is_not_replaced(cluster
     cluster.wait_equal()
     cluster.compact(*cluster.servers)
 
-    def before(asker, peer, name, arguments):
-        if name == "snapshot_read":
+    def before(asker, peer, request):
+        if isinstance(request, ReadSnapshot):
             cluster.edits[follower] = "300 rows"
 
     cluster.before_request = before
@@ -151,8 +152,8 @@ def test_an_installed_snapshot_is_not_pulled_again_before_raft_knows_of_it(clust
     machine = cluster.machines[follower]
     asked_again = threading.Event()
 
-    def before(asker, peer, name, arguments):
-        if name == "snapshot_open" and machine.installed:
+    def before(asker, peer, request):
+        if isinstance(request, OpenSnapshot) and machine.installed:
             asked_again.set()
 
     def slow_outcomes(keys):
@@ -172,7 +173,7 @@ def test_a_chunk_is_never_so_large_that_the_rate_limit_makes_a_long_pause(cluste
     """The first chunk arrives at full speed. After 30 seconds without progress, a leader gives up on a new member."""
     follower, sizes = cluster.followers()[0], []
     cluster.pullers[follower]._bytes_per_second = 5000
-    cluster.before_request = lambda asker, peer, name, arguments: sizes.append(arguments.get("bytes", 0))
+    cluster.before_request = lambda asker, peer, request: sizes.append(getattr(request, "bytes", 0))
     lose_database(cluster, follower)
     cluster.write(5)
     wait_healed(cluster, follower)
@@ -183,9 +184,9 @@ def test_received_bytes_survive_a_lost_connection(cluster):
     follower = cluster.followers()[0]
     failures = []
 
-    def before(asker, peer, name, arguments):
-        if name == "snapshot_read" and arguments["offset"] >= 2000 and len(failures) < 2:
-            failures.append(arguments["offset"])
+    def before(asker, peer, request):
+        if isinstance(request, ReadSnapshot) and request.offset >= 2000 and len(failures) < 2:
+            failures.append(request.offset)
             raise NodeUnavailable("the connection was lost")
 
     cluster.before_request = before
@@ -271,9 +272,9 @@ def test_a_puller_asks_another_peer_if_the_first_is_gone(cluster):
     follower = cluster.followers()[0]
     asked = []
 
-    def before(asker, peer, name, arguments):
+    def before(asker, peer, request):
         asked.append(peer)
-        if name == "snapshot_read" and peer == asked[0] and arguments["offset"] >= 2000:
+        if isinstance(request, ReadSnapshot) and peer == asked[0] and request.offset >= 2000:
             raise TransportError(f"{peer} is gone")
 
     cluster.before_request = before
@@ -331,9 +332,9 @@ def test_a_peer_makes_another_snapshot_if_the_first_was_removed(cluster):
     follower = cluster.followers()[0]
     gone = []
 
-    def before(asker, peer, name, arguments):
+    def before(asker, peer, request):
         server = cluster.snapshot_servers[peer]
-        if name == "snapshot_read" and arguments["offset"] >= 2000 and not gone:
+        if isinstance(request, ReadSnapshot) and request.offset >= 2000 and not gone:
             with server._lock:
                 for snapshot in list(server._snapshots.values()):
                     gone.append(snapshot.id)
@@ -350,9 +351,9 @@ def test_damage_on_the_way_is_found_and_the_snapshot_pulled_again(cluster):
     follower = cluster.followers()[0]
     damaged = []
 
-    def before(asker, peer, name, arguments):
+    def before(asker, peer, request):
         part = cluster.directory / follower / "incoming" / "part"
-        if name == "snapshot_read" and arguments["offset"] >= 2000 and not damaged:
+        if isinstance(request, ReadSnapshot) and request.offset >= 2000 and not damaged:
             content = bytearray(part.read_bytes())
             content[700] ^= 1
             part.write_bytes(content)
@@ -418,8 +419,8 @@ def test_a_puller_asks_another_peer_if_the_file_of_the_first_is_damaged(cluster)
     follower = cluster.followers()[0]
     begun = []
 
-    def before(asker, peer, name, arguments):
-        if name == "snapshot_read" and arguments["offset"] == 0:
+    def before(asker, peer, request):
+        if isinstance(request, ReadSnapshot) and request.offset == 0:
             if not begun:
                 [snapshot] = cluster.snapshot_servers[peer]._snapshots.values()
                 snapshot.path.write_bytes(b"?" + snapshot.path.read_bytes()[1:])

@@ -274,9 +274,6 @@ class AttachedNode(ports.Proposer):
     def release_write_lock(self, key: bytes) -> None:
         self._nodes.client(self._nodes.pinned).release_write_lock(key)
 
-    def status(self) -> dict[str, Any]:
-        return self._nodes.client(self._nodes.pinned).status()
-
 
 class PublicAsker:
     """Asks for one thread, like an application. The process must have an AttachedNode as its proposer."""

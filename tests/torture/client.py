@@ -19,7 +19,9 @@ import msgspec
 
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.transport import RequestFailed
-from raftlog.raft.consensus.entries import COMMAND, SCHEMA, TRANSACTION, EntryBatch
+from raftlog.operations.inspection.requests import ReadLog
+from raftlog.raft.consensus.entries import COMMAND, SCHEMA, TRANSACTION
+from raftlog.raft.transport.client_requests import GetReadIndex
 from raftlog.utils import clock
 from tests.torture import records
 from tests.torture.asking import (
@@ -187,18 +189,17 @@ class Worker:
     def _read_index(self, node: str, timeout: float) -> int:
         """An index at which a read is up to date, or 0 if the node cannot confirm one."""
         try:
-            answer = self.nodes.client(node).request("read_index", {"timeout": timeout}, timeout=timeout + 1.0)
+            return self.nodes.client(node).send(GetReadIndex(timeout), timeout + 1.0).index
         except (NodeUnavailable, RequestFailed):
             return 0
-        return int(answer["index"])
 
     def _lacks_rows(self, node: str, applied: int, index: int) -> bool:
         """Whether an entry after `applied` and up to `index` changes rows. A read need not wait for the others."""
         try:
-            answer = self.nodes.client(node).request("log_read", {"first": applied + 1, "last": index})
+            batch = self.nodes.client(node).send(ReadLog(applied + 1, index)).batch
         except (NodeUnavailable, RequestFailed):
             return False  # the check of the history still finds a stale value
-        payloads = msgspec.convert(answer["batch"], EntryBatch).payloads if answer["batch"] else []
+        payloads = batch.payloads if batch else []
         return any(payload[0] in (COMMAND, TRANSACTION, SCHEMA) for payload in payloads)
 
     def _broken(self, text: str) -> None:

@@ -10,6 +10,7 @@ from typing import Final
 
 from raftlog.conf.temporary import read_identity
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.status.requests import GetNotReadyReasons
 from raftlog.testing.processes import NodeProcess, ProcessCluster, leader_of
 from raftlog.utils import clock
 from tests.torture import disk_faults
@@ -147,7 +148,7 @@ class LearnerSlot:
 
     def _is_ready(self) -> bool:
         try:
-            return not self.node.client().request("readiness", timeout=0.5)
+            return not self.node.client().send(GetNotReadyReasons(), timeout=0.5)
         except RaftlogError:
             return False
 

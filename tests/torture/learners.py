@@ -14,7 +14,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.status.requests import GetStatus
 from raftlog.testing.processes import NodeProcess, ProcessCluster
 from raftlog.utils import clock
 from tests.torture.clients import Launch
@@ -48,7 +51,7 @@ class Learners(FreshReads):
 
     def start(self) -> None:
         super().start()
-        self._permanent_members = self.cluster.running[0].client().status()["configuration"]
+        self._permanent_members = msgspec.to_builtins(self.cluster.running[0].client().send(GetStatus()).configuration)
         rng = random.Random(f"learners/{self.options.seed}")
         faults = itertools.cycle(rng.sample(FAULTS, len(FAULTS)))
         for host, name in enumerate(SLOTS, len(self.cluster)):

@@ -14,6 +14,9 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from raftlog.exceptions import RaftlogError
+from raftlog.operations.membership.requests import TransferLeadership
+from raftlog.operations.status.requests import GetStatus
+from raftlog.snapshots.requests import CompactLog
 from raftlog.testing.processes import NodeProcess, ProcessCluster, leader_of
 from raftlog.utils import clock
 from tests.torture import worker_faults
@@ -205,7 +208,7 @@ class Nemesis:
 
     def _start_transfer(self, strike: Strike, rng: random.Random) -> None:
         with suppress(RaftlogError):  # another fault may have struck the leader
-            self._cluster[strike.victims[0]].client().request("transfer", timeout=1.0)
+            self._cluster[strike.victims[0]].client().send(TransferLeadership(), timeout=1.0)
 
     def _start_server_killed(self, strike: Strike, rng: random.Random) -> None:
         self._servers[strike.victims[0]].kill()
@@ -250,8 +253,8 @@ class Nemesis:
         """Without its database and the start of its log, a node needs a snapshot."""
         name = strike.victims[0]
         node = self._cluster[name]
-        index = node.client().status()["last_applied"]
-        node.client().request("compact_log", {"index": index})
+        index = node.client().send(GetStatus()).last_applied
+        node.client().send(CompactLog(index))
         self._cluster.wait_for(lambda found: (found[name] or {}).get("first_index", 0) > index, 60, "a compacted log")
         self._cluster.kill([name])
         for path in node.directory.glob(f"{node.database.name}*"):

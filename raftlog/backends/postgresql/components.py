@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 from raftlog.backends.postgresql.primary.health import PrimaryProbe
 from raftlog.backends.postgresql.primary.review import PrimaryReview
@@ -11,23 +10,30 @@ from raftlog.backends.postgresql.primary.supervisor import PrimarySupervisor
 from raftlog.backends.postgresql.schema.index_builder import IndexBuilder
 from raftlog.backends.postgresql.schema.role_survey import RoleSurvey
 from raftlog.backends.postgresql.server_checks import inspection
+from raftlog.backends.postgresql.server_checks.inspection import (
+    DescribeServer,
+    InspectionFailure,
+    PublishedServer,
+    ServerInfo,
+    TryServers,
+)
 from raftlog.conf import Settings
 from raftlog.operations.node_context import NodeContext
-from raftlog.raft.server.component import Component, request
+from raftlog.raft.server.component import Component
 from raftlog.raft.server.threads import OnDeath
 
 
 def components(context: NodeContext) -> Iterator[Component]:
-    settings, service, ask_peer = context.settings, context.service, context.peers.ask
+    settings, service, send = context.settings, context.service, context.peers.send
     yield ServerInspection(settings, service.died)
     if not context.has_database:
         return
-    yield IndexBuilder(settings, service, ask_peer)
-    yield RoleSurvey(settings, service, ask_peer)
-    supervisor = PrimarySupervisor(settings, service, ask_peer)
+    yield IndexBuilder(settings, service, send)
+    yield RoleSurvey(settings, service, send)
+    supervisor = PrimarySupervisor(settings, service, send)
     yield supervisor
-    yield PrimaryProbe(settings, service, supervisor, context.ask_member)
-    yield PrimaryReview(service, supervisor, context.ask_member)
+    yield PrimaryProbe(settings, service, supervisor, context.send_to_member)
+    yield PrimaryReview(service, supervisor, context.send_to_member)
 
 
 class ServerInspection(Component):
@@ -37,10 +43,15 @@ class ServerInspection(Component):
         super().__init__(settings.node_id, on_death)
         self._settings = settings
 
-    @request(inspection.DESCRIBE_REQUEST)
-    def _describe(self, arguments: dict[str, Any]) -> inspection.PublishedServer | inspection.InspectionFailure:
-        return inspection.describe_own_server(self._settings, float(arguments["timeout"]))
+    @DescribeServer.handler
+    def _describe(self, request: DescribeServer) -> PublishedServer:
+        found = inspection.describe_own_server(self._settings, request.timeout)
+        return PublishedServer(error=found.error) if isinstance(found, InspectionFailure) else found
 
-    @request(inspection.TRY_REQUEST)
-    def _try(self, arguments: dict[str, Any]) -> dict[str, inspection.Attempt]:
-        return inspection.try_servers(self._settings, arguments["addresses"], float(arguments["timeout"]))
+    @TryServers.handler
+    def _try(self, request: TryServers) -> dict[str, ServerInfo]:
+        attempts = inspection.try_servers(self._settings, request.addresses, request.timeout)
+        return {
+            node_id: ServerInfo(error=found.error) if isinstance(found, InspectionFailure) else found
+            for node_id, found in attempts.items()
+        }

@@ -17,7 +17,7 @@ def components(context: NodeContext) -> Iterator[Component]:
     if not context.is_dedicated:
         return
     settings, service = context.settings, context.service
-    keys = MemberKeys(settings, service.state, context.peers.ask, service.died)
+    keys = MemberKeys(settings, service.state, context.peers.send, service.died)
     yield keys
     if not settings.backup_storage:
         return

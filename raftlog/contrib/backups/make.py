@@ -26,8 +26,12 @@ from raftlog.contrib.backups.store import BackupStore, Contains, Listing
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.storage import DirectoryInUse, StorageError
-from raftlog.operations.ask import ask
-from raftlog.operations.inspection.committed_log import CONTAINS_ENTRY, DESCRIBE_ENTRY, LogPosition
+from raftlog.operations.ask import send
+from raftlog.operations.inspection.committed_log import LogPosition
+from raftlog.operations.inspection.requests import (
+    ContainsEntry,
+    DescribeEntry,
+)
 from raftlog.operations.recovery.cluster_ids import database_origin, own_cluster_id
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log.filesystem import RealFileSystem
@@ -41,7 +45,6 @@ from raftlog.snapshots.signing import signing_keys
 from raftlog.snapshots.space import require_space
 from raftlog.snapshots.unreplicated import inspect_database
 
-LIST_BACKUPS: Final = "list_backups"  # the request that makes a node list the storage now (newest.py)
 OUTGOING: Final = "outgoing"  # directory in DATA_DIR for snapshots waiting to be uploaded
 TIMEOUT: Final = 10.0  # seconds to wait for the node's response
 
@@ -67,7 +70,7 @@ def describe_here(settings: Settings) -> Describe:
 
     def describe(index: int, term: int) -> LogBase:
         try:
-            return msgspec.convert(ask(settings, DESCRIBE_ENTRY, {"index": index}, timeout=TIMEOUT), LogBase)
+            return send(settings, DescribeEntry(index), timeout=TIMEOUT)
         except NodeUnavailable:
             return describe_from_directory(settings, index, term)
 
@@ -162,10 +165,9 @@ def _own_store(settings: Settings, storage: BackupStorage) -> BackupStore:
 def is_in_log_here(settings: Settings, position: LogPosition) -> bool | None:
     """Like CommittedLog.contains(), for processes other than the node. Raises DatabaseError."""
     try:
-        answer: bool | None = ask(settings, CONTAINS_ENTRY, {"position": list(position)}, timeout=TIMEOUT)
+        return send(settings, ContainsEntry(position), timeout=TIMEOUT)
     except NodeUnavailable:
         return _is_in_directory(settings, position)
-    return answer
 
 
 def _is_in_directory(settings: Settings, position: LogPosition) -> bool | None:

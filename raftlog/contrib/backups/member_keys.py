@@ -11,34 +11,35 @@ from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any, Final
 
-import msgspec
-
 from raftlog.conf import Settings
 from raftlog.contrib.backups.encryption import ENCRYPTED_BACKUPS, key_fingerprints
 from raftlog.contrib.backups.errors import KeyUnavailable
 from raftlog.contrib.backups.report import PART, backup_status
 from raftlog.operations.ask import PEER_TIMEOUT, fetch_status, in_parallel, is_listening
-from raftlog.operations.status.report import NodeStatus
+from raftlog.operations.status.requests import (
+    GetStatus,
+)
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.markers import mark, unmark
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.consensus_state import ConsensusState
+from raftlog.raft.server.node_request import (
+    SendToPeer,
+)
 from raftlog.raft.server.threads import OnDeath
 
 TIMEOUT: Final = 10.0  # seconds to wait for this host's node
-
-AskPeer = Callable[[str, str, dict[str, Any]], Any]  # like Connections.ask()
 
 
 class MemberKeys(Component):
     """Maintains the marker ENCRYPTED_BACKUPS. Thread-safe."""
 
-    def __init__(self, settings: Settings, state: ConsensusState, ask_peer: AskPeer, on_death: OnDeath) -> None:
+    def __init__(self, settings: Settings, state: ConsensusState, send: SendToPeer, on_death: OnDeath) -> None:
         super().__init__(settings.node_id, on_death)
         self._data_dir = settings.data_dir
         self._fingerprints = key_fingerprints(settings)
         self._state = state
-        self._ask_peer = ask_peer
+        self._send = send
         self._refreshing = threading.Lock()  # keeps older answers from overruling newer ones
 
     def start(self) -> None:
@@ -60,7 +61,7 @@ class MemberKeys(Component):
                 _update_marker(self._data_dir, self._peers(), self._keys_of)
 
     def _keys_of(self, peer: str) -> list[str]:
-        return backup_status(msgspec.convert(self._ask_peer(peer, "status", {}), NodeStatus)).keys
+        return backup_status(self._send(peer, GetStatus())).keys
 
     def _peers(self) -> list[str]:
         with self._state.monitor:

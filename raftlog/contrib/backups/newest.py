@@ -13,20 +13,26 @@ from django.db import Error as DatabaseError
 
 from raftlog.apply.metadata.former_clusters import Origin
 from raftlog.conf import Settings
-from raftlog.contrib.backups.make import LIST_BACKUPS
 from raftlog.contrib.backups.report import PART, LastBackup
 from raftlog.contrib.backups.storage import BackupStorage
 from raftlog.contrib.backups.store import BackupStore, Listing, stores_of
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.inspection.committed_log import CommittedLog
 from raftlog.operations.recovery.cluster_ids import database_origin
-from raftlog.raft.server.component import Component, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    NodeRequest,
+)
 from raftlog.raft.server.threads import OnDeath, SetStatus
 from raftlog.utils import clock
 
 INTERVAL: Final = 60.0  # seconds between listings
 UNFORMED_INTERVAL: Final = 0.5  # seconds between checks for whether the cluster has an ID
 SEARCH_INTERVAL: Final = 6 * 3600.0  # seconds between searches for other clusters, for which Azure lists every file
+
+
+class ListBackups(NodeRequest[None], frozen=True, tag="list_backups"):
+    """Make the node list the storage now, so that its status shows a backup that another process has made."""
 
 
 class NewestBackup(Component):
@@ -69,8 +75,8 @@ class NewestBackup(Component):
             if other.snapshots and (other.origin is None or other.origin.root_id != origin.root_id)
         ]
 
-    @request(LIST_BACKUPS)
-    def list_now(self, arguments: object = None) -> None:
+    @ListBackups.handler
+    def list_now(self, request: ListBackups) -> None:
         self.wake()
 
     def note(self, listing: Listing) -> None:

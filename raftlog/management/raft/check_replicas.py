@@ -70,8 +70,8 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 def progress_of(members: list[MemberDigest]) -> tuple[int, None, str]:
     """Return the number of rows hashed so far, the total (unknown), and each member's state."""
-    states = ", ".join(f"{each.node_id}: {each.error or each.status.get('state', '')}" for each in members)
-    return sum(each.status.get("rows", 0) for each in members), None, states
+    states = ", ".join(f"{each.node_id}: {each.error or each.status.state}" for each in members)
+    return sum(each.status.rows for each in members), None, states
 
 
 def show(found: dict[str, Any], output: Output, *, differs_otherwise: bool) -> None:

@@ -26,9 +26,10 @@ from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import ITEMS, Output, table
-from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.ask import fetch_status, send
 from raftlog.operations.membership.members import POLL_INTERVAL, Cluster
 from raftlog.raft.server.snapshot_status import SnapshotStatus
+from raftlog.snapshots.requests import CompactLog
 from raftlog.utils import clock
 
 
@@ -70,7 +71,7 @@ def compact(settings: Settings, address: str, index: int) -> dict[str, Any]:
     """Ask a node to remove the entries up to `index`, and describe the log just before that."""
     try:
         status = fetch_status(settings, address)
-        ask(settings, "compact_log", {"index": index}, target=address, timeout=5.0)
+        send(settings, CompactLog(index), target=address, timeout=5.0)
     except (RaftlogError, OSError) as error:
         return {"compacted": False, "first_index": None, "bytes": None, "reason": str(error)}
     log = (status.snapshots or SnapshotStatus()).compaction

@@ -18,12 +18,12 @@ from urllib.parse import urlsplit
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.admin.links import COOKIE_LIFE, KEY_LIFE, PATH
+from raftlog.admin.links import COOKIE_LIFE, KEY_LIFE, PATH, MakePageKey
 from raftlog.admin.pages import report_of_cluster
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output
-from raftlog.operations.ask import ask
+from raftlog.operations.ask import send
 from raftlog.operations.status.without_node import NO_NODE_NEEDED, runs_without_node
 
 TIMEOUT = 2.0  # seconds for a node's answer
@@ -60,7 +60,7 @@ def make_key(settings: Settings, wanted: str) -> tuple[str, str, str]:
     """
     if wanted in ("", settings.node_id):
         try:
-            return settings.node_id, settings.address, str(ask(settings, "make_page_key", timeout=TIMEOUT))
+            return settings.node_id, settings.address, send(settings, MakePageKey(), timeout=TIMEOUT)
         except (RaftlogError, OSError) as error:
             problem = f"{settings.node_id}: {error}"
             if wanted:
@@ -71,8 +71,8 @@ def make_key(settings: Settings, wanted: str) -> tuple[str, str, str]:
     for row in rows:
         if row.node_id == wanted or (not wanted and row.reachable):
             try:
-                key = ask(settings, "make_page_key", target=row.address, timeout=TIMEOUT)
-                return row.node_id, row.address, str(key)
+                key = send(settings, MakePageKey(), target=row.address, timeout=TIMEOUT)
+                return row.node_id, row.address, key
             except (RaftlogError, OSError) as error:
                 problem = f"{row.node_id}: {error}"
     raise CommandError(f"No node can serve the dashboard ({problem}). Start one with `manage.py raft run`.")

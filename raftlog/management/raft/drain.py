@@ -36,9 +36,13 @@ from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.management.output import Output
-from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.ask import fetch_status, send
 from raftlog.operations.membership.majority import has_majority, members_up, voters_of
 from raftlog.operations.membership.members import poll
+from raftlog.operations.status.requests import (
+    FollowDrainMarker,
+    GetNotReadyReasons,
+)
 from raftlog.operations.status.status import collect
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.filesystem import RealFileSystem
@@ -113,7 +117,7 @@ def _wait_until(timeout: float, why_not: Callable[[], str], returncode: int = 2)
 
 def _why_still_leading(settings: Settings, *, may_lead: bool) -> str:
     try:
-        ask(settings, "follow_drain_marker", timeout=ANSWER_TIMEOUT)
+        send(settings, FollowDrainMarker(), timeout=ANSWER_TIMEOUT)
         status = fetch_status(settings, timeout=ANSWER_TIMEOUT)
     except NodeUnavailable:
         return ""  # a node that is down already fails its probe, and reads the marker when it starts
@@ -179,8 +183,8 @@ def _described(requests: list[OpenRequest]) -> str:
 
 def _why_not_ready(settings: Settings) -> str:
     try:
-        ask(settings, "follow_drain_marker", timeout=ANSWER_TIMEOUT)
-        reasons = ask(settings, "readiness", timeout=ANSWER_TIMEOUT)
+        send(settings, FollowDrainMarker(), timeout=ANSWER_TIMEOUT)
+        reasons = send(settings, GetNotReadyReasons(), timeout=ANSWER_TIMEOUT)
     except (RaftlogError, OSError) as error:
         reasons = [str(error)]
     if reasons:

@@ -16,7 +16,10 @@ from django.core.management.base import CommandError, CommandParser
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output
-from raftlog.operations.ask import ask
+from raftlog.operations.ask import send
+from raftlog.operations.status.requests import (
+    GetMetrics,
+)
 from raftlog.operations.status.without_node import NO_NODE_NEEDED, runs_without_node
 
 JSON_HELP = ""  # no --json option
@@ -32,7 +35,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         output.line(f"# {NO_NODE_NEEDED} Only a node process has metrics.")
         return
     try:
-        text = ask(settings, "metrics", timeout=options["timeout"])
+        text = send(settings, GetMetrics(), timeout=options["timeout"])
     except (RaftlogError, OSError) as error:
         raise CommandError(f"the node does not answer: {error}. Start it with `manage.py raft run`") from error
     output.line(text.rstrip())

@@ -48,13 +48,13 @@ from raftlog.exceptions.storage import DirectoryInUse, StorageError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss
 from raftlog.management.output import Output
 from raftlog.management.raft.check_integrity import finding_as_data, verify_data_directory
-from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.ask import fetch_status, send
+from raftlog.operations.divergence.requests import AcceptEntry
 from raftlog.operations.recovery.empty import empty_database, now_stamp
 from raftlog.operations.recovery.losses import rows_that_no_log_holds
 from raftlog.operations.recovery.recover import can_elect
 from raftlog.operations.recovery.replacement import fetch_replacement
 from raftlog.operations.recovery.survivors import other_members, read_directory
-from raftlog.operations.status.report import ACCEPT_ENTRY
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.log.data_directory import LOCK
 from raftlog.raft.log.filesystem import RealFileSystem
@@ -116,7 +116,7 @@ def accept_entry(settings: Settings, index: int, output: Output, options: dict[s
     if held is None or held.index != index:
         raise CommandError(f"The node is not waiting at entry {index}. See `manage.py raft status`.")
     confirm(output, f"The node waits because {held.reason}. Accept that, although rows may be lost?", options)
-    ask(settings, ACCEPT_ENTRY, {"index": index}, timeout=ACCEPT_TIMEOUT)
+    send(settings, AcceptEntry(index), timeout=ACCEPT_TIMEOUT)
     output.result({"accepted": index})
     output.line(f"The node continues after entry {index}. Check `manage.py raft status` again.", style="green")
 

@@ -63,7 +63,9 @@ from raftlog.node.node import Node
 from raftlog.node.run import keep_last_end, run_node
 from raftlog.node.temporary_identity import become_temporary
 from raftlog.operations.status.conditions import describe_condition
-from raftlog.raft.server.component import requests_of
+from raftlog.raft.server.node_request import (
+    handlers_of,
+)
 from raftlog.utils import loggers
 from raftlog.utils.log_fields import log_fields
 
@@ -150,7 +152,7 @@ def serve(settings: conf.Settings, output: Output, on_listening: Callable[[Node]
         pages = LinkedPages(settings)
         site = pages.beside(site_application())
         loggers.ensure_output()
-        return run_node(settings, site, requests_of(pages), on_ready=on_ready, on_waiting=output.line)
+        return run_node(settings, site, handlers_of(pages), on_ready=on_ready, on_waiting=output.line)
     except DirectoryInUse:
         raise  # another node is running here, so there is no exit reason to record for `raft status`
     except (RaftlogError, OSError, DatabaseError) as error:

@@ -13,12 +13,16 @@ from __future__ import annotations
 
 from typing import Any
 
+import msgspec
 from django.core.management.base import CommandParser
 
 from raftlog.conf import load_settings
 from raftlog.management.output import Output, table
-from raftlog.operations.ask import ask
+from raftlog.operations.ask import send
 from raftlog.operations.inspection.read_log import address_of
+from raftlog.operations.status.requests import (
+    ListThreads,
+)
 from raftlog.operations.status.without_node import NO_NODE_NEEDED, runs_without_node
 
 
@@ -35,13 +39,13 @@ def run(options: dict[str, Any], output: Output) -> None:
         output.line(NO_NODE_NEEDED)
         return
     address = address_of(settings, options["node"])
-    threads = ask(settings, "threads", {"stacks": options["stacks"]}, target=address, timeout=options["timeout"])
-    output.result(threads)
+    threads = send(settings, ListThreads(options["stacks"]), target=address, timeout=options["timeout"])
+    output.result(msgspec.to_builtins(threads))
     if options["stacks"]:
         for thread in threads:
-            output.line(f"{thread['name']}: {thread['doing'] or 'not a raftlog thread'}", style="bold")
-            for frame in thread["stack"]:
+            output.line(f"{thread.name}: {thread.doing or 'not a raftlog thread'}", style="bold")
+            for frame in thread.stack:
                 output.line(f"    {frame}")
     else:
-        rows = [[each["name"], each["doing"], each["seconds"], each["native_id"]] for each in threads]
+        rows = [[each.name, each.doing, each.seconds, each.native_id] for each in threads]
         output.show(table(["thread", "activity", "seconds", "native id"], rows))

@@ -26,6 +26,7 @@ from raftlog.conf import load_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table
 from raftlog.operations.membership.members import Cluster
+from raftlog.operations.membership.requests import SetTimeBack
 from raftlog.raft.consensus.durations import format_duration
 from raftlog.utils.times import format_log_time
 
@@ -45,9 +46,9 @@ def run(options: dict[str, Any], output: Output) -> None:
     if not ahead:
         raise CommandError("Log time is not ahead of the clocks of a majority, so there is nothing to set back.")
     confirm(output, f"{summary}. Set it back? context.now will jump backwards.", options)
-    done = cluster.request("set_time_back", {})
-    output.result({"seconds": done["by"] / 1_000_000})
-    output.line(f"log time was set back by {format_duration(done['by'] / 1_000_000)}", style="green")
+    seconds = cluster.send(SetTimeBack()).by / 1_000_000
+    output.result({"seconds": seconds})
+    output.line(f"log time was set back by {format_duration(seconds)}", style="green")
 
 
 def _show(cluster: Cluster, output: Output, summary: str) -> None:

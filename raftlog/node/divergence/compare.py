@@ -28,13 +28,22 @@ from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.divergence.definitions import Definitions
 from raftlog.operations.divergence.diagnosis import Diagnoser
-from raftlog.operations.divergence.lost_writes import RESULTS, SaveLostWrites, answer_results, find_lost_writes
+from raftlog.operations.divergence.lost_writes import SaveLostWrites, answer_results, find_lost_writes
+from raftlog.operations.divergence.requests import (
+    AcceptEntry,
+    EntryResults,
+    GetEntryResults,
+    GetRunningHashes,
+    RunningHashes,
+)
 from raftlog.operations.divergence.result import Divergence
-from raftlog.operations.divergence.row_requests import ANSWERS
 from raftlog.operations.divergence.table_reader import TableReader
-from raftlog.operations.status.report import ACCEPT_ENTRY, HeldEntry
+from raftlog.operations.status.report import HeldEntry
 from raftlog.operations.status.sections import FingerprintStatus
-from raftlog.raft.server.component import Component, Request, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    SendToPeer,
+)
 from raftlog.raft.server.problems import Problem, ProblemCode, WarningCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.utils import clock
@@ -55,9 +64,6 @@ REPLACED_AFTER_DIVERGENCE: Final = (
     "this node stopped serving because its database had diverged, and that database has since been replaced."
     " Restart the node"
 )
-
-# (peer, name of the request, arguments) -> answer. Raises RaftlogError, OSError.
-AskPeer = Callable[[str, str, dict[str, Any]], Any]
 
 
 class OverruledEntry(NamedTuple):
@@ -85,7 +91,7 @@ class Comparison(Component):
         self,
         service: RaftServer,
         machine: DatabaseStateMachine,
-        ask_peer: AskPeer,
+        send: SendToPeer,
         on_divergence: Callable[[Divergence], None],
         on_death: Callable[[str, BaseException], None],
         save_lost_writes: SaveLostWrites = lambda indexes, reason: None,
@@ -109,7 +115,7 @@ class Comparison(Component):
         self._service = service
         self._machine = machine
         self._watch = machine.watch
-        self._ask_peer = ask_peer
+        self._send = send
         self._on_divergence = on_divergence
         # Guards `divergence`. Only the first finding counts, whether from this thread or from a scan.
         self._declaring = threading.Lock()
@@ -149,31 +155,28 @@ class Comparison(Component):
             return None
         return HeldEntry(held.index, _describe_replayed(held), cluster_id=self._machine.position()[0])
 
-    @request(ACCEPT_ENTRY)
-    def _accept_entry(self, arguments: dict[str, Any]) -> None:
+    @AcceptEntry.handler
+    def _accept_entry(self, request: AcceptEntry) -> None:
         held = self._awaiting_operator()
-        if held is None or held.index != arguments["index"]:
-            raise RaftlogError(f"the node is not waiting at entry {arguments['index']}. See `manage.py raft status`")
+        if held is None or held.index != request.index:
+            raise RaftlogError(f"the node is not waiting at entry {request.index}. See `manage.py raft status`")
         self._accept_replayed(held)
 
-    def requests(self) -> dict[str, Request]:
-        return super().requests() | {name: partial(self._answer_from_tables, name) for name in ANSWERS}
-
-    @request("fingerprint")
-    def _answer(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        watch, index = self._watch, arguments["index"]
-        if arguments.get("is_awaited") and watch.history.last_index < index:
+    @GetRunningHashes.handler
+    def _running_hashes(self, request: GetRunningHashes) -> RunningHashes:
+        watch, index = self._watch, request.index
+        if request.is_awaited and watch.history.last_index < index:
             self._catch_up_to(index)
         held, applied = watch.held, watch.history.last_index
-        return {
-            "cluster_id": self._service.state.raft.configuration.cluster_id,
-            "applied": applied,
-            "value": watch.history.value_at(applied),
-            "at": watch.value_at(index),
-            "differences": watch.history.differences_at(index),
-            "failed": watch.history.has_failed_at(index) or (held is not None and held.index == index),
-            "diverged": watch.diverged,
-        }
+        return RunningHashes(
+            cluster_id=self._service.state.raft.configuration.cluster_id,
+            applied=applied,
+            value=watch.history.value_at(applied),
+            at=watch.value_at(index),
+            differences=watch.history.differences_at(index),
+            failed=watch.history.has_failed_at(index) or (held is not None and held.index == index),
+            diverged=watch.diverged,
+        )
 
     def _catch_up_to(self, index: int) -> None:
         """Wait briefly for the result of an entry, because the asking node applies nothing until it has the answer."""
@@ -182,13 +185,9 @@ class Comparison(Component):
             self._service.read(INTERVAL, lambda index, reason: None)
             self._watch.wait_for_result(index, HELD_INTERVAL)
 
-    @request(RESULTS)
-    def _answer_results(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        return answer_results(self._watch.history, arguments["index"])
-
-    def _answer_from_tables(self, name: str, arguments: dict[str, Any]) -> Any:
-        with closing(self.open_reader()) as reader:
-            return ANSWERS[name](reader, arguments)
+    @GetEntryResults.handler
+    def _entry_results(self, request: GetEntryResults) -> EntryResults:
+        return answer_results(self._watch.history, request.index)
 
     def open_reader(self) -> TableReader:
         """Open a table reader, which has its own connection."""
@@ -239,15 +238,15 @@ class Comparison(Component):
             answer = self._ask(peer, index)
             if answer is None:
                 continue
-            mine, theirs = history.value_at(index), answer["at"]
+            mine, theirs = history.value_at(index), answer.at
             if theirs is None:
-                index, theirs = answer["applied"], answer["value"]
+                index, theirs = answer.applied, answer.value
                 mine = history.value_at(index)
             if mine is None or theirs is None:
                 continue  # one of the two no longer has the hash at this index
             if mine == theirs:
                 self.in_sync[peer] = index
-                self._note(peer, answer["diverged"])
+                self._note(peer, answer.diverged)
             else:
                 suspicious = index if suspicious is None else suspicious
         self.undecided = None
@@ -295,17 +294,17 @@ class Comparison(Component):
         passed = [
             answer
             for peer, answer in answers.items()
-            if peer in voters and answer["applied"] >= held.index and not answer["diverged"]
+            if peer in voters and answer.applied >= held.index and not answer.diverged
         ]
-        if len(passed) > len(voters) // 2 and any(answer["at"] is None for answer in passed):
+        if len(passed) > len(voters) // 2 and any(answer.at is None for answer in passed):
             reason = f"entry {held.index} fails here, and the other hosts no longer remember its result"
             watch.want_snapshot(history, held.index, f"{reason}: this host will fetch a snapshot from a peer")
 
     def _follow_primary(self, history: HashHistory, held: Held, primary: EntryPrimary) -> None:
         """Decide a held entry that PostgreSQL's primary may have committed (rule: the primary's result is final)."""
         index, configuration = held.index, self._service.state.raft.configuration
-        answers = {peer: answer for peer, answer in self._ask_all(index).items() if not answer["diverged"]}
-        has_failed = {peer: answer["failed"] for peer, answer in answers.items() if answer["applied"] >= index}
+        answers = {peer: answer for peer, answer in self._ask_all(index).items() if not answer.diverged}
+        has_failed = {peer: answer.failed for peer, answer in answers.items() if answer.applied >= index}
         if sources := [peer for peer in has_failed if not has_failed[peer]]:
             reason = f"entry {index}: {held.cause.summary}. {sources[0]} has applied it, so this node pulls a snapshot"
             self._watch.want_snapshot(history, index, reason)
@@ -315,7 +314,7 @@ class Comparison(Component):
         # removed.
         is_lost = primary.node_id == self._node_id and not primary.has_committed_here
         may_decide = is_lost or primary.node_id not in configuration.servers
-        failing = {self._node_id, *(peer for peer, answer in answers.items() if answer["failed"])}
+        failing = {self._node_id, *(peer for peer, answer in answers.items() if answer.failed)}
         is_majority = len(failing & configuration.all_voters) > len(configuration.all_voters) // 2
         if has_failed or (may_decide and is_majority):
             self._watch.accept(index)
@@ -339,20 +338,20 @@ class Comparison(Component):
             with suppress(OSError):  # save_lost_writes() has logged the error, and the entry is still in the log
                 self.save_lost_writes([held.index], f"{text}; {', '.join(silent)} may have acknowledged it")
 
-    def _ask_all(self, index: int) -> dict[str, dict[str, Any]]:
+    def _ask_all(self, index: int) -> dict[str, RunningHashes]:
         return {peer: answer for peer in self._peers() if (answer := self._ask(peer, index)) is not None}
 
     def _judge(
-        self, history: HashHistory, index: int, answers: dict[str, dict[str, Any]], held: Held | None = None
+        self, history: HashHistory, index: int, answers: dict[str, RunningHashes], held: Held | None = None
     ) -> None:
         """Find the value of the running hash at `index` that a majority of the voters has, and act on that value."""
         watch, voters = self._watch, self._service.state.raft.configuration.all_voters
         mine = held.value if held is not None else history.value_at(index)
-        is_all_known = all(answer["at"] is not None or answer["applied"] >= index for answer in answers.values())
+        is_all_known = all(answer.at is not None or answer.applied >= index for answer in answers.values())
         values: dict[str, bytes] = {self._node_id: mine} if mine is not None else {}
         for peer, answer in answers.items():
-            if answer["at"] is not None:
-                values[peer] = answer["at"]
+            if answer.at is not None:
+                values[peer] = answer.at
         counted = Counter(value for node, value in values.items() if node in voters)
         best, count = counted.most_common(1)[0] if counted else (b"", 0)
         has_majority = count > len(voters) // 2
@@ -366,7 +365,7 @@ class Comparison(Component):
             watch.accept(index)
             for peer, value in values.items():
                 if value != best:
-                    self._note(peer, answers[peer]["diverged"] or f"differs from the majority at entry {index}")
+                    self._note(peer, answers[peer].diverged or f"differs from the majority at entry {index}")
         elif held is not None and held.cause.is_refusal:
             here = f"but not on {self._node_id}, which is retrying: {held.cause.summary}"
             self.undecided = Problem(WarningCode.FAILED_ENTRY, f"entry {index} is applied on the other hosts, {here}")
@@ -392,17 +391,16 @@ class Comparison(Component):
     def _peers(self) -> list[str]:
         return sorted(self._service.state.raft.configuration.servers.keys() - {self._node_id})
 
-    def _ask(self, peer: str, index: int) -> dict[str, Any] | None:
+    def _ask(self, peer: str, index: int) -> RunningHashes | None:
         """Return the peer's fingerprint at `index`, or None if the peer does not respond.
 
         After a restore, a node of another cluster may respond at the peer's address. Its answer does not count.
         """
-        arguments = {"index": index, "is_awaited": index == self._watch.unconfirmed}
         try:
-            answer: dict[str, Any] = self._ask_peer(peer, "fingerprint", arguments)
+            answer = self._send(peer, GetRunningHashes(index, is_awaited=index == self._watch.unconfirmed))
         except (RaftlogError, OSError):
             return None
-        return answer if answer["cluster_id"] == self._service.state.raft.configuration.cluster_id else None
+        return answer if answer.cluster_id == self._service.state.raft.configuration.cluster_id else None
 
     # For the scan (scan.py)
 
@@ -416,7 +414,7 @@ class Comparison(Component):
             return
         history, index, peer = self._overruled
         try:
-            if indexes := find_lost_writes(history, index, partial(self._ask_peer, peer)):
+            if indexes := find_lost_writes(history, index, partial(self._send, peer)):
                 self.save_lost_writes(indexes, f"this host applied entry {index}, which the majority rejected")
         except (RaftlogError, OSError, self.driver_error) as error:
             raise SnapshotError(f"the writes that only this host has applied are not saved yet: {error}") from error
@@ -490,7 +488,7 @@ class Comparison(Component):
         def is_late() -> bool:
             return self.stopping.is_set() or clock.monotonic() > deadline
 
-        return Diagnoser(self._node_id, history, reader, self._ask_peer, self._peers(), read_entry, is_late)
+        return Diagnoser(self._node_id, history, reader, self._send, self._peers(), read_entry, is_late)
 
     def _diagnose(self, name: Callable[[Diagnoser], Divergence]) -> Divergence:
         try:

@@ -6,8 +6,11 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final
 
-from raftlog.operations.divergence.definitions import REQUEST, TIMEOUT, Definitions, compare_definitions
-from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.operations.divergence.definitions import TIMEOUT, Definitions, GetDefinitions, compare_definitions
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    SendToPeer,
+)
 from raftlog.raft.server.problems import Problem, WarningCode
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus
@@ -19,24 +22,23 @@ INTERVAL: Final = 60.0  # seconds between the leader's comparisons
 
 
 class DefinitionCheck(Component):
-    """Answers REQUEST, and compares the members while this node leads. `ask` also reaches this node."""
+    """Answers GetDefinitions, and compares the members while this node leads. `send` also reaches this node."""
 
-    def __init__(self, service: RaftServer, read: Callable[[], Definitions], ask: AskPeer) -> None:
+    def __init__(self, service: RaftServer, read: Callable[[], Definitions], send: SendToPeer) -> None:
         super().__init__(service.state.raft.node_id, service.died)
         self._raft = service.state.raft
         self._read = read
-        self._ask = ask
+        self._send = send
         self._sentences: dict[str, str] = {}  # by node. The thread replaces the dict, and others read it without a lock
         self.add_thread("definitions", self._main)
 
     def status(self) -> dict[str, Any]:
         return {"warnings": [Problem(WarningCode.DATABASES_DIFFER, text) for text in self._sentences.values()]}
 
-    @request(REQUEST)
-    def _answer(self, arguments: dict[str, Any]) -> Definitions | None:
-        """Return this host's definitions, or None if their summary is arguments["unless"]."""
+    @GetDefinitions.handler
+    def _answer(self, request: GetDefinitions) -> Definitions | None:
         definitions = self._read()
-        return None if definitions.summary == arguments.get("unless") else definitions
+        return None if definitions.summary == request.unless else definitions
 
     def _main(self, set_status: SetStatus) -> None:
         while self.wait_for_work(INTERVAL):
@@ -49,7 +51,7 @@ class DefinitionCheck(Component):
             set_status("waiting to compare the definitions again")
 
     def _compare(self, node_ids: list[str]) -> None:
-        report = compare_definitions(lambda node_id, asked: self._ask(node_id, REQUEST, asked, TIMEOUT), node_ids)
+        report = compare_definitions(lambda node_id, request: self._send(node_id, request, TIMEOUT), node_ids)
         sentences = report.sentences()
         for node_id, text in sentences.items():
             if text != self._sentences.get(node_id):

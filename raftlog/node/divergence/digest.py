@@ -12,17 +12,31 @@ import contextlib
 import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from functools import partial
 from itertools import islice
 from typing import Any, Final
 
 from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.divergence.digest_states import DONE, ENDED, FAILED, HASHING, OUTDATED
-from raftlog.operations.divergence.row_requests import ANSWERS
+from raftlog.operations.divergence.requests import (
+    DigestStatus,
+    EndDigest,
+    GetDigestStatus,
+    GetSchemaIndex,
+    PrepareDigest,
+    TableDigest,
+    TableSum,
+)
+from raftlog.operations.divergence.row_requests import ROW_REQUESTS, RowRequest
 from raftlog.operations.divergence.table_reader import COMPUTED, Snapshot, TableReader, TableRewritten
 from raftlog.operations.divergence.table_sums import CHUNK, ScanEnded, pausing, sum_rows
-from raftlog.raft.server.component import Component, Request, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    Acknowledgement,
+    Answer,
+    Handler,
+    Handlers,
+)
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.redaction import error_without_values
@@ -86,27 +100,28 @@ class Digest(threading.Thread):
         self.error = ""  # why the digest failed, if it did
         self.index = 0  # the snapshot's applied index, or 0 until the snapshot is open
         self.rows = 0  # hashed so far
-        self.found: dict[str, dict[str, Any]] = {}  # table -> row count, computed checksum and stored checksum
-        self.computed: dict[str, dict[str, Any]] = {}  # the sums with what this host computes (rule: computed values)
+        self.found: dict[str, TableDigest] = {}
+        self.computed: dict[str, TableSum] = {}  # the sums with what this host computes (rule: computed values)
         self.stale: dict[str, str] = {}  # see Snapshot.stale_indexes()
 
-    def status(self) -> dict[str, Any]:
+    def status(self) -> DigestStatus:
         self._asked_at = clock.monotonic()
-        return {
-            "state": self.state,
-            "error": self.error,
-            "index": self.index,
-            "standing": self.standing,
-            "rows": self.rows,
-            "tables": dict(self.found) if self.state == DONE else {},
-            "computed": dict(self.computed) if self.state == DONE else {},
-            "stale": self.stale,
-        }
+        state = self.state
+        return DigestStatus(
+            state=state,
+            error=self.error,
+            index=self.index,
+            standing=self.standing,
+            rows=self.rows,
+            tables=dict(self.found) if state == DONE else {},
+            computed=dict(self.computed) if state == DONE else {},
+            stale=self.stale,
+        )
 
-    def ask(self, name: str, arguments: dict[str, Any]) -> Any:
+    def read_rows(self, request: RowRequest[Answer]) -> Answer:
         """Answer a request about the snapshot's rows. Raises RaftlogError if the snapshot has been closed."""
         self._asked_at = clock.monotonic()
-        return ANSWERS[name](self._reader, arguments)
+        return request.answer_from(self._reader)
 
     def run(self) -> None:
         """Run the thread's main loop."""
@@ -135,20 +150,20 @@ class Digest(threading.Thread):
         self.index, kept = snapshot.applied_index, snapshot.stored_fingerprints()
         for table in sorted({*snapshot.tables(), *kept} & {*self._tables} if self._tables else snapshot.tables()):
             rows, total = sum_rows(self._reader.snapshot, table, on_chunk=self._count)
-            self.found[table] = {"rows": rows, "sum": total, "kept": kept.get(table)}
+            self.found[table] = TableDigest(total, rows, kept.get(table))
             with self._reader.snapshot() as snapshot:
                 if table in kept and (versions := snapshot.versions(table)).unhashed:
-                    self.found[table] |= {"kept": None, "remainder": versions.remainder(total)}
+                    self.found[table] = TableDigest(total, rows, kept=None, remainder=versions.remainder(total))
         with self._reader.snapshot() as snapshot:
             for table, answers, is_whole in snapshot.virtual_table_contents():
                 if not self._tables or table in self._tables:
                     total = sum_of(self._with_rests(answers))
-                    self.found[table] = {"rows": 0, "sum": total, "kept": total if is_whole else DAMAGED}
+                    self.found[table] = TableDigest(total, rows=0, kept=total if is_whole else DAMAGED)
             self.stale = {t: text for t, text in snapshot.stale_indexes(self._pause).items() if t in self.found}
             computing = [table for table in snapshot.computing_tables() if not self._tables or table in self._tables]
         for table in computing:
             _, total = sum_rows(self._reader.snapshot, table + COMPUTED, on_chunk=lambda rows: self._count(0))
-            self.computed[table + COMPUTED] = {"sum": total}
+            self.computed[table + COMPUTED] = TableSum(total)
         if unknown := sorted({*self._tables} - {*self.found, *computing}):
             raise RaftlogError(f"there is no replicated table {', '.join(unknown)}: correct --tables")
 
@@ -164,7 +179,7 @@ class Digest(threading.Thread):
 
 
 class Digests(Component):
-    """Runs a node's digests one at a time, each on its own thread. Starting a digest ends the previous one."""
+    """Runs a node's digests one at a time, each on its own thread, and answers all requests about rows."""
 
     def __init__(
         self,
@@ -181,12 +196,14 @@ class Digests(Component):
         self._digest: Digest | None = None
         self._id = b""
 
-    def requests(self) -> dict[str, Request]:
-        about_rows = {f"digest_{name.removeprefix('fingerprint_')}": partial(self._ask, name) for name in ANSWERS}
-        return super().requests() | about_rows
+    def handlers(self) -> Handlers:
+        handlers = super().handlers()
+        for request_type in ROW_REQUESTS:
+            handlers |= Handler(request_type, self._read_rows).by_name()
+        return handlers
 
     def ask_to_stop(self) -> None:
-        self._end({"digest": self._id})
+        self._end(EndDigest(self._id))
 
     def join(self, timeout: float) -> list[str]:
         with self._lock:
@@ -195,40 +212,41 @@ class Digests(Component):
             digest.join(timeout)
         return [digest.name] if digest is not None and digest.is_alive() else []
 
-    @request("digest_status")
-    def _status(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        return self._find(arguments).status()
+    @GetDigestStatus.handler
+    def _status(self, request: GetDigestStatus) -> DigestStatus:
+        return self._find(request.digest).status()
 
-    @request("digest_prepare")
-    def _prepare(self, arguments: dict[str, Any]) -> dict[str, Any]:
-        """{"digest": a random name, "tables": [] for all}."""
+    @PrepareDigest.handler
+    def _prepare(self, request: PrepareDigest) -> Acknowledgement:
         reader = self._open_reader()
         with self._lock:
             if self._digest is not None:
                 self._digest.ended.set()
-            self._id = arguments["digest"]
-            self._digest = Digest(PinnedReader(reader), list(arguments["tables"]), self._standing())
+            self._id = request.digest
+            self._digest = Digest(PinnedReader(reader), request.tables, self._standing())
             self._digest.start()
-        return {}
+        return Acknowledgement()
 
-    @request("digest_schema_index")
-    def _schema_index(self, arguments: dict[str, Any]) -> int:
-        """Return the last entry that has changed the schema by now, which the digest's own snapshot cannot tell."""
+    @GetSchemaIndex.handler
+    def _schema_index(self, request: GetSchemaIndex) -> int:
         with contextlib.closing(self._open_reader()) as reader, reader.snapshot() as snapshot:
             return snapshot.schema_index
 
-    def _find(self, arguments: dict[str, Any]) -> Digest:
+    def _find(self, digest_id: bytes) -> Digest:
         with self._lock:
-            digest = self._digest if arguments["digest"] == self._id else None
+            digest = self._digest if digest_id == self._id else None
         if digest is None or digest.ended.is_set():
             raise RaftlogError("this digest is gone because the node restarted or another digest began. Run it again")
         return digest
 
-    def _ask(self, name: str, arguments: dict[str, Any]) -> Any:
-        return self._find(arguments).ask(name, arguments)
+    def _read_rows(self, request: RowRequest[Answer]) -> Answer:
+        if request.digest:
+            return self._find(request.digest).read_rows(request)
+        with contextlib.closing(self._open_reader()) as reader:
+            return request.answer_from(reader)
 
-    @request("digest_end")
-    def _end(self, arguments: dict[str, Any]) -> dict[str, Any]:
+    @EndDigest.handler
+    def _end(self, request: EndDigest) -> Acknowledgement:
         with contextlib.suppress(RaftlogError):  # the digest is gone already
-            self._find(arguments).ended.set()
-        return {}
+            self._find(request.digest).ended.set()
+        return Acknowledgement()

@@ -24,11 +24,15 @@ from raftlog.client.refusals import refusal_of
 from raftlog.client.session import ClientSession
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import SnapshotError
-from raftlog.node.divergence.compare import REPAIR_ADVICE, AskPeer, Comparison
+from raftlog.node.divergence.compare import REPAIR_ADVICE, Comparison
+from raftlog.operations.divergence.requests import GetRemainders
 from raftlog.operations.divergence.result import BY_HAND, LIKELY_CAUSE
 from raftlog.operations.divergence.table_sums import ScanEnded, pausing, remainders
 from raftlog.raft.consensus.entries import CHECKSUM
-from raftlog.raft.server.component import Component, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    SendToPeer,
+)
 from raftlog.raft.server.ports import APPLIED, REFUSED
 from raftlog.raft.server.problems import Problem, WarningCode
 from raftlog.raft.server.server import RaftServer
@@ -65,14 +69,14 @@ class Scanner(Component):
         service: RaftServer,
         watch: Watch,
         comparison: Comparison,
-        ask_peer: AskPeer,
+        send: SendToPeer,
         on_death: Callable[[str, BaseException], None],
     ) -> None:
         super().__init__(service.state.raft.node_id, on_death)
         self._service = service
         self._watch = watch
         self._comparison = comparison
-        self._ask_peer = ask_peer
+        self._send = send
         self._session = ClientSession(service)
         self._history = watch.history  # stands for the database that the fields below describe
         self._due: dict[str, float] = {}  # table -> when to read it, ahead of the routine scan
@@ -110,8 +114,8 @@ class Scanner(Component):
             warnings.append(Problem(WarningCode.UNREADABLE_ROWS, UNREADABLE))
         return {"warnings": warnings}
 
-    @request("remainders")
-    def _answer(self, arguments: dict[str, Any]) -> dict[str, Remainder]:
+    @GetRemainders.handler
+    def _remainders(self, request: GetRemainders) -> dict[str, Remainder]:
         return dict(self._found)
 
     def _main(self, set_status: Callable[[str], None]) -> None:
@@ -211,12 +215,12 @@ class Scanner(Component):
         """Propose each remainder that a majority of the voters has found."""
         waiting = {table: found for table, found in dict(self._found).items() if self._proposed.get(table) != found}
         voters, disputed = self._service.state.raft.configuration.all_voters, []
-        answers: list[dict[str, Any]] = [waiting] if self._node_id in voters else []
+        answers = [waiting] if self._node_id in voters else []
         for peer in sorted(voters - {self._node_id}) if waiting else ():
             with suppress(RaftlogError, OSError):
-                answers.append(self._ask_peer(peer, "remainders", {}))
+                answers.append(self._send(peer, GetRemainders()))
         for table, mine in waiting.items():
-            theirs = (Remainder(*answer[table]) for answer in answers if table in answer)
+            theirs = (answer[table] for answer in answers if table in answer)
             votes = Counter(found for found in theirs if found.since == mine.since)
             if votes[mine] > len(voters) // 2:
                 self._propose(table, mine)

@@ -10,18 +10,31 @@ import enum
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import in_parallel
 from raftlog.raft.server.commands.calls import Mark
-from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    NodeRequest,
+    SendToPeer,
+)
 from raftlog.raft.server.threads import OnDeath, SetStatus
 
 FILE_NAME: Final = "suspect_call"
-REQUEST: Final = "died_in_term"
-NOTICE: Final = "survived_terms"
 TIMEOUT: Final = 1.0  # seconds for one answer
+
+
+class GetTermOfDeath(NodeRequest[int], frozen=True, tag="died_in_term"):
+    """The answer is the term in which the node's previous process has died during a marked call, or 0."""
+
+
+class NoteOrderlyStop(NodeRequest[None], frozen=True, tag="survived_terms"):
+    """The node `node_id` is about to stop, and has survived the calls that it has marked in these terms."""
+
+    node_id: str
+    terms: list[int]
 
 
 class Evidence(enum.Enum):
@@ -34,10 +47,10 @@ class Evidence(enum.Enum):
 class LeaderDeaths(Component):
     """Asks in a thread of its own, so that other calls need not wait for a node that is silent."""
 
-    def __init__(self, node_id: str, directory: Path, ask: AskPeer, on_death: OnDeath) -> None:
+    def __init__(self, node_id: str, directory: Path, send: SendToPeer, on_death: OnDeath) -> None:
         super().__init__(node_id, on_death)
         self._path = directory / FILE_NAME
-        self._ask = ask
+        self._send = send
         self._wanted: set[Mark] = set()  # the dispatcher's thread adds, and this component's thread removes
         self._evidence: dict[Mark, Evidence] = {}
         self.marked_terms: set[int] = set()  # those in which this process may have left a mark
@@ -55,20 +68,20 @@ class LeaderDeaths(Component):
         with suppress(OSError):
             self._path.unlink()
 
-    @request(REQUEST)
-    def died_in_term(self, arguments: dict[str, Any]) -> int:
+    @GetTermOfDeath.handler
+    def died_in_term(self, request: GetTermOfDeath) -> int:
         return self._died_in_term
 
     def announce_stop(self, peers: Iterable[str]) -> None:
         """Tell the peers now, because a node that has stopped refuses connections just as one that has died does."""
         if self.marked_terms:
-            notice = {"node_id": self._node_id, "terms": sorted(self.marked_terms)}
-            in_parallel(lambda peer: self._ask(peer, NOTICE, notice, TIMEOUT), peers, TIMEOUT)
+            notice = NoteOrderlyStop(self._node_id, sorted(self.marked_terms))
+            in_parallel(lambda peer: self._send(peer, notice, TIMEOUT), peers, TIMEOUT)
 
-    @request(NOTICE)
-    def note_stop(self, arguments: dict[str, Any]) -> None:
-        for term in arguments["terms"]:
-            self._evidence[Mark(arguments["node_id"], term)] = Evidence.SURVIVED
+    @NoteOrderlyStop.handler
+    def note_stop(self, request: NoteOrderlyStop) -> None:
+        for term in request.terms:
+            self._evidence[Mark(request.node_id, term)] = Evidence.SURVIVED
 
     def evidence_for(self, mark: Mark) -> Evidence:
         """Return what is known so far, and ask again unless that is final."""
@@ -89,7 +102,7 @@ class LeaderDeaths(Component):
 
     def _ask_about(self, mark: Mark) -> None:
         try:
-            term = self._ask(mark.node_id, REQUEST, {}, TIMEOUT)
+            term = self._send(mark.node_id, GetTermOfDeath(), TIMEOUT)
         except RaftlogError as error:
             if isinstance(error.__cause__, ConnectionRefusedError):
                 self._evidence.setdefault(mark, Evidence.NOT_RUNNING)

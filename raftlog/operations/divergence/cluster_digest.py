@@ -19,9 +19,11 @@ from __future__ import annotations
 
 import contextlib
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from raftlog.apply.metadata.running_hash import first_difference
 from raftlog.apply.transactions.fingerprint import EMPTY
@@ -30,13 +32,27 @@ from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import connect, fetch_status, in_parallel
 from raftlog.operations.divergence.differences import row_differences
 from raftlog.operations.divergence.digest_states import DONE, ENDED, FAILED, OUTDATED
+from raftlog.operations.divergence.requests import (
+    DigestStatus,
+    EndDigest,
+    GetDigestStatus,
+    GetRunningHashes,
+    GetSchemaIndex,
+    PrepareDigest,
+    TableSum,
+)
+from raftlog.operations.divergence.row_requests import RowRequest
 from raftlog.operations.inspection.entries import shorten
 from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.server.node_request import (
+    Answer,
+    NodeRequest,
+)
 from raftlog.utils import clock
 from raftlog.utils.redaction import error_without_values
 
 POLL: Final = 0.1  # seconds
-END_TIMEOUT: Final = 2.0  # seconds for the answer to digest_end
+END_TIMEOUT: Final = 2.0  # seconds for the answer to EndDigest
 MAX_ATTEMPTS: Final = 3  # comparisons, if each overlaps a schema change
 
 
@@ -54,8 +70,7 @@ class MemberDigest:
 
     def __init__(self, settings: Settings, node_id: str, address: str, digest: bytes, timeout: float) -> None:
         self.node_id = node_id
-        # The latest response to digest_status, or empty before the first. Set by poll().
-        self.status: dict[str, Any] = {}
+        self.status = DigestStatus()  # the latest answer to poll(), or empty before the first
         # Index -> the running hash at that index. Set by note_hashes().
         self.hashes: dict[int, bytes] = {}
         self.error = ""  # the first failure, if any; set by poll() and attempt()
@@ -65,30 +80,32 @@ class MemberDigest:
 
     @property
     def is_done(self) -> bool:
-        return not self.error and self.status.get("state") == DONE
+        return not self.error and self.status.state == DONE
 
     @property
     def is_over(self) -> bool:
         return bool(self.error) or self.is_done
 
-    def ask(self, name: str, arguments: dict[str, Any] | None = None) -> Any:
-        return self.client.request(name, {"digest": self._digest} | (arguments or {}), timeout=self._timeout)
+    def send(self, request: NodeRequest[Answer]) -> Answer:
+        return self.client.send(request, self._timeout)
 
-    def ask_about_rows(self, name: str, arguments: dict[str, Any]) -> Any:
-        """Query the digest's snapshot. See operations/divergence/row_requests.py."""
-        return self.ask(name.replace("fingerprint", "digest"), arguments)
+    def prepare(self, tables: list[str]) -> None:
+        self.send(PrepareDigest(self._digest, tables))
+
+    def read_rows(self, request: RowRequest[Answer]) -> Answer:
+        """Query the digest's snapshot."""
+        return self.send(replace(request, digest=self._digest))
 
     def poll(self) -> None:
         """Also call this once the member is done, because it releases its snapshot when it is no longer asked."""
-        self.status = self.ask("digest_status")
-        if self.status["state"] in (FAILED, OUTDATED, ENDED):
-            self.error = self.status["error"] or "hashing stopped before it was done. Compare again"
+        self.status = self.send(GetDigestStatus(self._digest))
+        if self.status.state in (FAILED, OUTDATED, ENDED):
+            self.error = self.status.error or "hashing stopped before it was done. Compare again"
 
     def note_hashes(self, indices: set[int]) -> None:
         for index in indices:
-            answer = self.ask("fingerprint", {"index": index})
-            if answer["at"] is not None:
-                self.hashes[index] = answer["at"]
+            if (value := self.send(GetRunningHashes(index)).at) is not None:
+                self.hashes[index] = value
 
     def attempt(self, work: Callable[[MemberDigest], object]) -> None:
         """Run `work` unless this member has already failed, recording any failure in `error`."""
@@ -101,7 +118,7 @@ class MemberDigest:
     def end(self) -> None:
         """Release the node's snapshot, even after a failure, because a node that was merely slow still holds it."""
         with contextlib.closing(self.client), contextlib.suppress(RaftlogError, OSError):
-            self.client.request("digest_end", {"digest": self._digest}, timeout=END_TIMEOUT)
+            self.client.send(EndDigest(self._digest), END_TIMEOUT)
 
 
 class ClusterDigest:
@@ -127,7 +144,7 @@ class ClusterDigest:
 
     def begin(self) -> None:
         """Have all nodes hash their rows. Raises RaftlogError if none can."""
-        self._each(lambda member: member.ask("digest_prepare", {"tables": self.tables}))
+        self._each(lambda member: member.prepare(self.tables))
         if all(member.error for member in self.members):
             reasons = "; ".join(f"{member.node_id}: {member.error}" for member in self.members)
             raise RaftlogError(f"no node can hash its rows ({reasons}). See `manage.py raft status`")
@@ -139,21 +156,21 @@ class ClusterDigest:
             clock.sleep(POLL)
             self._each(lambda member: member.poll())
             on_progress(self.members)
-            if not indices and all(member.is_over or member.status["index"] for member in self.members):
+            if not indices and all(member.is_over or member.status.index for member in self.members):
                 # Fetch these right away, because a node only remembers the running hashes of recent entries.
-                indices = {member.status["index"] for member in self.members if not member.error}
+                indices = {member.status.index for member in self.members if not member.error}
                 self._each(partial(MemberDigest.note_hashes, indices=indices))
 
     def overlaps_schema_change(self) -> bool:
         """Return whether a node has applied a schema change that the snapshot of a serving node does not include."""
-        if any(member.status.get("state") == OUTDATED for member in self.members):
+        if any(member.status.state == OUTDATED for member in self.members):
             return True  # TRUNCATE usually enters the log as rows, so the schema index does not show it
         snapshot_indices = {
-            member.node_id: member.status["index"]
+            member.node_id: member.status.index
             for member in self.members
-            if member.status.get("index") and not member.status["standing"]
+            if member.status.index and not member.status.standing
         }
-        schema_indices = in_parallel(lambda node_id: self._by_id[node_id].ask("digest_schema_index"), snapshot_indices)
+        schema_indices = in_parallel(lambda node_id: self._by_id[node_id].send(GetSchemaIndex()), snapshot_indices)
         return any(index > min(snapshot_indices.values()) for index in schema_indices.values())
 
 
@@ -194,7 +211,7 @@ def report(digest: ClusterDigest) -> Data:
     done = [member for member in digest.members if member.is_done]
     reference, identical = find_reference(done, digest.voters, digest.leader_id)
     differences = [each for member in done for each in edited_tables(member)]
-    tables = reference.status["tables"] if reference is not None else {}
+    tables = reference.status.tables if reference is not None else {}
     failures: dict[str, str] = {}  # node -> why some of its rows could not be compared
     for member in done:
         if reference is not None and member is not reference:
@@ -204,19 +221,19 @@ def report(digest: ClusterDigest) -> Data:
                 differences += results
                 identical.discard(member.node_id)
             if member.node_id in identical:
-                differences += compare(reference, member, [], failures, "computed")
+                differences += compare(reference, member, [], failures, is_computed=True)
     differences += [each for member in done for each in stale_indexes(member)]
     identical -= {each["node"] for each in differences if each["cause"] == BY_HOST} | failures.keys()
     different = {each["node"] for each in differences}
     incomplete = [m.node_id for m in digest.members if m.node_id not in identical | different]
     voters_in_sync = len(identical & set(digest.voters))
     return {
-        "index": min((m.status["index"] for m in done if m.node_id in identical), default=None),
+        "index": min((m.status.index for m in done if m.node_id in identical), default=None),
         "reference": reference.node_id if reference is not None else None,
         "identical": sorted(identical),
         "majority": voters_in_sync > len(digest.voters) // 2,
         "nodes": {member.node_id: describe_member(member, identical, different, failures) for member in digest.members},
-        "tables": {name: {"rows": table["rows"], "sum": table["sum"].hex()} for name, table in tables.items()},
+        "tables": {name: {"rows": table.rows, "sum": table.sum.hex()} for name, table in tables.items()},
         "differences": differences,
         "incomplete": incomplete,
         "exit_code": DIFFERENT if differences else INCOMPLETE if incomplete or reference is None else IDENTICAL,
@@ -234,9 +251,9 @@ def describe_member(member: MemberDigest, identical: set[str], different: set[st
         result = "identical" if member.node_id in identical else "identical so far"
     return {
         "result": result,
-        "index": member.status.get("index"),
-        "rows": member.status.get("rows"),
-        "standing": member.status.get("standing", ""),
+        "index": member.status.index if member.status.state else None,
+        "rows": member.status.rows if member.status.state else None,
+        "standing": member.status.standing,
         "error": member.error or failures.get(member.node_id, ""),
     }
 
@@ -251,7 +268,7 @@ def find_reference(done: list[MemberDigest], voters: list[str], leader_id: str) 
 
     def weight(member: MemberDigest) -> tuple[int, int, int, bool]:
         names = identical(member)
-        same_computed = sum(other.status.get("computed") == member.status.get("computed") for other in done)
+        same_computed = sum(other.status.computed == member.status.computed for other in done)
         return len(names & set(voters)), -len(list(edited_tables(member))), same_computed, leader_id in names
 
     best = max(done, key=weight)
@@ -259,34 +276,32 @@ def find_reference(done: list[MemberDigest], voters: list[str], leader_id: str) 
 
 
 def are_identical(member: MemberDigest, other: MemberDigest) -> bool:
-    lower, higher = sorted(int(each.status["index"]) for each in (member, other))
+    lower, higher = sorted(each.status.index for each in (member, other))
     here, there = member.hashes.get(lower), other.hashes.get(lower)
     hashes_equal = here == there if here and there else None  # None: a node no longer remembers the hash
     if lower == higher:
-        ours, theirs = ({name: t["sum"] for name, t in each.status["tables"].items()} for each in (member, other))
+        ours, theirs = ({name: t.sum for name, t in each.status.tables.items()} for each in (member, other))
         return ours == theirs and hashes_equal is not False
     remainders = []
     for each in (member, other):
-        tables = each.status["tables"]
-        hashed = (t for t in tables.values() if "remainder" not in t)
-        if each.status["standing"] or any(t["sum"] != (t["kept"] or EMPTY) for t in hashed):
+        tables = each.status.tables
+        hashed = (t for t in tables.values() if t.remainder is None)
+        if each.status.standing or any(t.sum != (t.kept or EMPTY) for t in hashed):
             return False
-        remainders.append({name: t["remainder"] for name, t in tables.items() if "remainder" in t})
+        remainders.append({name: t.remainder for name, t in tables.items() if t.remainder is not None})
     return bool(hashes_equal) and remainders[0] == remainders[1]
 
 
 def edited_tables(member: MemberDigest) -> Iterator[Data]:
     """Yield the tables that were changed outside raftlog, so that their rows no longer match this node's log."""
-    for name, table in sorted(member.status["tables"].items()):
-        if table["kept"] is not None and table["kept"] != table["sum"]:
-            yield {"node": member.node_id, "table": name, "rows": []} | _cause("not by the log", member.status["index"])
+    for name, table in sorted(member.status.tables.items()):
+        if table.kept is not None and table.kept != table.sum:
+            yield {"node": member.node_id, "table": name, "rows": []} | _cause("not by the log", member.status.index)
 
 
 def stale_indexes(member: MemberDigest) -> Iterator[Data]:
-    for name, text in sorted(member.status.get("stale", {}).items()):
-        yield {"node": member.node_id, "table": name, "rows": [{"stale": text}]} | _cause(
-            BY_HOST, member.status["index"]
-        )
+    for name, text in sorted(member.status.stale.items()):
+        yield {"node": member.node_id, "table": name, "rows": [{"stale": text}]} | _cause(BY_HOST, member.status.index)
 
 
 def _cause(cause: str, index: int, is_exact: bool = False) -> Data:
@@ -294,25 +309,26 @@ def _cause(cause: str, index: int, is_exact: bool = False) -> Data:
 
 
 def compare(
-    reference: MemberDigest, member: MemberDigest, known: list[Data], failures: dict[str, str], part: str = "tables"
+    reference: MemberDigest,
+    member: MemberDigest,
+    known: list[Data],
+    failures: dict[str, str],
+    *,
+    is_computed: bool = False,
 ) -> list[Data]:
     """Return the tables whose rows differ from the reference's. Rows of a table in `known` are added there instead."""
     found = []
-    ours, theirs = reference.status.get(part, {}), member.status.get(part, {})
-    at_one_index = reference.status["index"] == member.status["index"]
-    since = _cause(BY_HOST, member.status["index"]) if part == "computed" else None
+    ours: Mapping[str, TableSum] = reference.status.computed if is_computed else reference.status.tables
+    theirs: Mapping[str, TableSum] = member.status.computed if is_computed else member.status.tables
+    at_one_index = reference.status.index == member.status.index
+    since = _cause(BY_HOST, member.status.index) if is_computed else None
     for table in sorted(ours.keys() | theirs.keys()):
-        if (
-            (at_one_index or part == "computed")
-            and table in ours
-            and table in theirs
-            and ours[table]["sum"] == theirs[table]["sum"]
-        ):
+        if (at_one_index or is_computed) and table in ours and table in theirs and ours[table].sum == theirs[table].sum:
             continue
         rows: list[Data]
         differs = at_one_index  # the sums prove a difference; at different indexes, only a differing row does
         try:
-            found_rows = row_differences(member.ask_about_rows, reference.ask_about_rows, table)
+            found_rows = row_differences(member.read_rows, reference.read_rows, table)
             rows = [{"key": each.key, "reference": each.there, "node": each.here} for each in found_rows]
             differs |= bool(rows)
         except (RaftlogError, OSError) as error:
@@ -332,9 +348,9 @@ def differing_since(reference: MemberDigest, member: MemberDigest) -> Data:
 
     def value_at(node: MemberDigest, index: int) -> bytes | None:
         # The node itself may have forgotten a noted hash by now.
-        return node.hashes.get(index) or node.ask("fingerprint", {"index": index})["at"]
+        return node.hashes.get(index) or node.send(GetRunningHashes(index)).at
 
-    upto = min(int(reference.status["index"]), int(member.status["index"]))
+    upto = min(reference.status.index, member.status.index)
     cause, index, is_exact = "unknown", upto, False
     with contextlib.suppress(RaftlogError, OSError):  # what was found until then still holds
         here, there = value_at(reference, upto), value_at(member, upto)

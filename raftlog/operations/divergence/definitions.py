@@ -20,9 +20,11 @@ import msgspec
 
 from raftlog.conf import Settings
 from raftlog.operations.ask import connect, in_parallel
+from raftlog.raft.server.node_request import (
+    NodeRequest,
+)
 from raftlog.utils import clock
 
-REQUEST: Final = "definitions"
 TIMEOUT: Final = 30.0  # seconds for a node to read its definitions
 CONNECT_TIMEOUT: Final = 2.0
 CONFIRM_DELAY: Final = 1.0  # seconds until a difference is checked again, because a migration may have been under way
@@ -36,9 +38,6 @@ _ADVICE: Final = (
     "node and run `manage.py raft repair --database --from-peers` on its host"
 )
 
-# (node ID, arguments) -> that node's answer to REQUEST. Raises RaftlogError, OSError.
-AskDefinitions = Callable[[str, dict[str, Any]], Any]
-
 
 class Definitions(msgspec.Struct, frozen=True):
     """The objects of one database."""
@@ -51,6 +50,14 @@ class Definitions(msgspec.Struct, frozen=True):
     def summary(self) -> bytes:
         encoded = msgspec.msgpack.encode((self.schema_index, self.major_version, sorted(self.digests.items())))
         return blake2b(encoded, digest_size=16).digest()
+
+
+class GetDefinitions(NodeRequest[Definitions | None], frozen=True, tag="definitions"):
+    unless: bytes = b""  # if the node's definitions have this summary, the answer is None
+
+
+# (node ID, request) -> that node's answer. Raises RaftlogError, OSError.
+FetchDefinitions = Callable[[str, GetDefinitions], Definitions | None]
 
 
 class DefinitionDifference(NamedTuple):
@@ -76,13 +83,13 @@ class DefinitionReport(NamedTuple):
         return sentences
 
 
-def compare_definitions(ask: AskDefinitions, node_ids: Sequence[str]) -> DefinitionReport:
+def compare_definitions(fetch: FetchDefinitions, node_ids: Sequence[str]) -> DefinitionReport:
     """Return the differences that two comparisons in a row have found. In a tie, the earlier node counts as right."""
     report, earlier = DefinitionReport([], []), None
     for attempt in range(ATTEMPTS):
         if attempt:
             clock.sleep(CONFIRM_DELAY)
-        found = _fetch(ask, node_ids)
+        found = _fetch_all(fetch, node_ids)
         latest = max((each.schema_index for each in found.values()), default=0)
         current = {node_id: each for node_id, each in found.items() if each.schema_index == latest}
         differences = list(_differences(current))
@@ -96,23 +103,20 @@ def compare_definitions(ask: AskDefinitions, node_ids: Sequence[str]) -> Definit
 def compare_members(settings: Settings, addresses: Mapping[str, str]) -> DefinitionReport:
     """Like compare_definitions(), for a subcommand. `addresses` has the addresses of the members' nodes, by node ID."""
 
-    def ask_member(node_id: str, arguments: dict[str, Any]) -> Any:
+    def fetch(node_id: str, request: GetDefinitions) -> Definitions | None:
         with closing(connect(settings, addresses[node_id], connect_timeout=CONNECT_TIMEOUT)) as client:
-            return client.request(REQUEST, arguments, timeout=TIMEOUT)
+            return client.send(request, TIMEOUT)
 
-    return compare_definitions(ask_member, list(addresses))
+    return compare_definitions(fetch, list(addresses))
 
 
-def _fetch(ask: AskDefinitions, node_ids: Sequence[str]) -> dict[str, Definitions]:
+def _fetch_all(fetch: FetchDefinitions, node_ids: Sequence[str]) -> dict[str, Definitions]:
     """Return the definitions of the nodes that answer, in the same order. Usually only the first has to send them."""
-    first = in_parallel(lambda node_id: msgspec.convert(ask(node_id, {}), Definitions), node_ids[:1])
-    known = first.get(node_ids[0]) if first else None
-
-    def fetch(node_id: str) -> Definitions:
-        answer = ask(node_id, {"unless": known.summary} if known else {})
-        return known if known and answer is None else msgspec.convert(answer, Definitions)
-
-    return first | in_parallel(fetch, node_ids[1:])
+    first = in_parallel(lambda node_id: fetch(node_id, GetDefinitions()), node_ids[:1])
+    known = next(iter(first.values()), None)
+    request = GetDefinitions(unless=known.summary if known else b"")
+    others = in_parallel(lambda node_id: fetch(node_id, request) or known, node_ids[1:])
+    return {node_id: each for node_id, each in (first | others).items() if each is not None}
 
 
 def _differences(found: Mapping[str, Definitions]) -> Iterator[DefinitionDifference]:

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from raftlog.apply.held import Held
 from raftlog.apply.metadata.running_hash import HashHistory, first_difference
@@ -17,17 +17,20 @@ from raftlog.operations.divergence.differences import (
     row_difference,
     row_differences,
 )
+from raftlog.operations.divergence.requests import GetRunningHashes, RunningHashes
 from raftlog.operations.divergence.result import BY_HAND, DifferingRow, Divergence
-from raftlog.operations.divergence.row_requests import (
-    Ask,
-    asking,
-)
+from raftlog.operations.divergence.row_requests import reading
 from raftlog.operations.divergence.table_reader import TableReader
 from raftlog.operations.divergence.table_sums import (
     ScanEnded,
     remainders,
 )
 from raftlog.raft.consensus.entries import SCHEMA, TRANSACTION
+from raftlog.raft.server.node_request import (
+    Answer,
+    Send,
+    SendToPeer,
+)
 
 _KINDS: Final = {TRANSACTION: "transaction", SCHEMA: "schema"}
 
@@ -42,7 +45,7 @@ class Diagnoser:
     _node_id: str
     _history: HashHistory
     _reader: TableReader | None  # None if rows cannot be read
-    _ask_peer: Callable[[str, str, dict[str, Any]], Any]  # (peer, request, arguments). Raises RaftlogError, OSError
+    _send: SendToPeer
     _peers: list[str]
     # Returns an entry's payload from this node's log, or None if the entry is gone.
     _read_entry: Callable[[int], bytes | None]
@@ -50,7 +53,7 @@ class Diagnoser:
 
     def _first_difference(self, index: int, peer: str) -> tuple[int, bool]:
         own = self._history
-        return first_difference(own.value_at, lambda at: self._fingerprint(peer, at).get("at"), index, own.first_index)
+        return first_difference(own.value_at, lambda at: self._running_hashes(peer, at).at, index, own.first_index)
 
     def overruled_entry(self, differing: int, peer: str) -> int:
         """Return the first entry at which this database differs from `peer`'s if a snapshot may repair it, or else 0.
@@ -60,14 +63,14 @@ class Diagnoser:
         index, is_exact = self._first_difference(differing, peer)
         if not is_exact:
             return 0
-        has_failed_there = self._fingerprint(peer, index).get("failed") and not self._history.has_failed_at(index)
+        has_failed_there = self._running_hashes(peer, index).failed and not self._history.has_failed_at(index)
         return index if has_failed_there or self._kind_of(index) == "schema" else 0
 
     def since(self, differing: int, peer: str) -> Divergence:
         """Diagnose a running hash that differs from that of `peer` and the majority at index `differing`."""
         index, is_exact = self._first_difference(differing, peer)
         if is_exact:
-            theirs, mine = self._fingerprint(peer, index).get("differences", {}), self._history.differences_at(index)
+            theirs, mine = self._running_hashes(peer, index).differences, self._history.differences_at(index)
             tables = sorted(table for table in mine.keys() | theirs.keys() if mine.get(table) != theirs.get(table))
         else:
             tables = self._all_tables()
@@ -80,13 +83,13 @@ class Diagnoser:
     def refused(self, held: Held, peer: str) -> Divergence:
         """Diagnose an entry that only this node refused, because of a row that differs from what the log produced."""
         before = held.index - 1
-        theirs, mine = self._fingerprint(peer, before).get("at"), self._history.value_at(before)
+        theirs, mine = self._running_hashes(peer, before).at, self._history.value_at(before)
         if theirs is not None and mine is not None and theirs != mine:
             return self.since(before, peer)
         tables = held.cause.table.split(", ")
         row = None
         if held.cause.key is not None and self._reader is not None:
-            compare = partial(row_difference, asking(self._reader), table=tables[0], key=list(held.cause.key))
+            compare = partial(row_difference, reading(self._reader), table=tables[0], key=list(held.cause.key))
             row = self._asking(peer, compare)
         rows = [row.without_values()] if row else self._rows(tables, peer)
         return self._at_or_before(held.index, BY_HAND, tables, rows, peer)
@@ -105,9 +108,9 @@ class Diagnoser:
         tables = sorted({row.table for row in rows}) or tables
         return Divergence(self._node_id, index, False, cause, tables, rows, peer)
 
-    def _fingerprint(self, peer: str, index: int) -> dict[str, Any]:
-        """Return a peer's response about its running hash at `index`, or {} if the peer does not respond."""
-        return self._asking(peer, lambda ask: ask("fingerprint", {"index": index})) or {}
+    def _running_hashes(self, peer: str, index: int) -> RunningHashes:
+        """Return a peer's answer about its running hash at `index`, or an empty one if the peer does not respond."""
+        return self._asking(peer, lambda send: send(GetRunningHashes(index))) or RunningHashes()
 
     def _all_tables(self) -> list[str]:
         if self._reader is None:
@@ -138,15 +141,15 @@ class Diagnoser:
         if self._reader is None:
             return []
         for table in tables:
-            compare = partial(row_differences, asking(self._reader), table=table, is_late=self._is_late)
+            compare = partial(row_differences, reading(self._reader), table=table, is_late=self._is_late)
             found += self._asking(peer, compare) or []
             if len(found) >= MAX_ROWS or self._is_late():
                 break
         return [row.without_values() for row in found[:MAX_ROWS]]
 
-    def _asking(self, peer: str, question: Callable[[Ask], Any]) -> Any:
+    def _asking(self, peer: str, question: Callable[[Send], Answer]) -> Answer | None:
         """Return the result of `question`, which queries a peer, or None if the peer does not respond."""
         try:
-            return question(partial(self._ask_peer, peer))
+            return question(partial(self._send, peer))
         except (RaftlogError, OSError):
             return None

@@ -7,34 +7,34 @@ majority wins and a snapshot replaces this database. The write is saved first so
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Final
 
 from raftlog.apply.metadata.running_hash import HashHistory
 from raftlog.exceptions.storage import SnapshotError
-from raftlog.operations.divergence.row_requests import Ask
-
-RESULTS: Final = "fingerprint_results"  # name of the request that answer_results() answers
+from raftlog.operations.divergence.requests import EntryResults, GetEntryResults
+from raftlog.raft.server.node_request import (
+    Send,
+)
 
 # Writes the entries with these indexes and the reason to a file, and reports the file. Raises OSError.
 SaveLostWrites = Callable[[list[int], str], None]
 
 
-def answer_results(history: HashHistory, first_index: int) -> dict[str, Any]:
+def answer_results(history: HashHistory, first_index: int) -> EntryResults:
     """For a peer: how far this node has applied the log, and what each successful entry from `first_index` changed."""
     applied = history.last_index
     links = history.links_from(first_index)
-    return {"applied": applied, "changes": [(link.index, link.differences) for link in links if not link.has_failed]}
+    return EntryResults(applied, [(link.index, link.differences) for link in links if not link.has_failed])
 
 
-def find_lost_writes(history: HashHistory, first_index: int, ask: Ask) -> list[int]:
+def find_lost_writes(history: HashHistory, first_index: int, send: Send) -> list[int]:
     """Return the entries from `first_index` on that succeeded here and did not change the same rows on the peer.
 
     The apply thread must be stopped. Raises RaftlogError or OSError if the peer cannot answer yet.
     """
-    answer = ask(RESULTS, {"index": first_index})
-    if answer["applied"] < history.last_index:
-        raise SnapshotError(f"the peer is at entry {answer['applied']}, behind this host at {history.last_index}")
-    theirs = dict(answer["changes"])
+    answer = send(GetEntryResults(first_index))
+    if answer.applied < history.last_index:
+        raise SnapshotError(f"the peer is at entry {answer.applied}, behind this host at {history.last_index}")
+    theirs = dict(answer.changes)
     return [
         link.index
         for link in history.links_from(first_index)

@@ -1,71 +1,124 @@
-"""Answers the requests with which one node reads the hashes and rows of another node's tables."""
+"""The requests with which one node reads the hashes and rows of another node's tables, and how each is answered."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, Protocol
+
+import msgspec
 
 from raftlog.apply.transactions.fingerprint import sum_of
 from raftlog.apply.transactions.write_set import row_hash
 from raftlog.operations.divergence.table_reader import TableReader
-from raftlog.operations.divergence.table_sums import (
-    CHUNK,
-    sum_rows,
-)
+from raftlog.operations.divergence.table_sums import CHUNK, sum_rows
 from raftlog.operations.inspection.secrets import without_secrets
+from raftlog.raft.server.node_request import Answer, NodeRequest
 
 SHOWN: Final = 200  # maximum number of characters or bytes to show of a value
 
-# A question about the rows of one node: (name of ANSWERS, arguments) -> answer. Raises RaftlogError.
-Ask = Callable[[str, dict[str, Any]], Any]
+Key = list[Any]  # the values of a row's primary key
 
 
-def answer_chunk(reader: TableReader, arguments: dict[str, Any]) -> dict[str, Any]:
-    """Return the checksum of the next chunk after a key, and the chunk's last key (None at the end of the table)."""
-    with reader.snapshot() as snapshot:
-        images = snapshot.images(table := arguments["table"], arguments["after"], None, CHUNK)
-        return {"last": snapshot.key_of(table, images[-1]) if len(images) == CHUNK else None, "sum": sum_of(images)}
+class RowRequest(NodeRequest[Answer], frozen=True, kw_only=True):
+    """A question about the present rows or, with the ID of a `digest`, about the rows in that digest's snapshot.
+
+    A range of keys excludes `after` and includes `upto`. None leaves that end open.
+    """
+
+    digest: bytes = b""
+
+    @property
+    def wire_name(self) -> str:
+        for_present_rows, for_digest = self.wire_names()
+        return for_digest if self.digest else for_present_rows
+
+    @classmethod
+    def wire_names(cls) -> tuple[str, ...]:
+        """A node of 0.1.0 chooses the rows by the request's name, and not by its field."""
+        (name,) = super().wire_names()
+        return name, name.replace("fingerprint", "digest")
+
+    def answer_from(self, reader: TableReader) -> Answer:
+        raise NotImplementedError
 
 
-def answer_hashes(reader: TableReader, arguments: dict[str, Any]) -> list[tuple[list[Any], bytes]]:
-    """Key and hash of each row between two keys."""
-    with reader.snapshot() as snapshot:
-        images = snapshot.images(table := arguments["table"], arguments["after"], arguments["upto"], 2 * CHUNK)
-        return [(snapshot.key_of(table, image), row_hash(image)) for image in images]
+class ChunkSum(msgspec.Struct, frozen=True):
+    last: Key | None  # None at the end of the table
+    sum: bytes
 
 
-def answer_sum(reader: TableReader, arguments: dict[str, Any]) -> bytes:
-    """The sum of all rows of a table between two keys."""
-    return sum_rows(reader.snapshot, arguments["table"], arguments["after"], arguments["upto"])[1]
+class SumNextChunk(RowRequest[ChunkSum], frozen=True, tag="fingerprint_chunk"):
+    table: str
+    after: Key | None
+
+    def answer_from(self, reader: TableReader) -> ChunkSum:
+        with reader.snapshot() as snapshot:
+            images = snapshot.images(self.table, self.after, None, CHUNK)
+            last = snapshot.key_of(self.table, images[-1]) if len(images) == CHUNK else None
+            return ChunkSum(last, sum_of(images))
 
 
-def answer_row(reader: TableReader, arguments: dict[str, Any]) -> dict[str, Any]:
-    """Return one row and its key, with secrets hidden, and an index by which the row was last written."""
-    table, key = arguments["table"], arguments["key"]
-    with reader.snapshot() as snapshot:
-        image = snapshot.image(table, key)
-        shown = shown_key = None
-        if image is not None and (table_schema := snapshot.table_schema(table)) is not None:
-            values = without_secrets(table, dict(zip(snapshot.columns(table), image, strict=True)))
-            shown_key = [values[table_schema.columns[position]] for position in table_schema.key]
-            shown = {name: value[:SHOWN] if isinstance(value, str | bytes) else value for name, value in values.items()}
-        return {
-            "applied": snapshot.applied_index,
-            "written": snapshot.last_written(table, key),
-            "hash": row_hash(image) if image is not None else b"",
-            "row": shown,
-            "key": shown_key,
-        }
+class SumRows(RowRequest[bytes], frozen=True, tag="fingerprint_sum"):
+    table: str
+    after: Key | None
+    upto: Key | None
+
+    def answer_from(self, reader: TableReader) -> bytes:
+        return sum_rows(reader.snapshot, self.table, self.after, self.upto)[1]
 
 
-ANSWERS: Final[dict[str, Callable[[TableReader, dict[str, Any]], Any]]] = {
-    "fingerprint_chunk": answer_chunk,
-    "fingerprint_hashes": answer_hashes,
-    "fingerprint_row": answer_row,
-    "fingerprint_sum": answer_sum,
-}
+class HashRows(RowRequest[list[tuple[Key, bytes]]], frozen=True, tag="fingerprint_hashes"):
+    """The answer has the key and the hash of each row, for up to two chunks."""
+
+    table: str
+    after: Key | None
+    upto: Key | None
+
+    def answer_from(self, reader: TableReader) -> list[tuple[Key, bytes]]:
+        with reader.snapshot() as snapshot:
+            images = snapshot.images(self.table, self.after, self.upto, 2 * CHUNK)
+            return [(snapshot.key_of(self.table, image), row_hash(image)) for image in images]
 
 
-def asking(reader: TableReader) -> Ask:
-    """Return an Ask that answers from this process's own database."""
-    return lambda name, arguments: ANSWERS[name](reader, arguments)
+class RowDescription(msgspec.Struct, frozen=True):
+    """`row` and `key` have their secrets hidden. They are None, and `hash` is empty, if there is no such row."""
+
+    applied: int  # the last entry that the node has applied
+    written: int  # no later entry has written the row
+    hash: bytes
+    row: dict[str, Any] | None
+    key: Key | None
+
+
+class DescribeRow(RowRequest[RowDescription], frozen=True, tag="fingerprint_row"):
+    table: str
+    key: Key
+
+    def answer_from(self, reader: TableReader) -> RowDescription:
+        with reader.snapshot() as snapshot:
+            image = snapshot.image(self.table, self.key)
+            shown = shown_key = None
+            if image is not None and (table_schema := snapshot.table_schema(self.table)) is not None:
+                values = without_secrets(self.table, dict(zip(snapshot.columns(self.table), image, strict=True)))
+                shown_key = [values[table_schema.columns[position]] for position in table_schema.key]
+                shown = {name: _shortened(value) for name, value in values.items()}
+            written = snapshot.last_written(self.table, self.key)
+            hashed = row_hash(image) if image is not None else b""
+            return RowDescription(snapshot.applied_index, written, hashed, shown, shown_key)
+
+
+ROW_REQUESTS: Final = (SumNextChunk, SumRows, HashRows, DescribeRow)
+
+
+class ReadRows(Protocol):
+    """Answers a request from the rows of one particular node. Raises RaftlogError, OSError."""
+
+    def __call__(self, request: RowRequest[Answer], /) -> Answer: ...
+
+
+def reading(reader: TableReader) -> ReadRows:
+    """Return a ReadRows for this process's own database."""
+    return lambda request: request.answer_from(reader)
+
+
+def _shortened(value: Any) -> Any:
+    return value[:SHOWN] if isinstance(value, str | bytes) else value

@@ -16,9 +16,6 @@ from raftlog.raft.server.consensus_state import ConsensusState
 if TYPE_CHECKING:  # subcommands import this module, and run no server
     from raftlog.raft.server.server import RaftServer
 
-# The requests by which another process asks a node about an entry.
-DESCRIBE_ENTRY: Final = "describe_entry"  # {"index"} -> LogBase as plain data
-CONTAINS_ENTRY: Final = "contains_entry"  # {"position"} -> the result of CommittedLog.contains()
 CONFIRM_TIMEOUT: Final = 2.0  # seconds for a majority to confirm the leader
 
 

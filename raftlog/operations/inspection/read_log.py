@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Any, Final
 
-import msgspec
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DatabaseError, connections
 
@@ -40,6 +39,7 @@ from raftlog.operations.inspection.entries import (
     describe_entry,
     describe_position,
 )
+from raftlog.operations.inspection.requests import ReadLog
 from raftlog.raft.consensus.entries import WRITE_SET_KINDS, EntryBatch
 from raftlog.raft.log.storage import open_for_reading
 from raftlog.utils import clock, staleness
@@ -106,10 +106,10 @@ class NodeSource:
         self.read(1, -1)  # reads no entries, but every response includes the bounds
 
     def read(self, first: int, last: int) -> EntryBatch | None:
-        answer = self._client.request("log_read", {"first": first, "last": last}, timeout=TIMEOUT)
-        self.first_index, self.last_index = answer["first_index"], answer["last_index"]
-        self.commit_index = answer["commit_index"]
-        return msgspec.convert(answer["batch"], EntryBatch) if answer["batch"] is not None else None
+        excerpt = self._client.send(ReadLog(first, last), TIMEOUT)
+        self.first_index, self.last_index = excerpt.first_index, excerpt.last_index
+        self.commit_index = excerpt.commit_index
+        return excerpt.batch
 
     def close(self) -> None:
         self._client.close()

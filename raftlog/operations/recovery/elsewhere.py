@@ -12,18 +12,18 @@ import contextlib
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-import msgspec
 from django.db import connections
 
 from raftlog.apply.transactions.write_set import row_hash
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.ask import fetch_status, send
+from raftlog.operations.divergence.row_requests import HashRows
 from raftlog.operations.divergence.table_reader import TableReader
 from raftlog.operations.divergence.table_sums import CHUNK, remainders
-from raftlog.operations.inspection.committed_log import DESCRIBE_ENTRY
+from raftlog.operations.inspection.requests import DescribeEntry
 from raftlog.operations.recovery.survivors import other_members
-from raftlog.raft.consensus.log_base import LogBase
+from raftlog.raft.server.node_request import Answer, NodeRequest
 from raftlog.snapshots.unreplicated import Found
 
 TIMEOUT: Final = 30.0  # seconds to wait for a response
@@ -36,17 +36,16 @@ class RunningMember(NamedTuple):
     node_id: str
     address: str
 
-    def ask(self, name: str, arguments: dict[str, Any]) -> Any:
+    def send(self, request: NodeRequest[Answer]) -> Answer:
         """Send a request to this node. Raises RaftlogError, OSError."""
-        return ask(self.settings, name, arguments, target=self.address, timeout=TIMEOUT)
+        return send(self.settings, request, target=self.address, timeout=TIMEOUT)
 
     def holds(self, found: Found) -> bool:
         """Return whether its log has the database's last applied entry, and hence all earlier ones. Raises OSError."""
         try:
-            answer = self.ask(DESCRIBE_ENTRY, {"index": found.applied_index})
+            base = self.send(DescribeEntry(found.applied_index))
         except RaftlogError:
             return False  # compacted, or never there
-        base = msgspec.convert(answer, LogBase)
         return (base.configuration.cluster_id, base.term) == (found.cluster_id, found.applied_term)
 
 
@@ -105,7 +104,7 @@ def _hashes(member: RunningMember, table: str, after: list[Any] | None, upto: li
     """Return the hashes of the member's rows with keys in the range (after, upto]."""
     hashes: set[bytes] = set()
     while True:
-        found = member.ask("fingerprint_hashes", {"table": table, "after": after, "upto": upto})
+        found = member.send(HashRows(table, after, upto))
         hashes.update(hashed for _, hashed in found)
         if len(found) < 2 * CHUNK:
             return hashes

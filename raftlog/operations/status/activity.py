@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from raftlog.client.waits import Activity
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.operations.ask import ask, in_parallel
+from raftlog.operations.ask import in_parallel, send
 from raftlog.operations.status.without_node import runs_without_node
+from raftlog.raft.server.node_request import NodeRequest
 
-REQUEST: Final = "activity"
 SLOWEST_SHOWN: Final = 20
 
 
@@ -26,6 +26,10 @@ class NodeActivity(msgspec.Struct):
     commands: list[Activity] = []  # the call that its worker is running, if any. `owner` is the command's name
 
 
+class GetActivity(NodeRequest[NodeActivity], frozen=True, tag="activity"):
+    pass
+
+
 class ClusterActivity(NamedTuple):
     """Each list begins with the longest. `delays` has a sentence for each node that is slow or does not respond."""
 
@@ -36,13 +40,13 @@ class ClusterActivity(NamedTuple):
     commands: list[Activity]  # that are running
 
 
-def ask_members(members: Iterable[str], request: Callable[[str], Any]) -> dict[str, NodeActivity]:
-    """Call `request` with the ID of each member in parallel, and decode the responses."""
+def ask_members(members: Iterable[str], fetch: Callable[[str], NodeActivity]) -> dict[str, NodeActivity]:
+    """Call `fetch` with the ID of each member in parallel."""
 
     def ask_member(node_id: str) -> NodeActivity:
         try:
-            return msgspec.convert(request(node_id), NodeActivity)
-        except (RaftlogError, OSError, msgspec.ValidationError):
+            return fetch(node_id)
+        except (RaftlogError, OSError):
             return NodeActivity(f"node {node_id} does not respond")
 
     return in_parallel(ask_member, sorted(members))
@@ -54,12 +58,12 @@ def collect_activity(settings: Settings, timeout: float) -> ClusterActivity:
         return ClusterActivity({}, [], [], [], [])
     here, addresses = settings.node_id, dict(settings.members)
 
-    def request(node_id: str) -> Any:
-        return ask(settings, REQUEST, target=None if node_id == here else addresses[node_id], timeout=timeout)
+    def fetch(node_id: str) -> NodeActivity:
+        return send(settings, GetActivity(), target=None if node_id == here else addresses[node_id], timeout=timeout)
 
-    nodes = ask_members([here], request)
+    nodes = ask_members([here], fetch)
     addresses = nodes[here].addresses or addresses
-    nodes |= ask_members(addresses.keys() - {here}, request)
+    nodes |= ask_members(addresses.keys() - {here}, fetch)
     found = sorted((each for node in nodes.values() for each in node.activities), key=lambda each: -each.seconds)
     return ClusterActivity(
         delays={node_id: node.delay for node_id, node in sorted(nodes.items()) if node.delay},

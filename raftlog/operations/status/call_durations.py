@@ -5,15 +5,27 @@ from __future__ import annotations
 import bisect
 import itertools
 import math
-from typing import Any, Final
+from typing import Final
+
+import msgspec
 
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.operations.ask import ask, fetch_status, in_parallel
+from raftlog.operations.ask import fetch_status, in_parallel, send
 from raftlog.raft.server.measures import BUCKETS
+from raftlog.raft.server.node_request import NodeRequest
 
-REQUEST: Final = "call_durations"
 _BOUNDS: Final = (0.0, *BUCKETS, math.inf)
+
+
+class DurationHistogram(msgspec.Struct, frozen=True):
+    counts: list[int]  # one for each of BUCKETS, and one for longer calls
+    count: int
+    total: float  # seconds
+
+
+class GetCallDurations(NodeRequest[dict[str, DurationHistogram]], frozen=True, tag="call_durations"):
+    """The answer is by command."""
 
 
 def median_durations(settings: Settings, timeout: float) -> dict[str, tuple[float, float]]:
@@ -23,15 +35,15 @@ def median_durations(settings: Settings, timeout: float) -> dict[str, tuple[floa
     except (RaftlogError, OSError):
         return {}
 
-    def ask_member(node_id: str) -> Any:
+    def ask_member(node_id: str) -> dict[str, DurationHistogram]:
         target = None if node_id == settings.node_id else members[node_id].address
-        return ask(settings, REQUEST, target=target, timeout=timeout)
+        return send(settings, GetCallDurations(), target=target, timeout=timeout)
 
     histograms: dict[str, list[list[int]]] = {}
     for answer in in_parallel(ask_member, {*members, settings.node_id}, timeout).values():
         for command, histogram in answer.items():
-            if histogram["count"]:
-                histograms.setdefault(command, []).append(histogram["counts"])
+            if histogram.count:
+                histograms.setdefault(command, []).append(histogram.counts)
     return {command: _median_bucket(counts) for command, counts in histograms.items()}
 
 

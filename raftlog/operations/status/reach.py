@@ -8,17 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import closing
-from functools import partial
 from typing import Final
-
-import msgspec
 
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.operations.ask import ask, connect, in_parallel
+from raftlog.operations.ask import connect, in_parallel, send
+from raftlog.raft.server.node_request import NodeRequest
 from raftlog.raft.transport.connection_failures import ConnectionFailure, FailureCause, failure_of
 
-REQUEST: Final = "reach"
 MAX_TIMEOUT: Final = 10.0  # seconds
 
 Errors = dict[str, ConnectionFailure | None]  # peer -> why connecting to that peer failed, or None on success
@@ -37,8 +34,14 @@ WORDS: Final[dict[str, str]] = {
 _NOT_RESOLVED: Final = ConnectionFailure(FailureCause.NO_ROUTE, "name resolution timed out")
 
 
+class TryPeers(NodeRequest[Errors], frozen=True, tag="reach"):
+    """Make the node open a new connection to each other member."""
+
+    timeout: float  # seconds for each
+
+
 def try_peers(settings: Settings, addresses: Mapping[str, str], timeout: float) -> Errors:
-    """Connect to each address. This is a node's response to REQUEST."""
+    """Connect to each address. This is a node's answer to TryPeers."""
     timeout = min(timeout, MAX_TIMEOUT)
 
     def attempt(peer: str) -> ConnectionFailure | None:
@@ -54,6 +57,9 @@ def try_peers(settings: Settings, addresses: Mapping[str, str], timeout: float) 
 
 
 def probe(settings: Settings, timeout: float, nodes: Mapping[str, str | None]) -> dict[str, Errors]:
-    """Send REQUEST to each of the nodes. Nodes that do not respond in time are left out."""
-    request = partial(ask, settings, REQUEST, {"timeout": timeout}, timeout=timeout + 1)
-    return in_parallel(lambda node_id: msgspec.convert(request(target=nodes[node_id]), Errors), nodes, timeout + 2)
+    """Send TryPeers to each of the nodes. Nodes that do not respond in time are left out."""
+
+    def fetch(node_id: str) -> Errors:
+        return send(settings, TryPeers(timeout), target=nodes[node_id], timeout=timeout + 1)
+
+    return in_parallel(fetch, nodes, timeout + 2)

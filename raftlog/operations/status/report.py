@@ -81,9 +81,6 @@ class CommitFailure(Struct):
     others_can_commit: bool = False  # whether the leader has found a voter that can
 
 
-ACCEPT_ENTRY: Final = "accept_entry"  # the request of `raft repair --accept`
-
-
 class HeldEntry(Struct, frozen=True):
     """An entry at which a single voter waits for the operator (rule: replayed entries)."""
 
@@ -132,7 +129,7 @@ class CommonStatus(Struct, kw_only=True):
 
 
 class NodeStatus(CommonStatus, kw_only=True):
-    """A node's response to the request "status"."""
+    """A node's answer to GetStatus."""
 
     voted_for: str = ""
     ineligible: str = ""  # why this node may not lead

@@ -9,7 +9,8 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from raftlog.exceptions.proposals import NodeUnavailable
-from raftlog.exceptions.transport import HandshakeRefused
+from raftlog.exceptions.transport import HandshakeRefused, RequestFailed
+from raftlog.raft.server.node_request import Answer, NodeRequest
 from raftlog.raft.server.ports import UNKNOWN, Done, Outcome, not_proposed
 from raftlog.raft.transport.client_messages import Propose, Request, RequestAnswer
 from raftlog.raft.transport.close_codes import GOING_AWAY, TIMEOUT
@@ -44,17 +45,26 @@ class PendingRequest(NamedTuple):
 
     done: Callable[[RequestAnswer], None]
     deadline: float
-    # The message, if the call waits for the node and is resent over each new connection. Otherwise the call ends with
+    # The request, if the call waits for the node and is resent over each new connection. Otherwise the call ends with
     # this connection.
-    message: Request | None = None
+    to_resend: NodeRequest[Any] | None = None
 
-    def again(self, now: float) -> Request:
-        """Return the message to resend. Its "timeout" argument, if any, is cut to the time that is left."""
-        assert self.message is not None
-        arguments = self.message.arguments
-        if "timeout" in arguments:
-            arguments = arguments | {"timeout": min(arguments["timeout"], max(self.deadline - now, 0.0))}
-        return msgspec.structs.replace(self.message, arguments=arguments)
+    def again(self, request_id: int, now: float) -> Request:
+        """Return the message to send over a new connection."""
+        assert self.to_resend is not None
+        return Request.of(request_id, self.to_resend.with_time_left(max(self.deadline - now, 0.0)))
+
+
+def result_of(request: NodeRequest[Answer], answer: RequestAnswer) -> Answer:
+    """Decode the node's answer to `request`. Raises NodeUnavailable or RequestFailed."""
+    if answer.error == NodeUnavailable.__name__:
+        raise NodeUnavailable(answer.text)
+    if answer.error:
+        raise RequestFailed(request.wire_name, answer.error, answer.text)
+    try:
+        return request.decode_answer(answer.result)
+    except msgspec.DecodeError as error:
+        raise RequestFailed(request.wire_name, type(error).__name__, str(error)) from error
 
 
 def may_be_restarting(error: BaseException) -> bool:

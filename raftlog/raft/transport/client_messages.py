@@ -1,7 +1,7 @@
 """The messages between a client and a node.
 
 Proposals and their hooks have their own message types, because they are frequent and thousands may be pending.
-Everything else is a named Request, so adding a request does not require a new type.
+Everything else is a NodeRequest inside a Request, so that a node can refuse one that it does not know.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
+from raftlog.raft.server.node_request import NodeRequest
 from raftlog.raft.server.ports import Outcome
 from raftlog.raft.transport.frames import Codec
 
@@ -24,11 +25,15 @@ class Propose(msgspec.Struct, array_like=True, frozen=True, tag="p"):
 
 
 class Request(msgspec.Struct, array_like=True, frozen=True, tag="r"):
-    """A named request, such as "status". The node responds with one RequestAnswer."""
+    """The name and the fields of a NodeRequest. The node responds with one RequestAnswer."""
 
     request_id: int
     name: str
     arguments: dict[str, Any]
+
+    @classmethod
+    def of(cls, request_id: int, request: NodeRequest[Any]) -> Request:
+        return cls(request_id, request.wire_name, msgspec.structs.asdict(request))
 
 
 class Outcomes(msgspec.Struct, array_like=True, frozen=True, tag="o"):

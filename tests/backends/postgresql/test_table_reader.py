@@ -9,10 +9,11 @@ from raftlog.backends.postgresql.table_reader import TableReader
 from raftlog.node.divergence import digest
 from raftlog.operations.divergence import table_sums
 from raftlog.operations.divergence.differences import row_differences
-from raftlog.operations.divergence.row_requests import ANSWERS, answer_sum, asking
+from raftlog.operations.divergence.row_requests import SumNextChunk, SumRows, reading
 from raftlog.operations.divergence.table_sums import remainders
 from tests.backends.postgresql import SCHEMA, connect, settings
 from tests.operations.divergence.databases import use_chunks_of
+from tests.wire import over_the_wire
 
 pytestmark = pytest.mark.postgresql
 
@@ -36,8 +37,8 @@ class Database:
         where = {"host": made["HOST"], "port": made["PORT"], "user": made["USER"], "dbname": made["NAME"]}
         self.reader = TableReader(where)
 
-    def ask(self, name, arguments):
-        return ANSWERS[name](self.reader, arguments)
+    def read_rows(self, request):
+        return over_the_wire(request, reading(self.reader))
 
     def tables_at_fault(self):
         return [name for name, _, found in remainders(self.reader, lambda: None) if found.is_edit]
@@ -70,10 +71,10 @@ def two(monkeypatch):
 def test_a_row_changed_by_hand_is_named_with_both_values(two, table, sql, key, here_value, there_value):
     here, there = two
     assert here.tables_at_fault() == there.tables_at_fault() == []
-    assert row_differences(asking(here.reader), there.ask, table) == []
+    assert row_differences(reading(here.reader), there.read_rows, table) == []
     here.raw.execute(sql)
     assert (here.tables_at_fault(), there.tables_at_fault()) == ([table], [])
-    (found,) = row_differences(asking(here.reader), there.ask, table)
+    (found,) = row_differences(reading(here.reader), there.read_rows, table)
     assert found.key == key
     for row, expected in ((found.here, here_value), (found.there, there_value)):
         assert (row is None) == (expected is None)
@@ -89,10 +90,9 @@ def test_a_digest_reads_every_row_and_agrees_with_the_sums_that_apply_keeps(two)
     kept = snapshot.stored_fingerprints()
     for table, rows in (("parent", 50), ("pair", 50), ("plain", 30)):
         assert table_sums.sum_rows(pinned.snapshot, table) == (rows, kept[table])
-        whole = {"table": table, "after": None, "upto": None}
-        assert answer_sum(pinned, whole) == kept[table]
-    first = ANSWERS["fingerprint_chunk"](pinned, {"table": "parent", "after": None})
-    assert answer_sum(pinned, {"table": "parent", "after": None, "upto": first["last"]}) == first["sum"]
+        assert SumRows(table, None, None).answer_from(pinned) == kept[table]
+    first = SumNextChunk("parent", None).answer_from(pinned)
+    assert SumRows("parent", None, first.last).answer_from(pinned) == first.sum
 
 
 def test_a_truncate_after_the_snapshot_restarts_the_scan_instead_of_passing_for_an_edit(two, monkeypatch):

@@ -10,6 +10,7 @@ from raftlog.contrib.backups.encryption import key_fingerprints
 from raftlog.contrib.backups.errors import KeyUnavailable
 from raftlog.contrib.backups.member_keys import MemberKeys
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server
 from tests.contrib.backups.fakes import CLUSTER_ID, FakeNode
 from tests.operations.status import reports
@@ -21,15 +22,15 @@ DOWN = None
 def start_node(settings, keys, **answers):
     """Start the component on the node "a", whose peers give these answers."""
 
-    def ask_peer(peer, name, arguments):
+    def send(peer, request):
         if answers[peer] is DOWN:
             raise NodeUnavailable(peer)
-        return {"parts": {"backups": {"keys": answers[peer] or []}}}
+        return NodeStatus(parts={"backups": {"keys": answers[peer] or []}})
 
     node = FakeNode(settings)
     node.configuration = Configuration(CLUSTER_ID, {name: Server(f"ws://{name}") for name in ("a", *answers)}, ("a",))
     settings = dataclasses.replace(settings, node_id="a", backup_encryption_keys=keys)
-    component = MemberKeys(settings, node, ask_peer, lambda name, error: None)
+    component = MemberKeys(settings, node, send, lambda name, error: None)
     component.start()
     return component
 

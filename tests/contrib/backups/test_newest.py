@@ -12,7 +12,7 @@ from raftlog.apply.metadata.former_clusters import Origin
 from raftlog.conf import load_settings
 from raftlog.contrib.backups import archiver
 from raftlog.contrib.backups import newest as module
-from raftlog.contrib.backups.newest import NewestBackup
+from raftlog.contrib.backups.newest import ListBackups, NewestBackup
 from raftlog.contrib.backups.store import BackupStore
 from raftlog.contrib.backups.summary import summary
 from raftlog.operations.status.dates import date_sentences, first_expiry
@@ -38,7 +38,7 @@ def newest(shop, monkeypatch):
 
 def listed(newest, field):
     """Return the status once `field` is set."""
-    newest.list_now()
+    newest.list_now(ListBackups())
     wait_until(lambda: getattr(newest.status()["parts"]["backups"]["last_backup"], field))
     return newest.status()["parts"]["backups"]["last_backup"]
 
@@ -159,7 +159,7 @@ def test_a_storage_that_hangs_delays_neither_the_status_nor_the_stop(newest, mon
         return [], []
 
     monkeypatch.setattr(FileSystemStorage, "listdir", hang)
-    newest.list_now()
+    newest.list_now(ListBackups())
     assert entered.wait(60)
     assert newest.status()["parts"]["backups"]["last_backup"].made_at == 0
     newest.ask_to_stop()

@@ -55,7 +55,7 @@ def test_a_transfer_that_times_out_names_the_primary(monkeypatch):
 )
 def test_draining_waits_while_this_host_is_the_primary(leader, primary_id, force, waits, monkeypatch):
     status = {"role": "leader" if leader == "a" else "follower", "leader_id": leader, "primary": primary(primary_id)}
-    monkeypatch.setattr(drain, "ask", Mock())
+    monkeypatch.setattr(drain, "send", Mock())
     monkeypatch.setattr(drain, "fetch_status", Mock(return_value=NodeStatus(**status)))
     reason = drain._why_still_leading(Mock(node_id="a"), may_lead=force)
     assert reason.startswith("a is still the primary") if waits else not reason

@@ -7,6 +7,7 @@ from raftlog.apply.held import Watch
 from raftlog.apply.metadata.running_hash import HashHistory, Link
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.node.divergence.compare import Comparison
+from raftlog.operations.divergence.requests import RunningHashes
 from raftlog.raft.consensus.configuration import Configuration, Server
 
 A, B, C = b"a" * 16, b"b" * 16, b"c" * 16
@@ -40,15 +41,15 @@ def made(voters, peers, value=A, monkeypatch=None, last_index=START):
     machine = types.SimpleNamespace(watch=Watch(history, ""), alias="default", position=lambda: ("old", START, 1))
     reported = []
 
-    def ask(peer, name, arguments):
+    def send(peer, request):
         if peer not in peers:
             raise NodeUnavailable(peer)
         there, changes = peers[peer]
         values = {START: b"0" * 16, 11: there}
-        at = values.get(arguments["index"])
-        return {"cluster_id": "", "applied": 11, "value": there, "at": at, "differences": {}, "diverged": ""} | changes
+        at = values.get(request.index)
+        return RunningHashes(**{"applied": 11, "value": there, "at": at} | changes)
 
-    comparison = Comparison(Service(voters, last_index), machine, ask, reported.append, lambda name, error: None)
+    comparison = Comparison(Service(voters, last_index), machine, send, reported.append, lambda name, error: None)
     monkeypatch.setattr(comparison, "open_reader", MagicMock)
     monkeypatch.setattr(comparison, "_diagnoser", lambda reader: Comparison._diagnoser(comparison, None))  # no rows
     return comparison, reported

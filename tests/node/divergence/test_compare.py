@@ -10,7 +10,9 @@ from raftlog.apply.metadata.running_hash import HashHistory, Link
 from raftlog.apply.transactions.results import Unexplained
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.apply import NeedsSnapshot
-from raftlog.node.divergence.compare import ACCEPT_ENTRY, Comparison
+from raftlog.node.divergence.compare import Comparison
+from raftlog.operations.divergence.requests import AcceptEntry
+from raftlog.raft.server.node_request import answer_locally
 from raftlog.raft.server.problems import Problem, WarningCode
 from tests.node.divergence.nodes import START, A, B, C, Service, made
 
@@ -68,13 +70,13 @@ def test_the_majority_decides_about_a_held_entry(monkeypatch, voters, peers, exp
 
 def test_a_database_that_a_snapshot_replaces_during_a_round_has_not_diverged(monkeypatch):
     comparison, reported = made("abc", {"b": (B, {}), "c": (B, {})}, monkeypatch=monkeypatch)
-    watch, ask = comparison._watch, comparison._ask_peer
+    watch, ask = comparison._watch, comparison._send
 
     def ask_while_a_snapshot_is_installed(*arguments):
         watch.start_over(HashHistory(11, B), "")
         return ask(*arguments)
 
-    comparison._ask_peer = ask_while_a_snapshot_is_installed
+    comparison._send = ask_while_a_snapshot_is_installed
     comparison.compare()
     assert (watch.diverged, reported, comparison._service.not_serving) == ("", [], [])
 
@@ -169,11 +171,10 @@ def test_only_the_operator_accepts_another_result_of_a_replayed_entry(monkeypatc
     watch._held = Held(11, A, Unexplained("", None, "the cause"), **kind)
     comparison.save_lost_writes = lambda indexes, reason: saved.append(indexes)
     comparison.compare()
-    accept = comparison.requests()[ACCEPT_ENTRY]
     with pytest.raises(RaftlogError, match="not waiting at entry 12"):
-        accept({"index": 12})
+        answer_locally(comparison.handlers(), AcceptEntry(12))
     assert (watch.must_hold(11), comparison.status()["held_entry"].index) == (True, 11)
-    accept({"index": 11})
+    answer_locally(comparison.handlers(), AcceptEntry(11))
     assert (watch.must_hold(11), comparison.status()["held_entry"], saved) == (False, None, [[11]])
 
 

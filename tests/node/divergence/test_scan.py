@@ -2,10 +2,10 @@
 
 import sqlite3
 from contextlib import closing
+from functools import partial
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-import msgspec
 import pytest
 
 from raftlog.apply.held import Watch
@@ -18,8 +18,10 @@ from raftlog.node.divergence import scan
 from raftlog.node.divergence.digest import Digest, PinnedReader
 from raftlog.node.divergence.scan import Scanner
 from raftlog.operations.divergence.table_sums import remainders
+from raftlog.raft.server.node_request import answer_locally
 from tests.node.divergence.nodes import Service
 from tests.operations.divergence.databases import Database
+from tests.wire import over_the_wire
 
 
 class Host(Database):
@@ -33,13 +35,13 @@ class Host(Database):
         comparison = SimpleNamespace(open_reader=self.open_reader, handle_edit=lambda name, _: self.edits.append(name))
         service = Service("abc")
         service.state.raft.node_id = name
-        self.scanner = Scanner(service, self.watch, comparison, self.ask_peer, None)
+        self.scanner = Scanner(service, self.watch, comparison, self.send, None)
         self.scanner._propose = lambda table, found: self.proposals.append(Checksum(table, *found))
 
-    def ask_peer(self, peer, name, arguments):
+    def send(self, peer, request):
         if peer not in self.hosts:
             raise NodeUnavailable(peer)
-        return msgspec.msgpack.decode(msgspec.msgpack.encode(self.hosts[peer].scanner.requests()[name](arguments)))
+        return over_the_wire(request, partial(answer_locally, self.hosts[peer].scanner.handlers()))
 
     def apply_unhashed(self, sql):
         self.index += 1
@@ -144,7 +146,7 @@ def test_a_digest_has_the_remainder_in_place_of_the_checksum(hosts):
     with closing(PinnedReader(a.open_reader())) as reader:
         digest = Digest(reader, ["t"], "")
         digest._hash()
-    assert (digest.found["t"]["kept"], digest.found["t"]["remainder"]) == (None, a.remainder)
+    assert (digest.found["t"].kept, digest.found["t"].remainder) == (None, a.remainder)
 
 
 def test_the_work_of_a_scan_is_linear_in_the_number_of_tables(hosts):

@@ -2,14 +2,13 @@
 
 import sqlite3
 
-import msgspec
-
 from raftlog.apply.transactions.results import ApplyStatus
 from raftlog.apply.transactions.write_set import FORMAT, Inserts, Updates, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.inspection.table_reader import TableReader
 from raftlog.operations.divergence import row_requests, table_sums
-from raftlog.operations.divergence.row_requests import ANSWERS
+from raftlog.operations.divergence.row_requests import reading
+from tests.wire import over_the_wire
 
 SCHEMA = """
 CREATE TABLE t (id integer PRIMARY KEY, v text);
@@ -51,10 +50,9 @@ class Database:
         assert self.applier.apply_and_commit(self.index, write_set).result.kind is ApplyStatus.APPLIED
         self.raw.execute("UPDATE raftlog_appliedindex SET applied_index = ?", (self.index,))
 
-    def ask(self, name, arguments):
+    def read_rows(self, request):
         """Answer as a peer does, with encoded messages."""
-        arguments = msgspec.msgpack.decode(msgspec.msgpack.encode(arguments))
-        return msgspec.msgpack.decode(msgspec.msgpack.encode(ANSWERS[name](self.reader, arguments)))
+        return over_the_wire(request, reading(self.reader))
 
     def close(self):
         self.reader.close()

@@ -5,7 +5,9 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
+from msgspec.structs import replace
 
+from raftlog.apply.transactions.fingerprint import Remainder
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.node.divergence.digest import Digest, PinnedReader
@@ -21,9 +23,19 @@ from raftlog.operations.divergence.cluster_digest import (
 )
 from raftlog.operations.divergence.differences import MAX_ROWS
 from raftlog.operations.divergence.digest_states import FAILED
-from raftlog.operations.divergence.row_requests import ANSWERS
+from raftlog.operations.divergence.requests import (
+    DigestStatus,
+    EndDigest,
+    GetDigestStatus,
+    GetRunningHashes,
+    GetSchemaIndex,
+    PrepareDigest,
+    RunningHashes,
+    TableDigest,
+)
 from raftlog.operations.divergence.table_sums import sum_rows
 from raftlog.operations.status.report import MemberStatus, NodeStatus
+from raftlog.raft.server.node_request import Acknowledgement
 from tests.operations.divergence.databases import use_chunks_of
 
 
@@ -79,8 +91,8 @@ class FakeMember:
         self.reader.pin()
         count, total = sum_rows(self.reader.snapshot, "t")
         kept = total if kept is None else kept
-        tables = {"t": {"rows": count, "sum": total, "kept": kept}}
-        self.status = {"index": index, "tables": tables, "rows": count, "standing": standing}
+        tables = {"t": TableDigest(total, count, kept)}
+        self.status = DigestStatus(state="done", index=index, tables=tables, rows=count, standing=standing)
         self.values = hashes or "x" * index
 
     @property
@@ -92,13 +104,12 @@ class FakeMember:
         """As ClusterDigest notes them: only at the entries that the nodes of these tests have reached."""
         return {at: self.values[at - 1].encode() for at in (6, 9) if at <= len(self.values)}
 
-    def ask(self, name, arguments):
-        assert name == "fingerprint"
-        at = arguments["index"]
-        return {"at": self.values[at - 1 : at].encode() or None}
+    def send(self, request):
+        assert isinstance(request, GetRunningHashes)
+        return RunningHashes(at=self.values[request.index - 1 : request.index].encode() or None)
 
-    def ask_about_rows(self, name, arguments):
-        return ANSWERS[name](self.reader, arguments)
+    def read_rows(self, request):
+        return request.answer_from(self.reader)
 
 
 class FakeDigest:
@@ -119,8 +130,8 @@ def test_nodes_at_different_entries_compare_the_remainders_of_an_unhashed_table(
         FakeMember("c", ROWS | {2: "zwei"} if differs else ROWS, index=6),
     ]
     for member in members:
-        table = member.status["tables"]["t"]
-        table |= {"kept": None, "remainder": [4, table["sum"]]}
+        table = member.status.tables["t"]
+        member.status.tables["t"] = replace(table, kept=None, remainder=Remainder(4, table.sum))
     found = report(FakeDigest(*members))
     assert found["identical"] == list("ab" if differs else "abc")
     assert [each["node"] for each in found["differences"]] == ["c"] * differs
@@ -233,7 +244,7 @@ def test_the_cause_is_unknown_without_running_hashes():
 @pytest.mark.parametrize(("index", "exit_code", "result"), [(6, INCOMPLETE, "not compared"), (9, DIFFERENT, "differs")])
 def test_a_node_whose_rows_cannot_be_fetched_differs_only_by_sums_at_the_same_entry(index, exit_code, result):
     stopped = FakeMember("b", {1: "one"}, index=index, standing="it waits for newer code")
-    stopped.ask_about_rows = Mock(side_effect=NodeUnavailable("no answer"))
+    stopped.read_rows = Mock(side_effect=NodeUnavailable("no answer"))
     found = report(FakeDigest(FakeMember("a", ROWS), stopped, FakeMember("c", ROWS)))
     assert (found["exit_code"], found["nodes"]["b"]["result"]) == (exit_code, result)
     assert "no answer" in found["nodes"]["b"]["error"]
@@ -253,18 +264,20 @@ def test_two_voters_with_equal_rows_and_other_results_have_no_majority():
 
 def test_noted_running_hashes_show_a_difference_though_the_node_answers_no_more():
     other = FakeMember("b", ROWS, hashes="xxxxyyyyy")
-    other.ask = Mock(side_effect=NodeUnavailable("no answer"))
+    other.send = Mock(side_effect=NodeUnavailable("no answer"))
     [difference] = report(FakeDigest(FakeMember("a", ROWS), other, FakeMember("c", ROWS)))["differences"]
     assert (difference["cause"], difference["since"]) == ("by an entry", {"index": 9, "exact": False})
 
 
 def test_a_member_that_has_failed_is_still_told_to_let_its_snapshot_go(monkeypatch):
-    client = Mock(request=Mock(side_effect=[{}, NodeUnavailable("no answer"), NodeUnavailable("no answer")]))
+    client = Mock(
+        send=Mock(side_effect=[Acknowledgement(), NodeUnavailable("no answer"), NodeUnavailable("no answer")])
+    )
     monkeypatch.setattr("raftlog.operations.divergence.cluster_digest.connect", lambda *_: client)
     with ClusterDigest(None, NodeStatus(leader_id="a", members={"a": MemberStatus(voter=True)}), [], 1) as digest:
         digest.begin()
         digest.follow(lambda members: None)
-    assert [call.args[0] for call in client.request.call_args_list] == ["digest_prepare", "digest_status", "digest_end"]
+    assert [type(call.args[0]) for call in client.send.call_args_list] == [PrepareDigest, GetDigestStatus, EndDigest]
     client.close.assert_called_once()
 
 
@@ -275,8 +288,8 @@ def test_a_member_that_is_done_keeps_its_snapshot_while_a_slower_one_is_hashing(
     status = NodeStatus(leader_id="a", members={name: MemberStatus(voter=True) for name in states})
     digest = ClusterDigest(None, status, [], 1)
     for member in digest.members:
-        member.ask = lambda name, *_, left=states[member.node_id]: (
-            {"state": left.pop(0), "index": 1} if name == "digest_status" else {"at": None}
+        member.send = lambda request, left=states[member.node_id]: (
+            DigestStatus(state=left.pop(0), index=1) if isinstance(request, GetDigestStatus) else RunningHashes()
         )
     digest.follow(lambda members: None)
     assert states == {"a": [], "b": []}
@@ -298,14 +311,13 @@ def test_a_table_that_is_not_there_does_not_pass_for_an_empty_one():
 
 def compare_edited_node(monkeypatch, schema_indices):
     """Compare one node, whose table does not match its checksum at entry 9. Each attempt takes one schema index."""
-    table = {"rows": 1, "sum": b"1", "kept": b"2"}
-    status = {"state": "done", "index": 9, "standing": "", "tables": {"t": table}}
-    answers = {"digest_prepare": {}, "digest_status": status, "fingerprint": {"at": None}, "digest_end": {}}
+    status = DigestStatus(state="done", index=9, tables={"t": TableDigest(sum=b"1", rows=1, kept=b"2")})
+    answers = {GetDigestStatus: status, GetRunningHashes: RunningHashes()}
 
-    def request(name, arguments, timeout):
-        return schema_indices.pop(0) if name == "digest_schema_index" else answers[name]
+    def send(request, timeout):
+        return schema_indices.pop(0) if isinstance(request, GetSchemaIndex) else answers.get(type(request))
 
-    monkeypatch.setattr("raftlog.operations.divergence.cluster_digest.connect", lambda *_: Mock(request=request))
+    monkeypatch.setattr("raftlog.operations.divergence.cluster_digest.connect", lambda *_: Mock(send=send))
     monkeypatch.setattr("raftlog.operations.divergence.cluster_digest.POLL", 0)
     return compare_rows(None, NodeStatus(leader_id="a", members={"a": MemberStatus(voter=True)}), [], 1, Mock())
 

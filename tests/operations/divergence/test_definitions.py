@@ -1,6 +1,5 @@
 """Which host is named when definitions differ. Rule: same definitions."""
 
-import msgspec
 import pytest
 
 from raftlog.operations.divergence import definitions
@@ -17,13 +16,13 @@ def without_delay(monkeypatch):
 def compare(**answers):
     """Each node gives the answers in its list in turn, and then repeats the last one."""
 
-    def ask(node_id, arguments):
+    def fetch(node_id, request):
         answer = answers[node_id].pop(0) if len(answers[node_id]) > 1 else answers[node_id][0]
         if isinstance(answer, Exception):
             raise answer
-        return None if answer.summary == arguments.get("unless") else msgspec.to_builtins(answer, builtin_types=[bytes])
+        return None if answer.summary == request.unless else answer
 
-    return compare_definitions(ask, list(answers))
+    return compare_definitions(fetch, list(answers))
 
 
 @pytest.mark.parametrize("node_id", "abc")

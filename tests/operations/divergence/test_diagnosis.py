@@ -17,7 +17,7 @@ def test_a_divergence_names_rows_and_columns_but_no_value(two, sql, expected):
     """Its text and its fields go into the status, the node's log and the errors of every request."""
     here, there = two
     here.raw.execute(sql)
-    diagnoser = Diagnoser("a", None, here.reader, lambda peer, *ask: there.ask(*ask), ["b"], None, bool)
+    diagnoser = Diagnoser("a", None, here.reader, lambda peer, request: there.read_rows(request), ["b"], None, bool)
     divergence = diagnoser.changed_by_hand("pair" if "pair" in sql else "t", 1)
     assert str(divergence).endswith(expected)
     assert "sesame" not in repr(divergence)

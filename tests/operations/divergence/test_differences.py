@@ -5,13 +5,13 @@ import pytest
 from raftlog.apply.transactions.write_set import row_hash
 from raftlog.operations.divergence import differences
 from raftlog.operations.divergence.differences import row_difference, row_differences
-from raftlog.operations.divergence.row_requests import asking
+from raftlog.operations.divergence.row_requests import SumRows, reading
 from raftlog.operations.divergence.table_sums import remainders
 from raftlog.operations.inspection.secrets import hide
 
 
 def compare(here, there, table):
-    return row_differences(asking(here.reader), there.ask, table)
+    return row_differences(reading(here.reader), there.read_rows, table)
 
 
 def tables_at_fault(database):
@@ -61,10 +61,10 @@ def test_rows_that_a_node_has_yet_to_write_do_not_count_as_different(two):
     assert [row.key for row in compare(here, there, "t")] == [[12]]
     # Both databases have changed the row. The difference is certain only when both are at one index.
     here.raw.execute("UPDATE t SET v = 'by hand' WHERE id = 10")
-    assert row_difference(here.ask, there.ask, "t", [10]) is None
+    assert row_difference(here.read_rows, there.read_rows, "t", [10]) is None
     for _ in range(2):
         here.apply("plain", [[1000 + here.index, 1]])
-    assert row_difference(here.ask, there.ask, "t", [10]).here == {"id": 10, "v": "by hand"}
+    assert row_difference(here.read_rows, there.read_rows, "t", [10]).here == {"id": 10, "v": "by hand"}
 
 
 def test_a_table_that_is_gone_or_new_is_at_fault(two):
@@ -82,5 +82,10 @@ def test_a_key_is_hidden_if_its_column_has_a_secret_name(two):
         database.raw.execute("CREATE TABLE invite (token text, team integer, PRIMARY KEY (team, token)) WITHOUT ROWID")
     b.raw.execute("INSERT INTO invite VALUES ('sesame', 7)")
     for here, there in ((a, b), (b, a)):
-        [found] = row_differences(here.ask, there.ask, "invite")
+        [found] = row_differences(here.read_rows, there.read_rows, "invite")
         assert found.key == [7, hide("sesame")]
+
+
+@pytest.mark.parametrize(("digest", "name"), [(b"", "fingerprint_sum"), (b"id", "digest_sum")])
+def test_a_request_about_a_digest_is_sent_under_the_name_that_every_release_answers(digest, name):
+    assert SumRows("t", None, None, digest=digest).wire_name == name

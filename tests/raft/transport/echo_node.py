@@ -17,14 +17,17 @@ from raftlog.exceptions.transport import TransportError
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVote, RequestVoteResponse
 from raftlog.raft.server.deferred import run
+from raftlog.raft.server.node_request import Handler, Reply, handlers_of
 from raftlog.raft.server.ports import APPLIED, Outcome, PeerMessage, Proposal, not_proposed
 from raftlog.raft.transport.certificates import TlsFiles
+from raftlog.raft.transport.client_requests import ConfirmedIndex, GetReadIndex
 from raftlog.raft.transport.consumers import raft_application
 from raftlog.raft.transport.descriptors import raise_descriptor_limit
 from raftlog.raft.transport.handshake import Identity
 from raftlog.raft.transport.local import LocalServer
 from raftlog.raft.transport.project_loop import ProjectLoop
 from raftlog.raft.transport.service import Inbound
+from tests.raft.transport.echo_requests import Echo, EchoTimeout, Fail, GetEchoStatus, GetRefusals, ReleaseHeld
 
 
 class EchoService:
@@ -119,13 +122,15 @@ class EchoService:
     def _apply(self, payloads: list[bytes], done: Callable[[list[Outcome]], None]) -> None:
         done([Outcome(payload[KEY], APPLIED, 1, payload[33:]) for payload in payloads])
 
-    def release(self, arguments: dict[str, Any]) -> int:
+    @ReleaseHeld.handler
+    def release(self, request: ReleaseHeld) -> int:
         held, self.held = self.held, []
         for payloads, done in held:
             self._apply(payloads, done)
         return len(held)
 
-    def status(self, arguments: dict[str, Any]) -> dict[str, Any]:
+    @GetEchoStatus.handler
+    def status(self, request: GetEchoStatus) -> dict[str, Any]:
         return {
             "connected": self.connected,
             "disconnected": self.disconnected,
@@ -134,6 +139,22 @@ class EchoService:
             "started": self.started,
             "died": self.died,
         }
+
+    @Fail.handler
+    def fail(self, request: Fail) -> None:
+        divmod(1, 0)
+
+    @Echo.deferred_handler
+    def echo(self, client: object, request: Echo, reply: Reply[list[int | None]]) -> None:
+        reply(request.values)
+
+    @EchoTimeout.handler
+    def echo_timeout(self, request: EchoTimeout) -> float:
+        return request.timeout
+
+    @GetReadIndex.deferred_handler
+    def read_index(self, client: object, request: GetReadIndex, reply: Reply[ConfirmedIndex]) -> None:
+        reply(ConfirmedIndex(7, ""))
 
 
 async def not_found(scope: dict[str, Any], receive: Any, send: Any) -> None:
@@ -171,16 +192,7 @@ def serve(given: dict[str, Any], parent: Connection) -> None:
         service,  # type: ignore[arg-type]  # it does what the tests need of a RaftServer
         identity,
         allow_peer=lambda node_id: node_id != "nonmember",
-        requests={
-            "status": service.status,
-            "release": service.release,
-            "fail": lambda arguments: 1 // 0,
-            "refusals": lambda arguments: inbound.refusals.as_data(),
-        },
-        deferred_requests={
-            "deferred": lambda client, arguments, done: done(arguments),
-            "read_index": lambda client, arguments, done: done({"index": 7, "reason": ""}),
-        },
+        handlers=handlers_of(service) | Handler(GetRefusals, lambda request: inbound.refusals.as_data()).by_name(),
         handshake_timeout=given.get("handshake_timeout", 5.0),
         max_waiting_proposals=given.get("max_waiting_proposals", 1000),
     )

@@ -8,6 +8,7 @@ import threading
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from queue import SimpleQueue
+from typing import Any
 from unittest.mock import patch
 
 import pytest
@@ -15,14 +16,18 @@ import pytest
 from raftlog.exceptions import Overloaded, PayloadTooLarge
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.transport import RequestFailed
+from raftlog.operations.status.requests import GetMetrics
 from raftlog.raft.consensus.entries import KEY
-from raftlog.raft.coordinator.messages import ClaimStatus, WriteLockClaim
+from raftlog.raft.coordinator.messages import ClaimStatus, KeyRequest, WriteLockClaim
+from raftlog.raft.server.node_request import NodeRequest
 from raftlog.raft.server.ports import APPLIED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome
 from raftlog.raft.transport import client_messages
 from raftlog.raft.transport.client import NodeClient
-from raftlog.raft.transport.client_calls import Proposal
+from raftlog.raft.transport.client_calls import PendingRequest, Proposal
+from raftlog.raft.transport.client_requests import AllocateKeys, GetReadIndex
 from raftlog.utils import clock
 from tests.raft.transport.conftest import SECRET, WAIT, EchoNode, proposal
+from tests.raft.transport.echo_requests import Echo, EchoTimeout, Fail, GetEchoStatus, ReleaseHeld
 
 
 class Outcomes:
@@ -86,16 +91,41 @@ def test_a_batch_gets_an_outcome_for_each(echo_node: EchoNode, scheme: str) -> N
     client.close()
 
 
-def test_a_request_by_name_gets_an_answer_or_an_error(echo_node: EchoNode) -> None:
-    """status() and other requests get answers. An error comes back with its class name and text."""
+def test_a_request_gets_an_answer_or_an_error(echo_node: EchoNode) -> None:
+    """An error comes back with its class name and text."""
     client = client_of(echo_node)
-    assert "connected" in client.status()
-    assert client.request("deferred", {"x": [1, None]}) == {"x": [1, None]}
+    assert "connected" in client.send(GetEchoStatus())
+    assert client.send(Echo([1, None])) == [1, None]
     with pytest.raises(RequestFailed, match=r"answer 'fail': ZeroDivisionError: .* zero; see the node's log"):
-        client.request("fail")
-    with pytest.raises(RequestFailed, match="unknown request 'nonsense'"):
-        client.request("nonsense")
+        client.send(Fail())
+    with pytest.raises(RequestFailed, match="unknown request 'metrics'"):
+        client.send(GetMetrics())
     client.close()
+
+
+class EchoOfAnotherRelease(NodeRequest[list[str]], frozen=True, tag="echo"):
+    values: list[Any]
+    is_loud: bool = True
+
+
+def test_an_unknown_field_is_ignored_and_a_value_of_another_type_fails_only_its_request(echo_node: EchoNode) -> None:
+    client = client_of(echo_node)
+    assert client.send(EchoOfAnotherRelease([])) == []
+    with pytest.raises(RequestFailed, match=r"'echo': ValidationError: Expected `str`, got `int`"):
+        client.send(EchoOfAnotherRelease([1]))
+    with pytest.raises(RequestFailed, match=r"'echo': ValidationError: .* got `str` - at `\$.values\[0\]`"):
+        client.send(EchoOfAnotherRelease(["one"]))
+    assert client.send(Echo([1])) == [1]
+    client.close()
+
+
+@pytest.mark.parametrize(
+    ("sent", "resent_timeout"),
+    [(GetReadIndex(5.0), 2.0), (GetReadIndex(1.0), 1.0), (AllocateKeys(KeyRequest("t", 1, 0, 0), 5.0), 2.0)],
+)
+def test_a_request_that_is_sent_again_makes_the_node_wait_only_for_the_time_that_is_left(sent, resent_timeout):
+    pending = PendingRequest(print, deadline=12.0, to_resend=sent)
+    assert pending.again(7, now=10.0).arguments["timeout"] == resent_timeout
 
 
 def test_without_a_node_only_the_calls_that_wait_for_it_do_not_raise_at_once(socket_directory: object) -> None:
@@ -104,12 +134,12 @@ def test_without_a_node_only_the_calls_that_wait_for_it_do_not_raise_at_once(soc
     client.propose([proposal(1)], 0.05, outcomes)
     assert outcomes.wait(1)[0].status == NOT_PROPOSED
     with pytest.raises(NodeUnavailable, match=r"cannot be reached\. Start it"):
-        client.request("status", timeout=0.05, waits=True)
+        client.send(GetEchoStatus(), timeout=0.05, waits=True)
     with pytest.raises(NodeUnavailable):
-        client.status()
+        client.send(GetEchoStatus())
     client.close()
     with pytest.raises(NodeUnavailable, match="closed"):
-        client.status()
+        client.send(GetEchoStatus())
 
 
 @pytest.mark.parametrize("scheme", ["ws", "unix"])
@@ -117,7 +147,7 @@ def test_the_error_says_that_the_secret_is_wrong(echo_node: EchoNode, scheme: st
     """The reason of the refusal is in the error."""
     client = NodeClient(echo_node.address(scheme), [b"not the right secret"], "c")
     with pytest.raises(NodeUnavailable, match=r"wrong secret.*\(close code 4401\)$"):
-        client.status()
+        client.send(GetEchoStatus())
     with pytest.raises(NodeUnavailable, match="wrong secret"):  # waiting would not help
         client.propose([proposal(1)], 60.0, Outcomes())
 
@@ -129,9 +159,9 @@ def test_waiting_calls_are_answered_by_a_node_that_starts_later(start_echo_node:
     client.propose([proposal(1)], 60.0, outcomes)
     client.read(60.0, lambda index, reason: reads.put(index))
     with ThreadPoolExecutor() as pool:
-        echoed = pool.submit(client.request, "deferred", {"timeout": 60.0}, 60.0, waits=True)
+        echoed = pool.submit(client.send, EchoTimeout(60.0), 60.0, waits=True)
         start_echo_node(port=node.port)
-        assert 0 < echoed.result(WAIT)["timeout"] < 60.0
+        assert 0 < echoed.result(WAIT) < 60.0
     assert (outcomes.wait(1)[0].status, reads.get(timeout=WAIT)) == (APPLIED, 7)
     client.close()
 
@@ -148,7 +178,7 @@ def test_proposals_beyond_the_limit_are_refused(
     (outcome,) = refused.wait(1)
     assert outcome.status == NOT_PROPOSED
     assert b"Overloaded" in outcome.result
-    assert client.request("release") == 1
+    assert client.send(ReleaseHeld()) == 1
     held.wait(2)
     client.propose([proposal(4)], 5.0, later)
     assert later.wait(1)[0].status == APPLIED
@@ -170,16 +200,16 @@ def test_proposals_without_an_outcome_go_over_the_next_connection(start_echo_nod
     outcomes = Outcomes()
     client.propose([proposal(1, b"later 1"), proposal(2, b"later 2")], 30.0, outcomes)
     client.propose([proposal(3, b"later 3")], 30.0, outcomes)
-    while len(client.status()["proposed"]) < 3:
+    while len(client.send(GetEchoStatus())["proposed"]) < 3:
         pass
     node.process.kill()
     node.stop()
     again = start_echo_node(port=node.port)
-    while len(client.status()["proposed"]) < 3:
+    while len(client.send(GetEchoStatus())["proposed"]) < 3:
         pass
-    assert client.status()["proposed"] == ["later 1", "later 2", "later 3"]
+    assert client.send(GetEchoStatus())["proposed"] == ["later 1", "later 2", "later 3"]
     assert outcomes.all == []
-    client.request("release")
+    client.send(ReleaseHeld())
     assert {outcome.key for outcome in outcomes.wait(3)} == {proposal(sequence)[KEY] for sequence in (1, 2, 3)}
     assert all(outcome.status == APPLIED for outcome in outcomes.all)
     assert again.process.is_alive()
@@ -192,7 +222,7 @@ def test_a_node_that_came_back_cannot_say_that_nothing_was_proposed(start_echo_n
     client = client_of(node)
     before, after = Outcomes(), Outcomes()
     client.propose([proposal(1, b"never")], 30.0, before)
-    while not client.status()["proposed"]:
+    while not client.send(GetEchoStatus())["proposed"]:
         pass
     node.process.kill()
     node.stop()
@@ -219,7 +249,7 @@ def test_a_lost_node_leaves_the_outcome_unknown(start_echo_node: Callable[..., E
     client = client_of(node)
     sent, unsent = Outcomes(), Outcomes()
     client.propose([proposal(1, b"never")], 4.0, sent)  # the time-out must be later than the loss of the connection
-    while not client.status()["proposed"]:
+    while not client.send(GetEchoStatus())["proposed"]:
         clock.sleep(0.005)
     node.stop()
     while client._connection is not None:
@@ -236,7 +266,7 @@ def test_a_node_that_is_stopped_leaves_the_outcome_unknown(start_echo_node: Call
     """A process that hangs does not hold its callers beyond their time."""
     node = start_echo_node()
     client = client_of(node)
-    client.status()
+    client.send(GetEchoStatus())
     node.pause()
     try:
         outcomes = Outcomes()
@@ -266,7 +296,7 @@ def test_close_ends_all_waiting_proposals(echo_node: EchoNode) -> None:
     client = client_of(echo_node)
     outcomes = Outcomes()
     client.propose([proposal(1, b"never")], 60.0, outcomes)
-    client.status()
+    client.send(GetEchoStatus())
     client.close()
     assert outcomes.wait(1)[0].status == UNKNOWN
 
@@ -274,7 +304,7 @@ def test_close_ends_all_waiting_proposals(echo_node: EchoNode) -> None:
 def test_a_child_has_a_connection_of_its_own(echo_node: EchoNode) -> None:
     """After a fork both processes can propose, and neither disturbs the other."""
     client = client_of(echo_node, "unix")
-    client.status()
+    client.send(GetEchoStatus())
     child = os.fork()
     if child == 0:
         try:
@@ -338,7 +368,7 @@ def test_a_read_outlasts_its_connection_but_not_its_time(start_echo_node: Callab
     node = start_echo_node()
     client = client_of(node)
     late, lost = Reads(), Reads()
-    assert "connected" in client.status()
+    assert "connected" in client.send(GetEchoStatus())
     node.pause()
     client.read(0.01, late)
     ((index, reason),) = late.wait(1)
@@ -358,7 +388,7 @@ def test_a_request_for_the_write_lock_ends_soon_if_the_node_is_stopped(
     """The caller would wait for an hour for another holder, but not for a node that answers nothing."""
     node = start_echo_node()
     client = client_of(node)
-    client.status()
+    client.send(GetEchoStatus())
     node.pause()
     try:
         answer = client.claim_write_lock(WriteLockClaim(bytes(24), "test", 3600.0, 0.1))

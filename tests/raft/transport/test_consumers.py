@@ -21,6 +21,7 @@ from websockets.sync.client import ClientConnection, connect
 from websockets.uri import parse_uri
 
 from raftlog.raft.consensus.messages import RequestVoteResponse
+from raftlog.raft.server.node_request import NodeRequest
 from raftlog.raft.transport.client import NodeClient
 from raftlog.raft.transport.client_messages import CLIENT_CODEC, Propose
 from raftlog.raft.transport.close_codes import (
@@ -37,6 +38,7 @@ from raftlog.raft.transport.frames import MAX_FRAME_BYTES, PEER_CODEC
 from raftlog.raft.transport.handshake import CLIENT, CLIENT_PATH, PEER, PEER_PATH, ClientHandshake, Proof, Session
 from tests.marks import exhaustive
 from tests.raft.transport.conftest import SECRET, WAIT, Answers, EchoNode, channel_to, identity, proposal, vote
+from tests.raft.transport.echo_requests import GetEchoStatus, GetRefusals
 from tests.waiting import wait_until
 
 
@@ -66,10 +68,10 @@ def closed_with(socket: ClientConnection) -> tuple[int, str]:
         return closed.rcvd.code, closed.rcvd.reason
 
 
-def ask(node: EchoNode, name: str) -> Any:
+def send(node: EchoNode, request: NodeRequest[Any]) -> Any:
     client = NodeClient(node.address(), [SECRET], "c")
     try:
-        return client.request(name)
+        return client.send(request)
     finally:
         client.close()
 
@@ -122,7 +124,7 @@ def test_refusals_are_counted(start_echo_node: Callable[..., EchoNode]) -> None:
         with open_socket(node) as socket:
             socket.send(b"?")
             closed_with(socket)
-    refusals = ask(node, "refusals")
+    refusals = send(node, GetRefusals())
     assert refusals["connections"] == {"bad frame": 3}
     frames = refusals["frames"]
     assert frames.pop("bad frame") == 3
@@ -220,7 +222,7 @@ def test_each_connection_has_a_thread(echo_node: EchoNode) -> None:
     channel.connect()
     channel.send([vote(1, sender="d")])
     channel.answers.wait(lambda: bool(channel.answers.messages))
-    started = ask(echo_node, "status")["started"]
+    started = send(echo_node, GetEchoStatus())["started"]
     channel.close()
     assert "service-d" in started
 
@@ -236,7 +238,7 @@ def test_an_error_of_the_nodes_disk_ends_the_node_and_not_just_the_connection(
     channel.send([vote(1, last_log_index=5)])
     answers.wait(lambda: bool(answers.closed))
     channel.close()
-    assert ask(node, "status")["died"] == ["[Errno 5] the disk has failed"]
+    assert send(node, GetEchoStatus())["died"] == ["[Errno 5] the disk has failed"]
 
 
 def test_answers_are_coalesced(echo_node: EchoNode) -> None:
@@ -279,8 +281,8 @@ def test_a_client_that_does_not_read_is_dropped(start_echo_node: Callable[..., E
             except OSError:
                 break
             if number == 0:  # a busy node may get all messages in one batch, and refuse it before it proposes any
-                wait_until(lambda: ask(node, "status")["proposed"], "the node accepts the first proposal", WAIT)
-    assert ask(node, "refusals")["connections"] == {"overloaded": 1}
+                wait_until(lambda: send(node, GetEchoStatus())["proposed"], "the node accepts the first proposal", WAIT)
+    assert send(node, GetRefusals())["connections"] == {"overloaded": 1}
 
 
 def test_a_peer_that_does_not_read_is_dropped(start_echo_node: Callable[..., EchoNode]) -> None:
@@ -298,7 +300,7 @@ def test_a_peer_that_does_not_read_is_dropped(start_echo_node: Callable[..., Ech
                 sock.sendall(b"".join(protocol.data_to_send()))
             except OSError:
                 break
-    assert ask(node, "refusals")["connections"] == {"overloaded": 1}
+    assert send(node, GetRefusals())["connections"] == {"overloaded": 1}
 
 
 @contextmanager

@@ -14,6 +14,7 @@ from raftlog.exceptions.transport import TransportError
 from raftlog.raft.transport.client import NodeClient
 from raftlog.raft.transport.local import remove_stale_socket
 from tests.raft.transport.conftest import SECRET, WAIT, EchoNode
+from tests.raft.transport.echo_requests import GetEchoStatus
 
 
 @pytest.mark.slow
@@ -45,7 +46,7 @@ def test_the_socket_of_a_killed_node_is_replaced(
     assert path.exists()
     node = start_echo_node(unix_socket=str(path))
     client = NodeClient(node.address("unix"), [SECRET], "c")
-    client.status()
+    client.send(GetEchoStatus())
     assert node.stop() == 0
     client.close()
     assert not path.exists()

@@ -16,6 +16,7 @@ from raftlog.raft.transport.close_codes import TIMEOUT, WRONG_CLUSTER, WRONG_NOD
 from raftlog.raft.transport.handshake import RemoteHello
 from raftlog.raft.transport.streams import Target
 from tests.raft.transport.conftest import WAIT, Answers, EchoNode, channel_to, identity, vote
+from tests.raft.transport.echo_requests import GetEchoStatus
 from tests.raft.transport.messages import append
 
 
@@ -117,12 +118,12 @@ def test_a_newer_connection_of_a_peer_replaces_the_older(start_echo_node: Callab
     from tests.raft.transport.conftest import SECRET
 
     client = NodeClient(node.address(), [SECRET], "c")
-    assert client.status()["connected"] == ["a", "a"]
-    assert client.status()["disconnected"] == []
+    assert client.send(GetEchoStatus())["connected"] == ["a", "a"]
+    assert client.send(GetEchoStatus())["disconnected"] == []
     second.close()
     new.wait(lambda: len(new.closed) == 1)
     deadline = time.monotonic() + WAIT
-    while client.status()["disconnected"] != ["a"]:
+    while client.send(GetEchoStatus())["disconnected"] != ["a"]:
         assert time.monotonic() < deadline
     client.close()
 

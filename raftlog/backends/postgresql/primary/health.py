@@ -3,28 +3,31 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any, Final
 
 from raftlog.apply.transactions.write_set import Primary
 from raftlog.backends.postgresql.connecting import connection_parameters
 from raftlog.backends.postgresql.gate.probe import TIMEOUT, Failure, try_commit
+from raftlog.backends.postgresql.primary.requests import (
+    ProbeServers,
+    ReportCommitFailure,
+)
 from raftlog.backends.postgresql.primary.supervisor import PrimarySupervisor
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import PEER_TIMEOUT, in_parallel
 from raftlog.operations.status.report import CommitFailure
-from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    SendToPeer,
+)
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
-
-PROBE_REQUEST: Final = "probe_servers"
-REPORT_REQUEST: Final = "report_commit_failure"  # review.py answers it
 
 INTERVAL: Final = 2.0  # seconds between probes
 FAILING_INTERVAL: Final = 0.5  # the same after one has failed
@@ -33,14 +36,16 @@ SURVEY_TIMEOUT: Final = TIMEOUT + 0.5  # seconds after which a probe that the le
 
 
 class PrimaryProbe(Component):
-    """The `primary-probe` thread owns all fields, and others read them without a lock. `ask` also reaches this node."""
+    """The `primary-probe` thread owns all fields, which others read without a lock. `send` also reaches this node."""
 
-    def __init__(self, settings: Settings, service: RaftServer, supervisor: PrimarySupervisor, ask: AskPeer) -> None:
+    def __init__(
+        self, settings: Settings, service: RaftServer, supervisor: PrimarySupervisor, send: SendToPeer
+    ) -> None:
         super().__init__(settings.node_id, service.died)
         self._alias = settings.database
         self._state = service.state
         self._supervisor = supervisor
-        self._ask = ask
+        self._send = send
         # What this host had applied when a probe last succeeded. A server that keeps up has long had that too.
         self._min_index = 0
         self._failing_since: float | None = None
@@ -53,10 +58,9 @@ class PrimaryProbe(Component):
         is_current = failure is not None and primary is not None and failure.server == primary.node_id
         return {"commit_failure": failure if is_current else None}
 
-    @request(PROBE_REQUEST)
-    def _probe_servers(self, arguments: dict[str, Any]) -> dict[str, str]:
-        """Probe the servers at these "addresses". Returns the error for each member's, which is "" after a success."""
-        addresses: Mapping[str, str] = arguments["addresses"]
+    @ProbeServers.handler
+    def _probe_servers(self, request: ProbeServers) -> dict[str, str]:
+        addresses = request.addresses
         found = in_parallel(lambda node_id: self._probe(node_id, addresses[node_id]), addresses, SURVEY_TIMEOUT)
         errors = {node_id: failure.text if failure else "" for node_id, failure in found.items()}
         return dict.fromkeys(addresses, f"no answer within {SURVEY_TIMEOUT:g} s") | errors
@@ -114,5 +118,5 @@ class PrimaryProbe(Component):
         others_can_commit = True  # a host that cannot ask the leader must assume that it is the one at fault
         if leader_id := self._state.raft.leader_id:
             with suppress(RaftlogError, OSError):
-                others_can_commit = self._ask(leader_id, REPORT_REQUEST, {"server": server}, PEER_TIMEOUT)
+                others_can_commit = self._send(leader_id, ReportCommitFailure(server), PEER_TIMEOUT)
         self._failure = CommitFailure(server, failure.cause, failure.text, others_can_commit)

@@ -12,19 +12,26 @@ from collections.abc import Collection
 from math import inf
 from typing import Any, Final, NamedTuple
 
-from raftlog.backends.postgresql.primary.health import PROBE_REQUEST, REPORT_REQUEST, SURVEY_TIMEOUT
-from raftlog.backends.postgresql.primary.supervisor import ADDRESS_REQUEST, PrimarySupervisor
+from raftlog.backends.postgresql.primary.health import SURVEY_TIMEOUT
+from raftlog.backends.postgresql.primary.requests import (
+    GetPublishedAddress,
+    NotePrimaryMove,
+    ProbeServers,
+    ReportCommitFailure,
+)
+from raftlog.backends.postgresql.primary.supervisor import PrimarySupervisor
 from raftlog.operations.ask import PEER_TIMEOUT, in_parallel
 from raftlog.raft.consensus.raft import Raft
-from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    SendToPeer,
+)
 from raftlog.raft.server.server import RaftServer
 from raftlog.raft.server.threads import SetStatus
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
-
-MOVE_REQUEST: Final = "note_primary_move"
 
 PAUSE: Final = 1.0  # seconds between two surveys
 RECHECK_INTERVAL: Final = 2.0  # seconds between surveys of this host's server while it is ineligible
@@ -75,14 +82,14 @@ class Survey(NamedTuple):
 
 
 class PrimaryReview(Component):
-    """Runs the `primary-review` thread. Each field is replaced atomically. `ask` also reaches this node."""
+    """Runs the `primary-review` thread. Each field is replaced atomically. `send` also reaches this node."""
 
-    def __init__(self, service: RaftServer, supervisor: PrimarySupervisor, ask: AskPeer) -> None:
+    def __init__(self, service: RaftServer, supervisor: PrimarySupervisor, send: SendToPeer) -> None:
         super().__init__(service.state.raft.node_id, service.died)
         self._state = service.state
         self._supervisor = supervisor
         self._failing_servers = supervisor.failing_servers
-        self._ask = ask
+        self._send = send
         self._backoff = MoveBackoff()
         self._last_commit_seen_at = -inf  # when a survey last found a voter that can commit on this host's server
         self._ineligible_until = -inf
@@ -95,18 +102,16 @@ class PrimaryReview(Component):
     def _server_failure(self) -> str:
         return self._failing_servers.reason_of(self._node_id)
 
-    @request(REPORT_REQUEST)
-    def _receive_report(self, arguments: dict[str, Any]) -> bool:
-        """Start a survey. Returns whether a recent one found any voter that can commit on this host's server."""
+    @ReportCommitFailure.handler
+    def _receive_report(self, request: ReportCommitFailure) -> bool:
         # A late report about the previous primary must not deprive this one of its grace period.
-        if arguments["server"] == self._node_id or not self._supervisor.is_primary:
+        if request.server == self._node_id or not self._supervisor.is_primary:
             self.wake()
         return clock.monotonic() - self._last_commit_seen_at < RESULT_LIFETIME
 
-    @request(MOVE_REQUEST)
-    def _note_move(self, arguments: dict[str, Any]) -> None:
-        """Record the number of "moves" in the current series, because any voter may be the next to decide."""
-        self._backoff = MoveBackoff(int(arguments["moves"]), clock.monotonic())
+    @NotePrimaryMove.handler
+    def _note_move(self, request: NotePrimaryMove) -> None:
+        self._backoff = MoveBackoff(request.moves, clock.monotonic())
 
     def _main(self, set_status: SetStatus) -> None:
         set_status("waiting for a report that commits fail")
@@ -122,13 +127,13 @@ class PrimaryReview(Component):
     def _survey(self, servers: Collection[str]) -> Survey:
         """Have each voter that answers probe the database servers of these members."""
         voters = self._state.raft.configuration.voters
-        addresses = in_parallel(lambda voter: self._ask(voter, ADDRESS_REQUEST, {}, PEER_TIMEOUT), voters, PEER_TIMEOUT)
-        arguments = {"addresses": {server: addresses[server] for server in servers if server in addresses}}
+        addresses = in_parallel(
+            lambda voter: self._send(voter, GetPublishedAddress(), PEER_TIMEOUT), voters, PEER_TIMEOUT
+        )
+        probe = ProbeServers({server: addresses[server] for server in servers if server in addresses})
         timeout = SURVEY_TIMEOUT + PEER_TIMEOUT
-        answers = in_parallel(lambda voter: self._ask(voter, PROBE_REQUEST, arguments, timeout), addresses, timeout)
-        errors = {
-            server: {voter: answer[server] for voter, answer in answers.items()} for server in arguments["addresses"]
-        }
+        answers = in_parallel(lambda voter: self._send(voter, probe, timeout), addresses, timeout)
+        errors = {server: {voter: answer[server] for voter, answer in answers.items()} for server in probe.addresses}
         survey = Survey(voters, errors)
         self._last_commit_seen_at = clock.monotonic() if survey.committers(self._node_id) else -inf
         return survey
@@ -162,8 +167,8 @@ class PrimaryReview(Component):
         if any(priority_of(voter) < priority_of(self._node_id) for voter in survey.voters):
             # Its priority would bring leadership back as soon as the server has recovered, and the load with it.
             self._ineligible_until = backoff.allowed_at + FIRST_DELAY
-        arguments = {"moves": backoff.moves}
-        in_parallel(lambda voter: self._ask(voter, MOVE_REQUEST, arguments, PEER_TIMEOUT), survey.voters, PEER_TIMEOUT)
+        notice = NotePrimaryMove(backoff.moves)
+        in_parallel(lambda voter: self._send(voter, notice, PEER_TIMEOUT), survey.voters, PEER_TIMEOUT)
 
     def _recheck(self) -> None:
         """Make this node eligible to lead again once a majority can commit on its server and any delay has passed."""

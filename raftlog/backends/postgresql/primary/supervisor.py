@@ -24,21 +24,27 @@ from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.gate.gate import Gate
 from raftlog.backends.postgresql.own_objects.setup import own_schema
+from raftlog.backends.postgresql.primary.requests import (
+    DrainPrimary,
+    GetPublishedAddress,
+)
 from raftlog.client.server_log import ServerLog
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.status.sections import PrimaryStatus
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.log.running import marked_as_running
-from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.component import Component
 from raftlog.raft.server.consensus_state import ConsensusState
+from raftlog.raft.server.node_request import (
+    SendToPeer,
+)
 from raftlog.raft.server.server import RaftServer
 from raftlog.utils import clock
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.node")
 
-ADDRESS_REQUEST: Final = "published_address"
 
 INTERVAL: Final = 0.25  # seconds between checks
 SHORT_INTERVAL: Final = 0.01  # the same while a change of primary is under way
@@ -87,14 +93,14 @@ class FailingServers:
 class PrimarySupervisor(Component):
     """The `primary` thread owns all fields but `failing_servers`. Other threads read `primary` without a lock."""
 
-    def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
+    def __init__(self, settings: Settings, service: RaftServer, send: SendToPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self.primary: Primary | None = None  # as of the last check
         self.failing_servers = FailingServers(settings.node_id, service.state)
         self._settings = settings
         self._service = service
         self._state = service.state
-        self._ask = ask
+        self._send = send
         self._parameters = connections[settings.database].get_connection_params() | node_parameters()
         self._parameters |= {"cursor_factory": psycopg.Cursor, "connect_timeout": 2}
         self._address = published_address(settings.database)
@@ -130,13 +136,12 @@ class PrimarySupervisor(Component):
             self.wake()
             clock.sleep(SHORT_INTERVAL)
 
-    @request(ADDRESS_REQUEST)
-    def _published_address(self, arguments: dict[str, Any]) -> str:
+    @GetPublishedAddress.handler
+    def _published_address(self, request: GetPublishedAddress) -> str:
         return self._address
 
-    @request("drain_primary")
-    def _drain(self, arguments: dict[str, Any]) -> bool:
-        """Let the open transactions finish, and admit no more. Returns False if some remain, and new ones may begin."""
+    @DrainPrimary.handler
+    def _drain(self, request: DrainPrimary) -> bool:
         try:
             with self._connect() as connection:
                 return Gate(connection).drain(DRAIN_TIME)
@@ -254,7 +259,7 @@ class PrimarySupervisor(Component):
         else:
             is_drained = True
             with suppress(RaftlogError, OSError):
-                is_drained = self._ask(primary.node_id, "drain_primary", {}, DRAIN_TIME + 1.0)
+                is_drained = self._send(primary.node_id, DrainPrimary(), DRAIN_TIME + 1.0)
             # A primary on which commits fail may never finish its transactions, and nobody can write meanwhile.
             is_drained |= self.failing_servers.has_failed(primary) or now > self._ready_at + DRAIN_LIMIT
         self._drain_at = 0.0 if is_drained else clock.monotonic() + DRAIN_PAUSE

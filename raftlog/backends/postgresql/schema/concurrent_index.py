@@ -24,7 +24,10 @@ from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.sql.statements import without_concurrently
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError, RaftlogWarning
-from raftlog.operations.ask import ask
+from raftlog.operations.ask import send
+from raftlog.raft.server.node_request import (
+    NodeRequest,
+)
 from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import Token, TokenKind, Words, postgresql_tokens
 from raftlog.utils import clock
@@ -32,7 +35,6 @@ from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.apply")
 
-REQUEST: Final = "build_index"
 # A node responds with one of these two statuses, or with the reason why it could not build the index.
 BUILDING: Final = "building"
 BUILT: Final = ""
@@ -50,6 +52,17 @@ class Build(msgspec.Struct, frozen=True):
     sql: str  # the CREATE INDEX CONCURRENTLY, with the name that the index has until an entry adopts it
     settings: dict[str, str]  # of the migration's session
     after: int  # the log index that the node must have applied first
+
+
+class BuildIndex(NodeRequest[dict[str, str]], frozen=True, tag="build_index"):
+    """Start the build unless it has begun. The answer has its status by node ID.
+
+    A migration asks its own node, and sets `everywhere`. That node passes the build on to its peers, and answers with
+    their statuses too.
+    """
+
+    build: Build
+    everywhere: bool = False
 
 
 class BuildFailures(NamedTuple):
@@ -170,7 +183,7 @@ def _wait_for_builds(node: Settings, build: Build) -> dict[str, str]:
     """Repeat the request until no node is still building the index. Returns each node's status."""
     pause = MIN_PAUSE
     while True:
-        statuses: dict[str, str] = ask(node, REQUEST, {"build": build, "everywhere": True}, timeout=ASK_TIMEOUT)
+        statuses = send(node, BuildIndex(build, everywhere=True), timeout=ASK_TIMEOUT)
         if BUILDING not in statuses.values():
             return statuses
         clock.sleep(pause)

@@ -11,16 +11,24 @@ import threading
 from collections.abc import Callable
 from typing import Any, Final
 
-import msgspec
 import psycopg
 from psycopg.pq import ExecStatus
 
 from raftlog.backends.postgresql.catalog.settings import set_all
 from raftlog.backends.postgresql.connecting.side import connected
-from raftlog.backends.postgresql.schema.concurrent_index import BUILDING, BUILT, REQUEST, Build, drop_unfinished
+from raftlog.backends.postgresql.schema.concurrent_index import (
+    BUILDING,
+    BUILT,
+    Build,
+    BuildIndex,
+    drop_unfinished,
+)
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
-from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    SendToPeer,
+)
 from raftlog.raft.server.server import RaftServer
 from raftlog.utils import clock
 
@@ -33,28 +41,22 @@ POLL: Final = 0.05  # seconds between checks while the thread waits for the log 
 class IndexBuilder(Component):
     """Builds one index at a time, because schema changes exclude each other. A new request replaces an older one."""
 
-    def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
+    def __init__(self, settings: Settings, service: RaftServer, send: SendToPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self._alias = settings.database
         self._state = service.state
-        self._ask = ask
+        self._send = send
         self._lock = threading.Lock()  # protects the fields below
         self._build: Build | None = None  # from the latest request
         self._status = BUILT  # of that build: BUILDING, BUILT, or the reason why the build has failed
         self._requested_at = clock.monotonic()
         self.add_thread("indexes", self._main)
 
-    @request(REQUEST)
-    def _on_request(self, arguments: dict[str, Any]) -> dict[str, str]:
-        """Start arguments["build"] if necessary, and return the build's status by node ID.
-
-        The migration asks its own node, and sets arguments["everywhere"]. That node passes the build on to its peers,
-        and responds with their statuses too.
-        """
-        build = msgspec.convert(arguments["build"], Build)
-        statuses = {self._node_id: self._start_or_renew(build)}
-        if arguments.get("everywhere"):
-            statuses |= self._ask_peers(build)
+    @BuildIndex.handler
+    def _on_request(self, request: BuildIndex) -> dict[str, str]:
+        statuses = {self._node_id: self._start_or_renew(request.build)}
+        if request.everywhere:
+            statuses |= self._ask_peers(request.build)
         return statuses
 
     def _start_or_renew(self, build: Build) -> str:
@@ -71,7 +73,7 @@ class IndexBuilder(Component):
         statuses: dict[str, str] = {}
         for peer in list(self._state.peers):
             try:
-                statuses |= self._ask(peer, REQUEST, {"build": build}, PEER_TIMEOUT)
+                statuses |= self._send(peer, BuildIndex(build), PEER_TIMEOUT)
             except (RaftlogError, OSError) as error:
                 statuses[peer] = str(error)
         return statuses

@@ -8,14 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import psycopg
 
-from raftlog.backends.postgresql.schema.roles import REQUEST, describe_server
+from raftlog.backends.postgresql.schema.roles import DescribeRoles, ServerRoles, describe_server
 from raftlog.conf import Settings
 from raftlog.operations.ask import in_parallel
-from raftlog.raft.server.component import AskPeer, Component, request
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.node_request import (
+    SendToPeer,
+)
 from raftlog.raft.server.server import RaftServer
 from raftlog.utils import clock
 
@@ -30,25 +33,20 @@ class RoleSurvey(Component):
     Any thread may update `_answers`, with single operations that need no lock.
     """
 
-    def __init__(self, settings: Settings, service: RaftServer, ask: AskPeer) -> None:
+    def __init__(self, settings: Settings, service: RaftServer, send: SendToPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self._alias = settings.database
         self._state = service.state
-        self._ask = ask
-        # By peer: its last ServerRoles. They are passed on as they were received, and roles.survey() converts them.
-        self._answers: dict[str, object] = {}
+        self._send = send
+        self._answers: dict[str, ServerRoles] = {}  # the last one of each peer
         self.add_thread("roles", self._main)
 
-    @request(REQUEST)
-    def _on_request(self, arguments: dict[str, Any]) -> dict[str, object]:
-        """Return the ServerRoles of this host by its node ID, and with arguments["everywhere"], those of all members.
-
-        The value is None for a server whose roles are unknown.
-        """
-        answers: dict[str, object] = {self._node_id: None}
+    @DescribeRoles.handler
+    def _on_request(self, request: DescribeRoles) -> dict[str, ServerRoles | None]:
+        answers: dict[str, ServerRoles | None] = {self._node_id: None}
         with suppress(psycopg.Error):
             answers[self._node_id] = describe_server(self._alias)
-        if arguments.get("everywhere"):
+        if request.everywhere:
             peers = self._peers()
             self._refresh(peers)
             answers |= {peer: self._answers.get(peer) for peer in peers}
@@ -58,7 +56,9 @@ class RoleSurvey(Component):
         return sorted(self._state.raft.configuration.servers.keys() - {self._node_id})
 
     def _refresh(self, peers: list[str]) -> None:
-        answers = in_parallel(lambda peer: self._ask(peer, REQUEST, {}, PEER_TIMEOUT).get(peer), peers, PEER_TIMEOUT)
+        answers = in_parallel(
+            lambda peer: self._send(peer, DescribeRoles(), PEER_TIMEOUT).get(peer), peers, PEER_TIMEOUT
+        )
         self._answers.update({peer: answer for peer, answer in answers.items() if answer is not None})
 
     def _main(self, set_status: Callable[[str], None]) -> None:

@@ -27,11 +27,13 @@ from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
-from raftlog.operations.ask import ask, is_listening
+from raftlog.operations.ask import is_listening, send
+from raftlog.raft.server.node_request import (
+    NodeRequest,
+)
 from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import Words
 
-REQUEST: Final = "describe_roles"
 ASK_TIMEOUT: Final = 10.0  # seconds for this host's node to ask all others
 
 
@@ -54,6 +56,12 @@ class ServerRoles(msgspec.Struct, frozen=True):
     project_role: str
     bypasses_row_security: bool
     is_member: dict[str, bool]  # for each role, whether the node meets Need.MEMBERSHIP
+
+
+class DescribeRoles(NodeRequest[dict[str, ServerRoles | None]], frozen=True, tag="describe_roles"):
+    """The answer is by node ID, and has None for a server whose roles are unknown."""
+
+    everywhere: bool = False  # whether to include the servers of the node's peers
 
 
 # The roles of each member by its node ID, or None if they are unknown, for example because the member's node has not
@@ -146,10 +154,9 @@ def survey(log: TransactionLog) -> Servers:
     try:
         if not is_listening(settings) and not log.read_index():  # a single host needs no running node
             return {settings.node_id: describe_server(settings.database)}
-        answer = ask(settings, REQUEST, {"everywhere": True}, timeout=ASK_TIMEOUT)
+        return send(settings, DescribeRoles(everywhere=True), timeout=ASK_TIMEOUT)
     except (RaftlogError, OSError, psycopg.Error):
         return {settings.node_id: None}
-    return msgspec.convert(answer, dict[str, ServerRoles | None])
 
 
 # Comparing the two

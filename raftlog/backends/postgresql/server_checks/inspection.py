@@ -16,10 +16,10 @@ import msgspec
 from raftlog.conf import Settings, SettingsError
 from raftlog.operations.ask import in_parallel
 from raftlog.operations.status.reach import MAX_TIMEOUT
+from raftlog.raft.server.node_request import (
+    NodeRequest,
+)
 from raftlog.sql.files import load_sql
-
-DESCRIBE_REQUEST: Final = "describe_database_server"
-TRY_REQUEST: Final = "try_database_servers"
 
 _SQL: Final = load_sql(__name__)
 
@@ -33,37 +33,50 @@ class InspectionFailure(msgspec.Struct, frozen=True):
 class ServerInfo(msgspec.Struct, frozen=True, kw_only=True):
     """What one connection has found out about a server. Most fields are columns of the query in inspection.sql."""
 
-    identity: str  # the server's start time and the database's name, which show whether two hosts reach the same one
-    database: str
-    role: str  # as which the connection has logged in
-    is_private: bool  # whether the connection uses TLS or a Unix socket
+    identity: str = ""  # the server's start time and the database's name, to tell whether two hosts reach the same
+    database: str = ""
+    role: str = ""  # as which the connection has logged in
+    is_private: bool = False  # whether the connection uses TLS or a Unix socket
 
     # PostgreSQL's settings of the same names.
-    listen_addresses: str
-    max_connections: int
-    max_prepared_transactions: int
-    ssl: str
+    listen_addresses: str = ""
+    max_connections: int = 0
+    max_prepared_transactions: int = 0
+    ssl: str = ""
 
-    reserved: int  # connections that only privileged roles may use
-    role_limit: int  # the role's CONNECTION LIMIT, or -1 if none applies
-    database_limit: int  # the database's CONNECTION LIMIT, or -1 if none applies
-    own_sessions: int  # in this database, from the same client address as the connection
-    other_sessions: int  # in the server's other databases
+    reserved: int = 0  # connections that only privileged roles may use
+    role_limit: int = 0  # the role's CONNECTION LIMIT, or -1 if none applies
+    database_limit: int = 0  # the database's CONNECTION LIMIT, or -1 if none applies
+    own_sessions: int = 0  # in this database, from the same client address as the connection
+    other_sessions: int = 0  # in the server's other databases
 
-    error: str = ""  # always empty, which distinguishes this response from an InspectionFailure
+    error: str = ""  # only an answer has one, where it takes the place of an InspectionFailure
 
 
 class PublishedServer(ServerInfo, frozen=True, kw_only=True):
     """A member's own server, with the address at which other hosts are told to reach it."""
 
-    address: str  # a libpq connection string
-    host: str
-    where: str  # host:port/database, for messages
-    is_listening: bool  # whether the member itself can open a socket to that host and port
+    address: str = ""  # a libpq connection string
+    host: str = ""
+    where: str = ""  # host:port/database, for messages
+    is_listening: bool = False  # whether the member itself can open a socket to that host and port
 
 
 # The result of one host's attempt to connect to a server.
 Attempt = ServerInfo | InspectionFailure
+
+
+class DescribeServer(NodeRequest[PublishedServer], frozen=True, tag="describe_database_server"):
+    """See describe_own_server()."""
+
+    timeout: float
+
+
+class TryServers(NodeRequest[dict[str, ServerInfo]], frozen=True, tag="try_database_servers"):
+    """See try_servers()."""
+
+    addresses: dict[str, str]
+    timeout: float
 
 
 def describe_own_server(settings: Settings, timeout: float) -> PublishedServer | InspectionFailure:

@@ -7,15 +7,18 @@ describe its own server, and then to connect to the others (inspection.py).
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, NamedTuple, TypeVar
+from typing import NamedTuple, TypeVar
 
-import msgspec
 from django.db import connections
 
 from raftlog.backends.postgresql.server_checks import inspection
 from raftlog.backends.postgresql.server_checks.inspection import Attempt, InspectionFailure, PublishedServer, ServerInfo
 from raftlog.conf import Settings
-from raftlog.operations.ask import ask, in_parallel
+from raftlog.operations.ask import in_parallel, send
+from raftlog.raft.server.node_request import (
+    Answer,
+    NodeRequest,
+)
 
 Info = TypeVar("Info", bound=ServerInfo)
 
@@ -37,13 +40,13 @@ def is_needed(settings: Settings, members: Mapping[str, str]) -> bool:
 def run(settings: Settings, members: Mapping[str, str], timeout: float) -> Survey:
     """Survey the servers of `members`, which maps node IDs to the addresses of their nodes."""
 
-    def ask_member(node_id: str, request: str, **arguments: object) -> Any:
-        return ask(settings, request, {"timeout": timeout, **arguments}, target=members[node_id], timeout=timeout + 2)
+    def send_to(node_id: str, request: NodeRequest[Answer]) -> Answer:
+        return send(settings, request, target=members[node_id], timeout=timeout + 2)
 
     def describe(node_id: str) -> PublishedServer | InspectionFailure:
         if node_id == settings.node_id:
             return inspection.describe_own_server(settings, timeout)
-        return _decode(ask_member(node_id, inspection.DESCRIBE_REQUEST), PublishedServer)
+        return _result(send_to(node_id, inspection.DescribeServer(timeout)))
 
     # Describing a server takes two connections, one after the other.
     servers = in_parallel(describe, members, 2 * timeout + 2)
@@ -53,8 +56,8 @@ def run(settings: Settings, members: Mapping[str, str], timeout: float) -> Surve
         others = {server_id: address for server_id, address in addresses.items() if server_id != client_id}
         if client_id == settings.node_id:
             return inspection.try_servers(settings, others, timeout)
-        responses = ask_member(client_id, inspection.TRY_REQUEST, addresses=others)
-        return {server_id: _decode(response, ServerInfo) for server_id, response in responses.items()}
+        answers = send_to(client_id, inspection.TryServers(others, timeout))
+        return {server_id: _result(answer) for server_id, answer in answers.items()}
 
     # A node tries all other servers at once.
     by_client = in_parallel(try_from, sorted(servers), timeout + 3)
@@ -65,7 +68,5 @@ def run(settings: Settings, members: Mapping[str, str], timeout: float) -> Surve
     return Survey(servers, by_server)
 
 
-def _decode(response: Mapping[str, Any], success_type: type[Info]) -> Info | InspectionFailure:
-    if response["error"]:
-        return InspectionFailure(response["error"])
-    return msgspec.convert(response, success_type, strict=False)
+def _result(answer: Info) -> Info | InspectionFailure:
+    return InspectionFailure(answer.error) if answer.error else answer

@@ -12,10 +12,16 @@ from typing import Final
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.database import NotReplicable
-from raftlog.operations.ask import ask, fetch_status
+from raftlog.operations.ask import fetch_status, send
+from raftlog.raft.server.node_request import (
+    NodeRequest,
+)
 
-REQUEST: Final = "modules"  # {} -> names of the modules that a node's SQLite has
 TIMEOUT: Final = 2.0  # seconds
+
+
+class ListModules(NodeRequest[list[str]], frozen=True, tag="modules"):
+    """The answer names the modules that the node's SQLite has."""
 
 
 def require_modules(settings: Settings, modules: Iterable[str]) -> None:
@@ -36,6 +42,6 @@ def require_modules(settings: Settings, modules: Iterable[str]) -> None:
 
 def _modules_of(settings: Settings, address: str) -> set[str] | None:
     try:
-        return {str(module).lower() for module in ask(settings, REQUEST, target=address, timeout=TIMEOUT)}
+        return {module.lower() for module in send(settings, ListModules(), target=address, timeout=TIMEOUT)}
     except (RaftlogError, OSError):
         return None

@@ -56,7 +56,6 @@ from raftlog.contrib.backups.histories import (
     history_as_data,
 )
 from raftlog.contrib.backups.make import (
-    LIST_BACKUPS,
     back_up_to_file,
     back_up_to_storage,
     describe_here,
@@ -66,10 +65,11 @@ from raftlog.contrib.backups.make import (
 )
 from raftlog.contrib.backups.member_keys import compare_keys_with_node
 from raftlog.contrib.backups.names import StoredFile
+from raftlog.contrib.backups.newest import ListBackups
 from raftlog.contrib.backups.storage import BackupStorage
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table, utc
-from raftlog.operations.ask import ask, fetch_status, in_parallel
+from raftlog.operations.ask import fetch_status, in_parallel, send
 from raftlog.operations.recovery.cluster_ids import DRILL_NOTICE, is_drill, own_cluster_id
 from raftlog.snapshots.file import SnapshotHeader, read_header
 from raftlog.snapshots.published import HOW_TO_KEEP_PRIVATE, why_path_is_published, why_storage_is_published
@@ -170,7 +170,7 @@ def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None
 def refresh_status(settings: Settings) -> None:
     """Have the nodes list the storage now. One may be down, or have no BACKUP_STORAGE."""
     targets = {**settings.members, settings.node_id: None}
-    in_parallel(lambda node_id: ask(settings, LIST_BACKUPS, target=targets[node_id], timeout=1.0), targets, 2.0)
+    in_parallel(lambda node_id: send(settings, ListBackups(), target=targets[node_id], timeout=1.0), targets, 2.0)
 
 
 def list_backups(settings: Settings, alias: str | None, output: Output) -> None:

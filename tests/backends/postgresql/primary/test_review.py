@@ -5,9 +5,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from raftlog.backends.postgresql.primary.health import REPORT_REQUEST
+from raftlog.backends.postgresql.primary.requests import ReportCommitFailure
 from raftlog.backends.postgresql.primary.review import MoveBackoff, PrimaryReview, Survey, _hand_over
 from raftlog.backends.postgresql.primary.supervisor import FailingServers
+from raftlog.raft.server.node_request import answer_locally
 
 pytestmark = pytest.mark.postgresql
 
@@ -49,7 +50,7 @@ def test_a_late_report_about_the_previous_primary_starts_no_survey(is_primary, s
     service.state.raft.node_id = "a"
     review = PrimaryReview(service, Mock(is_primary=is_primary), Mock())
     review.wake = Mock()
-    review.requests()[REPORT_REQUEST]({"server": server})
+    answer_locally(review.handlers(), ReportCommitFailure(server))
     assert review.wake.called == is_reviewed
 
 

@@ -16,6 +16,7 @@ from raftlog.backends.postgresql.table_reader import TableReader
 from raftlog.exceptions.database import NotReplicable
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.divergence.table_sums import remainders
+from raftlog.raft.server.node_request import answer_locally
 from raftlog.sql import large_statements
 from tests.backends import postgresql
 from tests.backends.postgresql.ordinary_roles import ACCESS_RULES, ordinary_cluster
@@ -159,7 +160,7 @@ def test_a_member_that_is_down_is_represented_by_its_last_answer(monkeypatch):
     service.state.raft.configuration.servers = dict.fromkeys("ab")
     ask = Mock(side_effect=[NodeUnavailable("down"), {"b": "theirs"}, NodeUnavailable("down")])
     survey = role_survey.RoleSurvey(Mock(node_id="a"), service, ask)
-    answers = [survey.requests()[roles.REQUEST]({"everywhere": True})["b"] for _ in range(3)]
+    answers = [answer_locally(survey.handlers(), roles.DescribeRoles(everywhere=True))["b"] for _ in range(3)]
     assert answers == [None, "theirs", "theirs"]
 
 

@@ -15,6 +15,7 @@ from raftlog.backends.postgresql.snapshot.scratch import scratch_database
 from raftlog.client.node_log import log_for
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.exceptions.storage import SnapshotError
+from raftlog.operations.divergence.row_requests import DescribeRow
 from raftlog.operations.recovery import adopt
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.log_base import LogBase
@@ -381,7 +382,7 @@ def test_the_digest_names_computed_values_and_materialized_views_that_differ(dat
     with_functions(database)
     a, b = (Member(name, database.connection, request) for name in "ab")
     assert compared(a, b)["differences"] == []
-    first = a.ask_about_rows("fingerprint_row", {"table": "place (computed)", "key": ["1"]})["row"]
+    first = a.read_rows(DescribeRow("place (computed)", ["1"])).row
     assert (first["index by_flat, part 0"], first["index by_flat, part 1"]) == ("t", "Orleans")
     with postgresql.connect(database.connection.settings_dict) as raw:
         raw.execute(

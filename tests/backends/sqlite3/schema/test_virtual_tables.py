@@ -436,7 +436,7 @@ def test_a_digest_names_an_index_that_somebody_has_edited(replicated):
     other.raw.execute("INSERT INTO inside (body) VALUES ('tea by hand')")
     found = [digest_of(host) for host in replicated.hosts]
     assert {name for name in found[0] if found[0][name] != found[1][name]} == {"inside"}
-    assert all(table["kept"] == table["sum"] for name, table in found[1].items() if not name.startswith("raftlog"))
+    assert all(table.kept == table.sum for name, table in found[1].items() if not name.startswith("raftlog"))
 
 
 def digest_of(host) -> dict:

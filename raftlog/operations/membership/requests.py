@@ -1,0 +1,46 @@
+"""The changes that only the leader can make.
+
+A refusal is a RequestFailed that names a NotInLog, such as NotLeader or ConfigurationChangeRefused, or InvalidEntry.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from raftlog.operations.status.sections import ConfigurationStatus
+from raftlog.raft.server.node_request import Acknowledgement, NodeRequest
+
+
+class StartedChange(msgspec.Struct, frozen=True):
+    index: int  # of its first entry
+
+
+class ChangeMembers(NodeRequest[StartedChange], frozen=True, tag="change_members"):
+    """The change continues after the answer, and the status shows its progress."""
+
+    target: ConfigurationStatus
+    based_on: int  # the index of the configuration from which `target` was derived
+
+
+class AbandonChange(NodeRequest[Acknowledgement], frozen=True, tag="abandon_change"):
+    pass
+
+
+class TimeCorrection(msgspec.Struct, frozen=True):
+    """Both values are in microseconds."""
+
+    before: int  # the log time until then
+    by: int  # 0 if that was correct
+
+
+class SetTimeBack(NodeRequest[TimeCorrection], frozen=True, tag="set_time_back"):
+    pass
+
+
+class StartedTransfer(msgspec.Struct, frozen=True):
+    to: str
+
+
+class TransferLeadership(NodeRequest[StartedTransfer], frozen=True, tag="transfer"):
+    to: str = ""  # a voter, by default the best successor
+    asked_by: str = ""  # a person, for display
