@@ -176,7 +176,7 @@ def install_into(
 
 
 def check_installable(alias: str, path: Path, header: SnapshotHeader) -> None:
-    """Raise SnapshotError if the snapshot is from another database vendor or a newer raftlog."""
+    """Raise SnapshotError if the snapshot is from another database vendor or has tables that raftlog cannot use."""
     vendor = connections[alias].vendor
     if header.vendor != vendor:
         raise SnapshotError(
@@ -186,6 +186,11 @@ def check_installable(alias: str, path: Path, header: SnapshotHeader) -> None:
         raise SnapshotError(
             f"{path} has version {header.tables_version} of raftlog's tables, but this raftlog supports only version "
             f"{SCHEMA_VERSION}; install raftlog {header.raftlog} or newer"
+        )
+    if header.tables_version < SCHEMA_VERSION:
+        raise SnapshotError(
+            f"{path} has version {header.tables_version} of raftlog's tables, which cannot be migrated to version "
+            f"{SCHEMA_VERSION}; restore it with the build that made it, and export your data with `manage.py dumpdata`"
         )
     if text := features.refusal(f"{path}, from raftlog {header.raftlog},", header.feature_version):
         raise SnapshotError(text)

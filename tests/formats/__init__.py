@@ -15,6 +15,8 @@ CURRENT = STORED / raftlog.__version__
 RELEASES = sorted({CURRENT, *STORED.glob("*/")})
 # The fixtures of 0.1.0 were released without its requests, so those are kept beside them.
 REQUESTS = {release.name: release / "requests.json" for release in RELEASES} | {"0.1.0": STORED / "0.1.0-requests.json"}
+# The files of a build from before 0.1.0. They must open, but its messages need not, because all its nodes stop first.
+PRERELEASE = Path(__file__).parent / "prerelease" / "8f8d0482"
 RENEW = "python -m tests.formats --replace"
 
 # A host's clock starts at one of these times. Otherwise today's date would decide which stored calls are due, and

@@ -3,7 +3,7 @@
 import pytest
 
 from raftlog.exceptions import RaftlogError
-from tests.formats import READ_AT, RELEASES, advice
+from tests.formats import PRERELEASE, READ_AT, RELEASES, advice
 from tests.formats.host import BOUND, host, unpack
 
 pytestmark = pytest.mark.processes
@@ -19,7 +19,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+@pytest.mark.parametrize("release", [PRERELEASE, *RELEASES], ids=lambda path: path.name)
 def test_the_data_is_the_same_and_waiting_calls_run_and_writes_continue(release, case, tmp_path):
     vendor, files = CASES[case]
     with host(vendor, tmp_path, READ_AT) as made:

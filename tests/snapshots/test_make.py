@@ -155,6 +155,13 @@ def test_a_snapshot_of_a_newer_raftlog_is_refused(machine, tmp_path, monkeypatch
         snapshots.install_into(machine, tmp_path / "snapshot")
 
 
+def test_a_snapshot_whose_tables_cannot_be_migrated_is_refused(machine, tmp_path, monkeypatch):
+    snapshots.make_snapshot(machine.alias, tmp_path / "snapshot", describe)
+    monkeypatch.setattr("raftlog.snapshots.make.SCHEMA_VERSION", 99)
+    with pytest.raises(SnapshotError, match=r"version \d+ of raftlog's tables, which cannot be migrated to version 99"):
+        snapshots.install_into(machine, tmp_path / "snapshot")
+
+
 def test_make_durable_returns_the_last_index_on_the_disk(machine, monkeypatch):
     synced = []
     monkeypatch.setattr(snapshot, "make_durable_file", synced.append)

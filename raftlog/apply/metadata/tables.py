@@ -6,7 +6,7 @@ their version. The other models have ordinary tables. The functions use the call
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from django.db import connections, models, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -21,6 +21,17 @@ from raftlog.apply.metadata.members import MEMBER_TABLE
 from raftlog.apply.metadata.rejections import REJECTION_TABLE
 from raftlog.apply.metadata.sessions import SESSION_TABLES
 from raftlog.exceptions.apply import ApplyStopped
+
+# The tables that ensure_tables() creates.
+METADATA_TABLES: Final = (
+    "raftlog_appliedindex",
+    "raftlog_clientsession",
+    "raftlog_sessionresult",
+    "raftlog_rejection",
+    "raftlog_assignedkey",
+    "raftlog_formercluster",
+    "raftlog_member",
+)
 
 
 class NoRows(models.Manager[Any]):
@@ -191,18 +202,24 @@ def ensure_tables(alias: str) -> None:
     """
     connection = connections[alias]
     with transaction.atomic(using=alias), connection.cursor() as cursor:
+        if has_table(connection, "raftlog_appliedindex"):
+            _check_version(alias, cursor)  # first, because the statements may fail on tables of another version
         tables = (*ROW, *SESSION_TABLES, REJECTION_TABLE, ASSIGNED_KEY_TABLE, FORMER_CLUSTER_TABLE, MEMBER_TABLE)
         for statement in tables:
             cursor.execute(statement.format(**dialect_of(connection.vendor)))
-        cursor.execute("SELECT schema_version FROM raftlog_appliedindex")
-        if (row := cursor.fetchone())[0] != SCHEMA_VERSION:
-            raise ApplyStopped(
-                f"raftlog's tables in DATABASES[{alias!r}] have version {row[0]}, but this release requires "
-                f"{SCHEMA_VERSION}; install the version of raftlog that created them"
-            )
         cursor.execute("SELECT feature_version FROM raftlog_appliedindex")
         if text := features.refusal(f"DATABASES[{alias!r}]", cursor.fetchone()[0]):
             raise ApplyStopped(text)
+
+
+def _check_version(alias: str, cursor: Any) -> None:
+    cursor.execute("SELECT schema_version FROM raftlog_appliedindex")
+    row = cursor.fetchone()
+    if row is not None and row[0] != SCHEMA_VERSION:
+        raise ApplyStopped(
+            f"raftlog's tables in DATABASES[{alias!r}] have version {row[0]}, but this release requires "
+            f"{SCHEMA_VERSION}; install the version of raftlog that created them"
+        )
 
 
 def has_tables(connection: BaseDatabaseWrapper) -> bool:

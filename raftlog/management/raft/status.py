@@ -39,7 +39,7 @@ exit codes:
   0  there is a leader, and a majority of the voters is up
   1  there is no leader or no majority, or no majority can commit on PostgreSQL's primary
   2  no member responds, unless there is only one and it needs no node process
-  3  the cluster works, but its scheduled backups cannot be found, or its archive cannot be updated
+  3  the cluster works, but its backups are missing, its archive is stuck, or one of raftlog's tables is unreadable
 """
 
 from __future__ import annotations

@@ -212,6 +212,14 @@ CONDITIONS: Final[dict[str, Condition]] = {
     # Warnings that a node reports itself, about itself or the cluster
     **{code.value: Condition("{detail}", is_up=True) for code in WarningCode},
     # Other warnings about nodes that are up
+    "unreadable_table": Condition(
+        "cannot read raftlog's own tables: {detail}",
+        "If raftlog was upgraded, migrate them. (If they were changed or damaged on this host, stop the node and run "
+        "`raft repair --database` instead.)",
+        ("{node}$ python {migrate}",),
+        is_up=True,
+        exit_code=JOB_FAILING,
+    ),
     "behind": Condition("is {detail} entries behind", "It catches up automatically while it runs.", is_up=True),
     "disk_nearly_full": Condition(
         "has a disk that is over 95 % full", "Free some disk space, or compact the log sooner.", is_up=True

@@ -51,8 +51,9 @@ from raftlog.utils.lazy import LazyModule
 
 if TYPE_CHECKING:
     from raftlog.operations.recovery import survivors
-    from raftlog.operations.status import scheduled_without_node
-else:  # the log's files and the database are read only if no node answers
+    from raftlog.operations.status import own_tables, scheduled_without_node
+else:  # only collect() reads the log's files and the database
+    own_tables = LazyModule("raftlog.operations.status.own_tables")
     survivors = LazyModule("raftlog.operations.recovery.survivors")
     scheduled_without_node = LazyModule("raftlog.operations.status.scheduled_without_node")
 
@@ -102,6 +103,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
         return in_background(f"asks-{node_id}", partial(_ask, ask, node_id, address))
 
     asked = begin(here, None)
+    tables = in_background("reads-tables", partial(own_tables.unreadable_tables, settings.database))
     wait([asked], LOCAL_TIMEOUT)
     own = asked.result().status if asked.done() else None
     known = own if own and own.members else in_directory(settings)
@@ -130,6 +132,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     report = summarize(answers, here, known, settings)
     if report.runs_in_clients and runs_without_node(settings):
         _describe_from_directory(report, settings, timeout)
+    own_tables.add_condition(report, settings, tables, min(timeout, max(0.0, deadline - clock.monotonic())))
     _adapt_steps(report, settings)
     return report
 
