@@ -164,3 +164,16 @@ def test_a_renamed_type_is_found_once_it_is_recorded(monkeypatch):
     monkeypatch.setattr(names, "RENAMED", {"Vote": "Ballot", "other.Vote": "Poll"})
     assert names.current_name("Vote") == names.current_name("was.there.Vote") == "Ballot"
     assert names.current_name("other.Vote") == "Poll"
+
+
+@pytest.mark.parts
+def test_only_named_tuples_and_the_documented_types_reject_an_appended_field():
+    rejecting = set()
+    for name, kind in samples.types().items():
+        if issubclass(kind, msgspec.Struct):
+            fixture = samples.fixture_of(kind)
+            value = msgspec.msgpack.decode(bytes.fromhex(fixture["bytes"]))
+            longer = [*value, 1] if isinstance(value, list) else value | {"appended": 1}
+            if samples.misreading(kind, fixture | {"bytes": msgspec.msgpack.encode(longer).hex()}):
+                rejecting.add(name)
+    assert rejecting == {"CommandBody", "Keyed", "Metadata", "Survivor"}, "see Stored formats in docs/internals/raft.md"

@@ -16,6 +16,7 @@ from raftlog.contrib.backups.encryption import ENCRYPTED_BACKUPS, key_fingerprin
 from raftlog.contrib.backups.errors import KeyUnavailable
 from raftlog.contrib.backups.report import PART, backup_status
 from raftlog.operations.ask import PEER_TIMEOUT, fetch_status, in_parallel, is_listening
+from raftlog.operations.status.report import NodeStatus
 from raftlog.operations.status.requests import (
     GetStatus,
 )
@@ -29,6 +30,8 @@ from raftlog.raft.server.node_request import (
 from raftlog.raft.server.threads import OnDeath
 
 TIMEOUT: Final = 10.0  # seconds to wait for this host's node
+
+_REPORTING_KEYS: Final = "MemberKeys.status()"  # the job in a node's warning, if that method has failed
 
 
 class MemberKeys(Component):
@@ -61,11 +64,18 @@ class MemberKeys(Component):
                 _update_marker(self._data_dir, self._peers(), self._keys_of)
 
     def _keys_of(self, peer: str) -> list[str]:
-        return backup_status(self._send(peer, GetStatus())).keys
+        return _keys_in(self._send(peer, GetStatus()))
 
     def _peers(self) -> list[str]:
         with self._state.monitor:
             return [node_id for node_id in self._state.raft.configuration.servers if node_id != self._node_id]
+
+
+def _keys_in(status: NodeStatus) -> list[str]:
+    """Raises KeyUnavailable if the node could not report its keys, which must not be taken for having none."""
+    if any(each.fields.get("job") == _REPORTING_KEYS for each in status.warnings):
+        raise KeyUnavailable(f"node {status.node_id} cannot report its keys for backups. See `manage.py raft status`")
+    return backup_status(status).keys
 
 
 def _set_marker(data_dir: Path) -> None:
@@ -90,10 +100,10 @@ def compare_keys_with_node(settings: Settings) -> None:
     if not is_listening(settings):
         return
     status = fetch_status(settings, timeout=TIMEOUT)
-    of_node, own = backup_status(status).keys, key_fingerprints(settings)
+    of_node, own = _keys_in(status), key_fingerprints(settings)
     if not of_node:
         peers = {name: each.found_at or each.address for name, each in status.members.items() if name != status.node_id}
-        _update_marker(settings.data_dir, peers, lambda peer: backup_status(fetch_status(settings, peers[peer])).keys)
+        _update_marker(settings.data_dir, peers, lambda peer: _keys_in(fetch_status(settings, peers[peer])))
     if own and of_node and own[0] not in of_node:
         raise KeyUnavailable(
             "nothing is stored, because this host's node lacks the first key in RAFTLOG['BACKUP_ENCRYPTION_KEYS'] of "

@@ -47,15 +47,16 @@ class NewestBackup(Component):
         self._origin: Origin | None = None
         self._others: dict[str, Listing] = {}  # by ID, the other clusters of this name that have files
         self._searched_at = -inf
-        self.add_thread("backup-age", self._main, INTERVAL)
+        self._thread = self.add_thread("backup-age", self._main, INTERVAL)
 
     def status(self) -> dict[str, Any]:
         listing = self._listing
         snapshots = listing.snapshots if listing else []
+        error = "an unexpected error; see the node's log" if self._thread.name in self.failures else self._error
         last_backup = LastBackup(
             made_at=max((each.made_at.timestamp() for each in snapshots), default=0.0),
-            error=self._error or ("" if listing else "the storage has not been listed yet"),
-            cannot_list=bool(self._error or self.overdue()),
+            error=error or ("" if listing else "the storage has not been listed yet"),
+            cannot_list=bool(error or self.overdue()),
             storage=self._settings.backup_storage,
             has_conflict=bool(listing and listing.conflicts),
             has_gap=bool(listing and listing.has_open_gap),

@@ -85,11 +85,16 @@ class BackupSchedule(Component):
     def status(self) -> dict[str, Any]:
         schedule = ScheduleStatus(
             archived_index=self._archiver.archived_index if self._settings.archive_interval else None,
-            has_failed=self._has_failed["backup"] or self._is_backup_stuck(),
-            cannot_archive=self._has_failed["archive"] or self._is_archive_stuck(),
+            has_failed=self._has_failed["backup"] or self._is_retrying(self._backup_thread) or self._is_backup_stuck(),
+            cannot_archive=(
+                self._has_failed["archive"] or self._is_retrying(self._archive_thread) or self._is_archive_stuck()
+            ),
         )
         warnings = [Problem(WarningCode.JOB_FAILED, f"{job}: {text}") for job, text in self._problems.items() if text]
         return {"parts": {PART: {"schedule": schedule}}, "warnings": warnings}
+
+    def _is_retrying(self, thread: NodeThread | None) -> bool:
+        return thread is not None and thread.name in self.failures
 
     def _is_backup_stuck(self) -> bool:
         """Return whether a backup has not finished by the time that the next one is due."""

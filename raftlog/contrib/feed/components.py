@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftlog.contrib.feed.follow import follow_changes, has_receivers
+from raftlog.contrib.feed import follow
 from raftlog.operations.node_context import NodeContext
 from raftlog.raft.server.component import Component
+from raftlog.raft.server.threads import OnDeath, SetStatus
 
 
 def components(context: NodeContext) -> Iterator[Component]:
@@ -14,6 +15,27 @@ def components(context: NodeContext) -> Iterator[Component]:
 
 
 class SignalSender(Component):
+    """The thread of follow_changes() sends the signals. This component's own thread only retries starting that one."""
+
+    def __init__(self, node_id: str, on_death: OnDeath) -> None:
+        super().__init__(node_id, on_death)
+        self.failures = follow.failures
+        self.add_thread("feed", self._main)
+
     def on_serving(self) -> None:
-        if has_receivers():
-            follow_changes()
+        """Start on this thread, so that the feed begins before the first request can change a row."""
+        try:
+            self._follow()
+        except Exception:  # noqa: BLE001  (the thread meets the error again, and reports it)
+            self.wake()
+
+    def _follow(self) -> None:
+        if follow.has_receivers():
+            follow.follow_changes()
+
+    def _main(self, set_status: SetStatus) -> None:
+        set_status("waiting to follow the changes")
+        while self.wait_for_work():
+            set_status("starting to follow the changes")
+            self._follow()
+            set_status("waiting to follow the changes")

@@ -5,6 +5,8 @@ from __future__ import annotations
 import itertools
 import logging
 import threading
+from functools import partial
+from typing import Final
 
 from django.db import connections
 from django.db.models import Model
@@ -15,6 +17,7 @@ from raftlog.django_internals.signals import has_any_receiver
 from raftlog.exceptions.apply import ChangeFeedOff
 from raftlog.signals import send_logged
 from raftlog.utils import clock, forks
+from raftlog.utils.job_failures import JobFailures
 
 logger = logging.getLogger("raftlog.feed")
 
@@ -22,6 +25,9 @@ logger = logging.getLogger("raftlog.feed")
 _thread: threading.Thread | None = None
 _feed: ChangeFeed  # the one that `_thread` reads
 _lock = threading.Lock()  # held to change both
+
+THREAD: Final = "raftlog-follower"
+failures = JobFailures()  # of that thread. A node shows them in its status
 
 
 def _forked() -> None:
@@ -52,7 +58,7 @@ def follow_changes(since: int | None = None) -> None:
         feed = changes(since)  # this reads the database, so the call stays outside the lock
         with _lock:
             if _thread is None or not _thread.is_alive():
-                _thread = threading.Thread(target=_send_all, args=(feed,), name="raftlog-follower", daemon=True)
+                _thread = threading.Thread(target=_follow, args=(feed,), name=THREAD, daemon=True)
                 _feed = feed
                 _thread.start()
 
@@ -72,8 +78,22 @@ def has_receivers() -> bool:
     return has_any_receiver(signals.rows_changed) or has_any_receiver(signals.changes_reset)
 
 
+def _follow(feed: ChangeFeed) -> None:
+    failures.retry(THREAD, partial(_send_all, feed), partial(_pause, feed))
+
+
+def _pause(feed: ChangeFeed, seconds: float) -> bool:
+    """Wait before a retry. Returns False if the feed is stopped."""
+    deadline = clock.monotonic() + seconds
+    while not feed.is_stopped and clock.monotonic() < deadline:
+        clock.sleep(RETRY)
+    return not feed.is_stopped
+
+
 def _send_all(feed: ChangeFeed) -> None:
     try:
+        if THREAD in failures and feed.index is not None:
+            _send_reset(None, feed.index)  # the error may have cost the receivers a change
         while not feed.is_stopped:
             try:
                 _send_values(feed)
@@ -100,6 +120,7 @@ def _send_values(feed: ChangeFeed) -> None:
             _send_reset(None, value.index)
         elif isinstance(value, Change):
             send_signals(value)
+        failures.note_success(THREAD)
 
 
 def _send_reset(model: type[Model] | None, index: int) -> None:

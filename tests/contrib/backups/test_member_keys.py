@@ -8,7 +8,7 @@ from pyrage.x25519 import Identity
 
 from raftlog.contrib.backups.encryption import key_fingerprints
 from raftlog.contrib.backups.errors import KeyUnavailable
-from raftlog.contrib.backups.member_keys import MemberKeys
+from raftlog.contrib.backups.member_keys import MemberKeys, _keys_in
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server
@@ -82,3 +82,12 @@ def test_the_status_is_silent_during_the_documented_rotation(shop, before, after
 def test_the_status_names_a_member_that_cannot_decrypt(shop):
     assert differences(shop, [OLD], [OLD], []) == ["c cannot decrypt the files of a and b."]
     assert differences(shop, [NEW, OLD], [OLD, NEW], [OLD]) == ["c cannot decrypt the files of a."]
+
+
+def test_a_member_that_cannot_report_its_keys_is_not_taken_to_have_none(shop, store):
+    member = start_node(shop, [OLD])
+    member.isolate()
+    with member.calling("status"):
+        raise KeyError("unforeseen")
+    with pytest.raises(KeyUnavailable, match="node b cannot report its keys"):
+        _keys_in(NodeStatus(node_id="b", warnings=member.failure_warnings()))

@@ -221,3 +221,20 @@ def test_a_drill_stores_nothing_and_does_not_hold_back_compaction(shop, store):
     node.stop()
     assert store.storage.listdir("shop") == ([], [])
     assert node.schedule.log_must_keep_after() == schedule.NOTHING
+
+
+def test_an_unforeseen_error_counts_as_a_failure_to_archive_until_a_retry_succeeds(shop, store, monkeypatch):
+    monkeypatch.setattr("raftlog.utils.job_failures.FIRST_PAUSE", 0.001)
+    node = FakeNode(dataclasses.replace(shop, archive_interval=0.001))
+
+    def reported():
+        return node.schedule.status()["parts"]["backups"]["schedule"]
+
+    node.schedule.isolate()
+    with monkeypatch.context() as patched:
+        patched.setattr(node.schedule, "_refresh_member_keys", lambda: {}["unforeseen"])
+        node.schedule.start()
+        wait_until(lambda: reported().cannot_archive)
+    wait_until(lambda: not reported().cannot_archive)
+    assert reported().archived_index == 5
+    node.stop()

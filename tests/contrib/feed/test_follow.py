@@ -13,6 +13,7 @@ from raftlog.apply.metadata.applied import read_applied
 from raftlog.contrib.feed import FeedProgress, changes, follow_changes, signals
 from raftlog.contrib.feed import follow as following
 from raftlog.contrib.feed import reader as reading
+from raftlog.contrib.feed.components import SignalSender
 from raftlog.utils import clock
 from tests.contrib.feed.commands import publish
 from tests.contrib.feed.models import Article, Page
@@ -232,3 +233,43 @@ def test_two_callers_at_once_start_one_thread(monkeypatch):
     started = set(threading.enumerate()) - before
     end.set()
     assert started == {following._thread}
+
+
+def test_a_follower_continues_with_a_reset_after_an_unforeseen_error(node, received, monkeypatch):
+    monkeypatch.setattr(following, "changes", changes)
+    monkeypatch.setattr("raftlog.utils.job_failures.FIRST_PAUSE", 0)
+    sender = SignalSender("a", print)
+    follow_changes()
+    try:
+        with monkeypatch.context() as patched:
+            patched.setattr(following, "send_signals", lambda change: 1 / 0)
+            Article.objects.create(title="ale")
+            wait_until(lambda: received)
+        assert received[0][0] == "reset"
+        assert "ZeroDivisionError" in sender.failure_warnings()[0].text
+        article = Article.objects.create(title="beer")
+        wait_until(lambda: not sender.failure_warnings())
+    finally:
+        following.stop_following()
+    assert received[-1][1]["keys"] == [article.pk]
+
+
+def test_the_node_tries_again_to_start_its_follower(received, monkeypatch):
+    monkeypatch.setattr("raftlog.utils.job_failures.FIRST_PAUSE", 0)
+    errors = [KeyError("unforeseen")] * 2
+    has_started = threading.Event()
+
+    def start_or_fail():
+        if errors:
+            raise errors.pop()
+        has_started.set()
+
+    monkeypatch.setattr(following, "follow_changes", start_or_fail)
+    sender = SignalSender("a", print)
+    sender.isolate()
+    sender.start()
+    sender.on_serving()
+    assert has_started.wait(60)
+    sender.ask_to_stop()
+    assert sender.join(60) == []
+    assert sender.failure_warnings() == []

@@ -77,17 +77,17 @@ class PrimaryProbe(Component):
     def _main(self, set_status: SetStatus) -> None:
         probed = None
         while self.wait_for_work(INTERVAL if self._failing_since is None else FAILING_INTERVAL):
+            set_status("probing the primary")
             primary = self._supervisor.primary
             if primary is None or len(self._state.raft.configuration.servers) < 2:
                 self._failing_since = None
                 self._failure = None
-                continue
-            if primary.node_id != probed:
-                probed = primary.node_id
-                self._failing_since = None
-                self._failure = None
-            set_status("probing the primary")
-            self._check(primary)
+            else:
+                if primary.node_id != probed:
+                    probed = primary.node_id
+                    self._failing_since = None
+                    self._failure = None
+                self._check(primary)
             set_status("waiting to probe the primary")
 
     def _check(self, primary: Primary) -> None:

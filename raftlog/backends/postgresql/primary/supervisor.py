@@ -93,6 +93,10 @@ class FailingServers:
 class PrimarySupervisor(Component):
     """The `primary` thread owns all fields but `failing_servers`. Other threads read `primary` without a lock."""
 
+    # Without this thread, nothing would close a former primary's gate or resolve its prepared transactions, and this
+    # node could lead without ever taking over. Once the node has stopped, the other members replace it.
+    is_critical = True
+
     def __init__(self, settings: Settings, service: RaftServer, send: SendToPeer) -> None:
         super().__init__(settings.node_id, service.died)
         self.primary: Primary | None = None  # as of the last check

@@ -87,11 +87,15 @@ class IndexBuilder(Component):
                 build = self._build if self._status == BUILDING else None
             if build is not None:
                 set_status("building an index")
-                status = self._run_build(build)
-                with self._lock:
-                    if build == self._build:  # otherwise a newer request has replaced this build
-                        self._status = status
+                status = "its node has failed unexpectedly; see `manage.py raft status`"
+                try:
+                    status = self._run_build(build)
+                finally:  # or the migration would wait for as long as the error recurs
+                    with self._lock:
+                        if build == self._build:  # otherwise a newer request has replaced this build
+                            self._status = status
             elif self._is_abandoned():
+                set_status("dropping abandoned indexes")
                 self._drop_abandoned_indexes()
 
     def _is_abandoned(self) -> bool:
