@@ -13,11 +13,9 @@ from raftlog import parts
 from raftlog.apply.administration import administration_of
 from raftlog.apply.failures import is_damage, is_refusal
 from raftlog.apply.metadata.tables import METADATA_TABLES
-from raftlog.conf import Settings
 from raftlog.operations.status.conditions import HAS_LEADER, describe_condition
 from raftlog.operations.status.migrations import UNREADABLE, applied_migrations
 from raftlog.operations.status.report import ClusterReport
-from raftlog.utils.program import migrate_command
 from raftlog.utils.redaction import error_without_values
 
 CONDITION: Final = "unreadable_table"
@@ -54,7 +52,7 @@ def _queries(migrated_apps: set[str]) -> Iterator[tuple[str, str]]:
                 yield table, f"SELECT {columns} FROM {table} LIMIT 1"
 
 
-def add_condition(report: ClusterReport, settings: Settings, tables: Future[list[str]], timeout: float) -> None:
+def add_condition(report: ClusterReport, tables: Future[list[str]], timeout: float) -> None:
     """Add the result of unreadable_tables() to the report, unless this host is down for another reason."""
     if not any(row.up and row.node_id == report.here for row in report.members):
         return
@@ -64,9 +62,7 @@ def add_condition(report: ClusterReport, settings: Settings, tables: Future[list
         return
     if not found:
         return
-    condition = describe_condition(
-        CONDITION, report.here, detail=", ".join(found), migrate=migrate_command(settings.database)
-    )
+    condition = describe_condition(CONDITION, report.here, detail=", ".join(found))
     report.conditions.append(condition)
     if report.exit_code == HAS_LEADER:
         report.exit_code = condition.exit_code

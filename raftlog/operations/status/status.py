@@ -132,7 +132,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     report = summarize(answers, here, known, settings)
     if report.runs_in_clients and runs_without_node(settings):
         _describe_from_directory(report, settings, timeout)
-    own_tables.add_condition(report, settings, tables, min(timeout, max(0.0, deadline - clock.monotonic())))
+    own_tables.add_condition(report, tables, min(timeout, max(0.0, deadline - clock.monotonic())))
     _adapt_steps(report, settings)
     return report
 
