@@ -37,6 +37,7 @@ STAGES = (
     "storages",
     "suites",
     "torture",
+    "upgrade",
     "usual-project",
     "variants",
     "versions",

@@ -1,0 +1,1 @@
+"""Tests that run the released build of raftlog and the working tree in one cluster."""

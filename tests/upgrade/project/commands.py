@@ -1,0 +1,18 @@
+from raftlog import command
+from tests.upgrade.project.models import Note
+
+
+@command
+def add_note(text: str) -> int:
+    return Note.objects.create(text=text).pk
+
+
+@command(raises=(ValueError,))
+def reject_note(text: str) -> None:
+    Note.objects.create(text=text)
+    raise ValueError(text)
+
+
+@command(cron="0 0 29 2 *")
+def leap_day() -> None:
+    Note.objects.create(text="leap day")
