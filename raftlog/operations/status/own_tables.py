@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Iterator
 from concurrent.futures import Future
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple
 
 from django.apps import apps
 from django.db import DatabaseError, connections
@@ -16,9 +18,44 @@ from raftlog.apply.metadata.tables import METADATA_TABLES
 from raftlog.operations.status.conditions import HAS_LEADER, describe_condition
 from raftlog.operations.status.migrations import UNREADABLE, applied_migrations
 from raftlog.operations.status.report import ClusterReport
+from raftlog.raft.server.threads import in_background
+from raftlog.utils import clock, forks
 from raftlog.utils.redaction import error_without_values
 
 CONDITION: Final = "unreadable_table"
+
+
+class TableCheck(NamedTuple):
+    """One call of unreadable_tables() in another thread."""
+
+    tables: Future[list[str]]
+    began_at: float  # by clock.monotonic()
+
+
+_checks: dict[str, TableCheck] = {}  # the latest one for each alias
+_lock = threading.Lock()  # protects `_checks`
+
+
+def _forked() -> None:
+    global _checks, _lock
+    _checks, _lock = {}, threading.Lock()
+
+
+forks.in_child(_forked)
+
+
+def begin_check(alias: str) -> TableCheck:
+    """Start a check, or return the one that is still running.
+
+    A check waits for as long as a table is locked. If each report started another, a dashboard or a scraper would use
+    up the connections of PostgreSQL's server.
+    """
+    forks.notice()
+    with _lock:
+        if alias not in _checks or _checks[alias].tables.done():
+            tables = in_background("reads-tables", partial(unreadable_tables, alias))
+            _checks[alias] = TableCheck(tables, clock.monotonic())
+        return _checks[alias]
 
 
 def unreadable_tables(alias: str) -> list[str]:
@@ -52,12 +89,12 @@ def _queries(migrated_apps: set[str]) -> Iterator[tuple[str, str]]:
                 yield table, f"SELECT {columns} FROM {table} LIMIT 1"
 
 
-def add_condition(report: ClusterReport, tables: Future[list[str]], timeout: float) -> None:
-    """Add the result of unreadable_tables() to the report, unless this host is down for another reason."""
+def add_condition(report: ClusterReport, check: TableCheck, timeout: float) -> None:
+    """Add the result to the report, unless this host is down or the check takes more than `timeout` seconds in all."""
     if not any(row.up and row.node_id == report.here for row in report.members):
         return
     try:
-        found = tables.result(timeout)
+        found = check.tables.result(max(0.0, check.began_at + timeout - clock.monotonic()))
     except (TimeoutError, *UNREADABLE):  # the node reports a database that fails as a whole
         return
     if not found:

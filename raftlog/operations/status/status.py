@@ -103,7 +103,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
         return in_background(f"asks-{node_id}", partial(_ask, ask, node_id, address))
 
     asked = begin(here, None)
-    tables = in_background("reads-tables", partial(own_tables.unreadable_tables, settings.database))
+    table_check = own_tables.begin_check(settings.database)
     wait([asked], LOCAL_TIMEOUT)
     own = asked.result().status if asked.done() else None
     known = own if own and own.members else in_directory(settings)
@@ -132,7 +132,7 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
     report = summarize(answers, here, known, settings)
     if report.runs_in_clients and runs_without_node(settings):
         _describe_from_directory(report, settings, timeout)
-    own_tables.add_condition(report, tables, min(timeout, max(0.0, deadline - clock.monotonic())))
+    own_tables.add_condition(report, table_check, timeout)
     _adapt_steps(report, settings)
     return report
 
