@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftlog.contrib.feed import follow
+from raftlog.contrib.feed.reader import require_feed
 from raftlog.operations.node_context import NodeContext
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.threads import OnDeath, SetStatus
 
 
 def components(context: NodeContext) -> Iterator[Component]:
+    if context.is_dedicated and follow.has_receivers():
+        require_feed(context.settings)  # no retry can help, and the receivers' caches would go stale
     yield SignalSender(context.settings.node_id, context.service.died)
 
 

@@ -26,7 +26,7 @@ from raftlog.client.node_log import log_for
 from raftlog.client.propose import current_session
 from raftlog.client.session import is_own_session
 from raftlog.client.waits import reporter
-from raftlog.conf import load_settings
+from raftlog.conf import Settings, load_settings
 from raftlog.contrib.feed.keys import as_python
 from raftlog.exceptions import InsideTransaction
 from raftlog.exceptions.apply import ChangeFeedOff
@@ -119,6 +119,14 @@ class FeedProgress:
 Value = Change | FeedReset | FeedProgress
 
 
+def require_feed(settings: Settings) -> None:
+    """Raise ChangeFeedOff if these settings disable the feed."""
+    if not settings.change_feed_entries:
+        raise ChangeFeedOff(
+            'the change feed is disabled because RAFTLOG["CHANGE_FEED_ENTRIES"] is 0. Remove or raise that setting'
+        )
+
+
 class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
     """The iterator that changes() returns. Use it from one thread or task at a time.
 
@@ -129,10 +137,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         self, since: int | None, tables: frozenset[str], timeout: float | None, progress: float | None
     ) -> None:
         self.settings = load_settings()
-        if not self.settings.change_feed_entries:
-            raise ChangeFeedOff(
-                'the change feed is disabled because RAFTLOG["CHANGE_FEED_ENTRIES"] is 0. Remove or raise that setting'
-            )
+        require_feed(self.settings)
         self.index = since
         self.is_stopped = False  # any thread may set this, to end the iteration at its next wait
         self._tables = tables

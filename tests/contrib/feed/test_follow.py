@@ -4,6 +4,7 @@ import asyncio
 import threading
 from functools import partial
 from itertools import islice
+from unittest.mock import Mock
 
 import pytest
 from asgiref.sync import async_to_sync, sync_to_async
@@ -13,7 +14,8 @@ from raftlog.apply.metadata.applied import read_applied
 from raftlog.contrib.feed import FeedProgress, changes, follow_changes, signals
 from raftlog.contrib.feed import follow as following
 from raftlog.contrib.feed import reader as reading
-from raftlog.contrib.feed.components import SignalSender
+from raftlog.contrib.feed.components import SignalSender, components
+from raftlog.exceptions.apply import ChangeFeedOff
 from raftlog.utils import clock
 from tests.contrib.feed.commands import publish
 from tests.contrib.feed.models import Article, Page
@@ -273,3 +275,11 @@ def test_the_node_tries_again_to_start_its_follower(received, monkeypatch):
     sender.ask_to_stop()
     assert sender.join(60) == []
     assert sender.failure_warnings() == []
+
+
+def test_a_node_with_receivers_does_not_start_without_the_feed(received):
+    context = Mock(is_dedicated=True, settings=Mock(change_feed_entries=0))
+    with pytest.raises(ChangeFeedOff, match="CHANGE_FEED_ENTRIES"):
+        list(components(context))
+    context.is_dedicated = False  # such a process sends no signals
+    assert list(components(context))
