@@ -69,6 +69,31 @@ def test_stored_requests_and_answers_are_read_as_they_were_written(release):
     assert not {name: text for name, text in found.items() if text}, advice(release)
 
 
+@pytest.mark.parts
+def test_a_request_of_the_first_release_is_understood_under_the_name_that_it_was_sent_with():
+    kinds = requests.by_wire_name()
+    for name, each in json.loads(REQUESTS["0.1.0"].read_text()).items():
+        arguments = msgspec.msgpack.decode(bytes.fromhex(each["arguments"]["bytes"]))
+        assert msgspec.convert(arguments, kinds[name]).wire_name == name
+
+
+@pytest.mark.parametrize(
+    ("name", "answer"),
+    [
+        ("snapshot_open", {"snapshot": "", "done": 1, "total": 2}),
+        ("describe_database_server", {"error": "refused"}),
+        ("try_database_servers", {"b": {"error": "refused"}}),
+        ("fingerprint_chunk", {"last": None, "sum": b""}),
+        ("fingerprint_row", {"applied": 1, "written": 0, "hash": b"", "row": None, "key": None}),
+        ("digest_status", {"tables": {"shop_item": {"rows": 0, "sum": b"", "kept": None}}}),
+    ],
+)
+@pytest.mark.parts
+def test_the_other_forms_of_the_first_release_s_answers_are_read(name, answer):
+    read = msgspec.msgpack.decode(msgspec.msgpack.encode(answer), type=requests.by_wire_name()[name].answer_type())
+    assert samples.contains(msgspec.to_builtins(read, builtin_types=[bytes]), answer)
+
+
 @pytest.mark.system
 def test_fixtures_are_overwritten_only_on_request_and_never_after_their_release(tmp_path):
     def git(*arguments):

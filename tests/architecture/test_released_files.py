@@ -12,6 +12,7 @@ RELEASED = {
     "raftlog/contrib/locks/migrations/0001_initial.py": "7d56a32adba9b05c",
     "tests/formats/prerelease/8f8d0482/postgresql.zip": "f0138d4d78779c36",
     "tests/formats/prerelease/8f8d0482/sqlite.zip": "a8fe772150b4137c",
+    "tests/formats/stored/0.1.0-requests.json": "bbee6bcb6230af3f",
     "tests/formats/stored/0.1.0/formats.json": "165d8622bc66a3dd",
     "tests/formats/stored/0.1.0/postgresql.zip": "511d2096696515f9",
     "tests/formats/stored/0.1.0/sqlite.zip": "0ad2349292ad2909",
