@@ -12,6 +12,7 @@ import hypothesis
 import pytest
 
 from raftlog.testing import pytest_plugin
+from raftlog.utils import log_queues
 from tests.seeds import FIRST_SEED
 from tests.startup import STARTUP
 from tests.tiers import is_left_out
@@ -128,3 +129,17 @@ class FailuresAtOnce:
             terminal.line()
             terminal.line(f"FAILED {report.nodeid} ({report.when}, {report.duration:.1f} s)")
             terminal.line(report.longreprtext)
+
+
+@pytest.fixture
+def caplog(caplog):
+    """Waits for the queues first, because a node in this process hands its records over to other threads."""
+
+    class WaitingCapture(type(caplog)):
+        @property
+        def handler(self):
+            log_queues.flush()
+            return super().handler
+
+    caplog.__class__ = WaitingCapture
+    return caplog

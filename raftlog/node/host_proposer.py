@@ -50,7 +50,7 @@ from raftlog.raft.server.lease_page import ReadLease
 from raftlog.raft.server.ports import NOT_PROPOSED, Outcome, Proposer, RequiredSpace
 from raftlog.raft.server.threads import STOP_TIMEOUT
 from raftlog.raft.transport.client_requests import CheckSpace
-from raftlog.utils import clock, forks
+from raftlog.utils import clock, forks, log_queues
 from raftlog.utils.log_fields import log_fields
 
 if TYPE_CHECKING:
@@ -312,6 +312,7 @@ class HostProposer(Proposer):
 
     def leave(self, timeout: float = STOP_TIMEOUT) -> None:
         """Stop the node if it is running in this process. Blocks until the data directory is released."""
+        log_queues.flush()  # a handler that saves rows still needs the node
         with self._changed:
             supervisor = self._supervisor
             self._leaving = True
@@ -388,9 +389,9 @@ class HostProposer(Proposer):
         try:
             while self._has_work():
                 try:
-                    node = self._become()
-                    if node is not None:
-                        self._stay(node)
+                    with log_queues.handlers_in_background():
+                        if (node := self._become()) is not None:
+                            self._stay(node)
                 except NodeUnavailable as error:
                     if not self._hand_to_client():
                         self._refuse_queue(str(error))

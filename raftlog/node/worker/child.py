@@ -30,7 +30,7 @@ from raftlog.conf import Settings
 from raftlog.node.local_proposer import use_only_raft_run
 from raftlog.node.worker.progress import Progress, RunningCall
 from raftlog.raft.server.commands.calls import Call, CallBatch
-from raftlog.utils import clock
+from raftlog.utils import clock, log_queues
 
 TIME_LIMIT_SIGNAL: Final = signal.SIGXCPU  # unlike SIGALRM, no library uses this signal
 HEARTBEAT_INTERVAL: Final = 0.25  # seconds
@@ -47,7 +47,11 @@ def main(settings: Settings, progress: Progress, descriptors: list[int]) -> None
     with contextlib.suppress(OSError):  # if memory runs out, Linux then ends this process, and not the node
         Path("/proc/self/oom_score_adj").write_text("1000")
     os.register_at_fork(after_in_child=_restore_signals)
-    watch = CallWatch(progress, stack_pipe)
+    with log_queues.handlers_in_background():
+        _serve(settings, progress, channel, CallWatch(progress, stack_pipe))
+
+
+def _serve(settings: Settings, progress: Progress, channel: Connection, watch: CallWatch) -> None:
     try:
         with contextlib.suppress(EOFError, ConnectionError, Interrupted):
             while not watch.is_interrupted:

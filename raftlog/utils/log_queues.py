@@ -1,0 +1,198 @@
+"""Keeps the project's log handlers from blocking a node. docs/reference/logs.md describes the behaviour.
+
+A handler may save a row, which needs the very node that is logging, or write to a collector that hangs. While a process
+is a node or a command worker, each handler therefore gets raftlog's records through a bounded queue, on a thread of its
+own. The project's own records reach the handler directly, as they do in any other process.
+"""
+
+from __future__ import annotations
+
+import copy
+import logging
+import queue
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from logging.handlers import QueueHandler, QueueListener
+from typing import Any, Final
+
+from raftlog.utils import clock, forks, loggers
+from raftlog.utils.log_fields import log_fields
+
+MAX_RECORDS: Final = 10_000  # that wait for one handler
+FLUSH_TIMEOUT: Final = 2.0  # seconds for which a stopping node waits for all handlers together
+# The top-level loggers of raftlog, and of the libraries that run on a node's threads.
+QUEUED_LOGGERS: Final = frozenset({loggers.ROOT, "asyncio", "autobahn", "concurrent", "daphne", "psycopg", "twisted"})
+
+
+class _DroppingQueueHandler(QueueHandler):
+    """Drops the oldest record if the queue is full, because the last ones say why a node has stopped."""
+
+    queue: queue.Queue[Any]
+
+    def __init__(self) -> None:
+        super().__init__(queue.Queue(MAX_RECORDS))
+        self.dropped = 0
+
+    def prepare(self, record: logging.LogRecord) -> logging.LogRecord:
+        """Keep the exception and the arguments, which the base class removes so that it can be pickled."""
+        return copy.copy(record)
+
+    def enqueue(self, record: Any) -> None:
+        while True:
+            with suppress(queue.Full):
+                return self.queue.put_nowait(record)
+            with suppress(queue.Empty):
+                self.queue.get_nowait()
+                self.dropped += 1
+
+
+class HandlerQueue(QueueListener):
+    """The queue and the thread of one handler. As the handler's last filter, it takes records out of their thread."""
+
+    def __init__(self, handler: logging.Handler) -> None:
+        self._input = _DroppingQueueHandler()
+        super().__init__(self._input.queue)
+        self.handler = handler
+        self._reported = 0  # how many of the dropped records the handler has been told about
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        if not _is_queued(record.name):
+            return True
+        self._input.emit(record)
+        return False
+
+    def mark(self) -> threading.Event:
+        """Return an event that is set once the handler has got all records that are queued now."""
+        reached = threading.Event()
+        self._input.enqueue(reached)
+        return reached
+
+    def enqueue_sentinel(self) -> None:
+        self._input.enqueue(None)
+
+    def handle(self, record: logging.LogRecord | threading.Event) -> None:
+        if isinstance(record, threading.Event):
+            record.set()
+            return
+        if dropped := self._input.dropped - self._reported:
+            self._reported += dropped
+            if self.handler.level <= logging.WARNING:
+                self._emit(_record_of_dropped(dropped))
+        self._emit(record)
+
+    def _emit(self, record: logging.LogRecord) -> None:
+        """Skip the handler's filters, which have run on the record's own thread."""
+        try:
+            with self.handler.lock or threading.Lock():
+                self.handler.emit(record)
+        except Exception:  # noqa: BLE001  (the project's handler may raise anything)
+            self.handler.handleError(record)
+
+
+class _Queues:
+    """The queues of this process. Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.RLock()  # protects the fields below
+        self._users = 0
+        self._by_handler: dict[logging.Handler, HandlerQueue] = {}
+
+    def open(self) -> None:
+        with self._lock:
+            self._users += 1
+            for name in [*QUEUED_LOGGERS, *filter(_is_queued, list(logging.root.manager.loggerDict))]:
+                self._cover(name)
+            for logger in loggers.children():
+                logger.addFilter(self)
+
+    def filter(self, record: logging.LogRecord) -> bool:
+        """Cover the handlers that are new. `runserver`, for one, applies LOGGING again after the node has started."""
+        self._cover(record.name)
+        return True
+
+    def _cover(self, logger_name: str) -> None:
+        with self._lock:
+            for handler in _handlers_of(logging.getLogger(logger_name)) if self._users else ():
+                if handler not in self._by_handler:
+                    handler_queue = HandlerQueue(handler)
+                    handler_queue.start()
+                    handler.addFilter(handler_queue)
+                    self._by_handler[handler] = handler_queue
+
+    def flush(self) -> None:
+        with self._lock:
+            open_queues = list(self._by_handler.values())
+        _flush(open_queues)
+
+    def close(self) -> None:
+        with self._lock:
+            self._users = max(self._users - 1, 0)  # a forked child has none
+            closing = [] if self._users else self._uncover()
+        stuck = _flush(closing)
+        for each in closing:
+            if each in stuck:
+                each.enqueue_sentinel()
+                each.handler.createLock()  # logging.shutdown() would wait forever for the one that the thread holds
+            else:
+                each.stop()
+
+    def _uncover(self) -> list[HandlerQueue]:
+        for logger in loggers.children():
+            logger.removeFilter(self)
+        uncovered, self._by_handler = list(self._by_handler.values()), {}
+        for each in uncovered:
+            each.handler.removeFilter(each)
+        return uncovered
+
+    def start_over_in_child(self) -> None:
+        """The parent's threads do not exist here."""
+        self._lock = threading.RLock()
+        self._users = 0
+        self._uncover()
+
+
+_queues: Final = _Queues()
+forks.in_child(_queues.start_over_in_child)
+
+
+@contextmanager
+def handlers_in_background() -> Iterator[None]:
+    """Queue raftlog's records in the whole process until the block ends, and then wait briefly for the handlers."""
+    _queues.open()
+    try:
+        yield
+    finally:
+        _queues.close()
+
+
+def flush() -> None:
+    """Wait until the handlers have got the queued records, for up to FLUSH_TIMEOUT."""
+    _queues.flush()
+
+
+def _flush(queues: list[HandlerQueue]) -> list[HandlerQueue]:
+    """Return the queues that are not empty after FLUSH_TIMEOUT."""
+    deadline = clock.monotonic() + FLUSH_TIMEOUT
+    marks = [each.mark() for each in queues]
+    return [each for each, reached in zip(queues, marks, strict=True) if not reached.wait(deadline - clock.monotonic())]
+
+
+def _is_queued(logger_name: str | None) -> bool:
+    return (logger_name or "").partition(".")[0] in QUEUED_LOGGERS
+
+
+def _handlers_of(logger: logging.Logger) -> list[logging.Handler]:
+    handlers = list(logger.handlers)
+    while logger.propagate and logger.parent is not None:
+        logger = logger.parent
+        handlers += logger.handlers
+    if not handlers and logging.lastResort is not None:
+        handlers.append(logging.lastResort)
+    return [each for each in handlers if not isinstance(each, logging.NullHandler)]
+
+
+def _record_of_dropped(count: int) -> logging.LogRecord:
+    text = "%d log records were dropped, because more than %d were waiting for this handler. Check where it writes to"
+    logger, fields = logging.getLogger("raftlog.node"), log_fields("records_dropped")
+    return logger.makeRecord(logger.name, logging.WARNING, __file__, 0, text, (count, MAX_RECORDS), None, extra=fields)
