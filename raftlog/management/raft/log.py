@@ -49,6 +49,19 @@ from raftlog.operations.inspection.redacting_reader import RedactingReader
 from raftlog.utils import clock
 
 FOLLOW_INTERVAL: Final = 0.3  # seconds between polls for new entries
+# The forms of ISO 8601 that nobody types with another meaning. The standard reads "14.59" as a fraction of an hour,
+# and "14-15" as 14:00 at the offset -15:00.
+_UNAMBIGUOUS_TIME: Final = re.compile(
+    r"""
+    ( \d{4}-\d\d?-\d\d? | \d{8} )
+    (
+        [T ] \d\d?
+        | [T ] ( \d\d?:\d\d (:\d\d ([.,]\d+)?)? | \d{4} (\d\d)? )
+          ( Z | [ ]? ( \+(0\d|1[0-4]) | -(0\d|1[0-2]) ) (:?(00|30|45))? )?
+    )?
+    """,
+    re.VERBOSE | re.ASCII,
+)
 JSON_HELP = "print each entry as a JSON object on its own line"
 
 
@@ -149,13 +162,29 @@ def build_filter(options: dict[str, Any]) -> Matches:
 
 
 def parse_time(text: str | None, option: str) -> datetime.datetime | None:
-    """Parse the value of a date and time option. Raises CommandError if it is invalid."""
+    """Parse the value of a date and time option. Raises CommandError if it is invalid or ambiguous."""
     if text is None:
         return None
-    normalized = " ".join(text.split()).replace(" UTC", "Z")
     try:
-        parsed = parse_datetime(normalized) or datetime.datetime.strptime(text, "%Y-%m-%d")
+        parsed = _parse_iso_8601(text)
     except ValueError as error:
         hint = "use the format 2026-03-01T12:00:00, in TIME_ZONE or with an offset such as +00:00"
         raise CommandError(f"{option} {text}: {hint}") from error
-    return timezone.make_aware(parsed) if timezone.is_naive(parsed) else parsed
+    if timezone.is_aware(parsed):
+        return parsed
+    first, second = (timezone.make_aware(parsed.replace(fold=fold)) for fold in (0, 1))
+    if first.utcoffset() != second.utcoffset():
+        how = "repeat" if first.timestamp() < second.timestamp() else "skip"
+        raise CommandError(
+            f"{option} {text}: the clocks of {first.tzinfo} {how} that time, because of daylight saving time. "
+            f"Add the offset, as in {first.isoformat()} or {second.isoformat()}"
+        )
+    return first
+
+
+def _parse_iso_8601(text: str) -> datetime.datetime:
+    """Raises ValueError."""
+    normalized = " ".join(text.upper().split()).replace(" UTC", "Z").replace(" Z", "Z")
+    if not _UNAMBIGUOUS_TIME.fullmatch(normalized):
+        raise ValueError(text)
+    return parse_datetime(normalized) or datetime.datetime.strptime(normalized, "%Y-%m-%d")

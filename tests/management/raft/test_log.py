@@ -185,3 +185,35 @@ def test_secrets_are_hidden_unless_they_are_asked_for(directory):
     assert "MARKER" not in str(shown() + shown("--json"))
     assert indices("--grep", "MARKER") == []
     assert indices("--grep", "MARKER", "--show-secrets") == [31]
+
+
+@pytest.mark.parametrize(
+    "typed",
+    [
+        *("2026-03-01 14:59", " 2026-3-1  14:59:00\n", "2026-03-01t13:59z", "2026-03-01 13:59 utc", "20260301T135900Z"),
+        *("2026-03-01 14:59:00 +0100", "2026-03-01T08:59-05", "2026-03-01 19:29+05:30", "2026-03-01 14:59:00,000"),
+    ],
+)
+@override_settings(TIME_ZONE="Europe/Berlin")
+def test_a_time_is_read_as_it_was_meant(typed):
+    assert parse_time(typed, "--to-time") == datetime(2026, 3, 1, 13, 59, tzinfo=UTC)
+
+
+@pytest.mark.parametrize(
+    "typed",
+    [
+        *("2026-03-01 14.59", "2026-03-01 14,59", "2026-03-01 14:59.30", "2026-03-01 14-05", "2026-03-01-14-15"),
+        *("2026-03-01 14:00-14:30", "2026-03-01+02:00", "2026-03-01 14.59.30", "2026-03-01 2:30 pm", "2026-W09-7"),
+    ],
+)
+def test_a_time_that_could_be_misread_is_refused(typed):
+    with pytest.raises(CommandError, match="use the format 2026-03-01T12:00:00"):
+        parse_time(typed, "--to-time")
+
+
+@pytest.mark.parametrize(("day", "how"), [("2026-10-25", "repeat"), ("2026-03-29", "skip")])
+@override_settings(TIME_ZONE="Europe/Berlin")
+def test_a_time_at_which_the_clocks_change_needs_an_offset(day, how):
+    with pytest.raises(CommandError, match=rf"Europe/Berlin {how} that time.* {day}T02:30:00\+0[12]:00 or {day}"):
+        parse_time(f"{day} 02:30", "--to-time")
+    assert parse_time(f"{day} 02:30+01:00", "--to-time").astimezone(UTC).hour == 1
