@@ -21,7 +21,8 @@ def tick(context: CommandContext) -> LockClock:
     elif clock.term == context.term:
         clock.elapsed += max(context.log_time - clock.log_time, 0)  # `raft time` can set log time back
     clock.term, clock.log_time = context.term, context.log_time
-    clock.counter += 1
+    # A restore or a recovery sets the counter back, but not the time, so no fencing token is issued twice.
+    clock.counter = max(clock.counter + 1, context.log_time)
     clock.save()
     Claim.objects.filter(expires_at__lte=clock.elapsed).delete()
     return clock

@@ -39,7 +39,7 @@ class LockClock(ReplicatedModel):
     term: models.BigIntegerField[int, int] = models.BigIntegerField()
     log_time: models.BigIntegerField[int, int] = models.BigIntegerField()
     elapsed: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
-    # The number of ticks so far. Tickets and fencing tokens are values of this counter.
+    # Increases with each tick, to at least its log time. Tickets and fencing tokens are values of this counter.
     counter: models.BigIntegerField[int, int] = models.BigIntegerField(default=0)
 
     objects: ClassVar[WriteAliasManager[LockClock]] = WriteAliasManager()

@@ -80,9 +80,24 @@ def waiting():
 
 
 def test_a_free_lock_is_given_with_the_counter_as_token(log):
-    assert log.acquire("a")["token"] == 1
+    assert log.acquire("a")["token"] == log.counter
     assert log.acquire("b") == {"token": 0, "elapsed": 0, "ahead": 0}
     assert log.acquire("c")["ahead"] == 1
+
+
+def test_a_token_is_not_issued_again_after_the_tables_were_restored(log):
+    log.acquire("a", limit=9)
+    with transaction.atomic():  # what a backup lacks
+        lost = [log.acquire(owner, limit=9)["token"] for owner in "bcd"]
+        transaction.set_rollback(True)
+    log.new_leader(jump=1)
+    assert log.acquire("e", limit=9)["token"] > max(lost)
+
+
+def test_tokens_keep_increasing_after_log_time_was_set_back(log):
+    first = log.acquire("a", limit=9)["token"]
+    log.wait(-3600)
+    assert log.acquire("b", limit=9)["token"] > first
 
 
 def test_a_holder_that_asks_again_keeps_its_token_and_renews_the_lock(log):
@@ -187,14 +202,14 @@ def test_sqlite_and_postgresql_give_the_same_answers(database):
     log.wait(11)
     answers += [log.renew("a"), log.acquire("d", limit=2), log.release("d", "a"), log.acquire("e")]
     assert answers == [
-        {"token": 1, "elapsed": 0, "ahead": 0},
+        {"token": START, "elapsed": 0, "ahead": 0},
         {"token": 0, "elapsed": 0, "ahead": 0},
         {"token": 0, "elapsed": 0, "ahead": 1},
         ["a"],
         [],
-        {"token": 6, "elapsed": 11 * SECOND, "ahead": 0},
+        {"token": START + 11 * SECOND + 1, "elapsed": 11 * SECOND, "ahead": 0},
         1,
-        {"token": 7, "elapsed": 11 * SECOND, "ahead": 0},
+        {"token": START + 11 * SECOND + 2, "elapsed": 11 * SECOND, "ahead": 0},
     ]
     log.run(commands.complete, name="x", owner="e", key="k")
     assert Done.objects.count() == 1
