@@ -217,8 +217,9 @@ def test_nothing_remains_of_a_killed_playground_and_no_second_one_starts_beside_
             "CACHES = {{'default': {{'BACKEND': 'django.core.cache.backends.redis.RedisCache'}}}}",
             r"use the real CACHES\['default'\].* Type 'yes'",
         ),
+        ("MEDIA_ROOT = BASE_DIR / 'media'", r"use the real files in \S+/media .* Type 'yes'"),
     ],
-    ids=["busy port", "PostgreSQL", "shared cache"],
+    ids=["busy port", "PostgreSQL", "shared cache", "uploads"],
 )
 def test_no_node_starts_after_a_refusal(project, settings, message):
     project.append("settings", settings.format(port=project.port))

@@ -28,7 +28,6 @@ from raftlog.conf.aliases import is_second_alias
 _KEPT_KEYS: Final = ("DATABASE", "COMMAND_MIDDLEWARE", "BACKUP_STORAGE")  # settings.py replaces that storage
 _TASK_QUEUES: Final = ("CELERY_BROKER_URL", "DRAMATIQ_BROKER", "HUEY", "Q_CLUSTER", "RQ_QUEUES")
 _LOCAL_CACHES: Final = (DatabaseCache, DummyCache, LocMemCache)
-_LOCAL_STORAGES: Final = (FileSystemStorage, InMemoryStorage)
 
 
 def kept_options() -> dict[str, Any]:
@@ -70,26 +69,32 @@ def copy_database(source: Path, copy: Path) -> None:
 
 
 def real_services() -> Iterator[str]:
-    """Name each database, shared cache, remote storage and task queue that the nodes would really use."""
+    """Name each database, shared cache, storage and task queue that the nodes would really use."""
     for alias in connections:
         if connections[alias].vendor not in ("sqlite", "unknown"):  # the latter is an empty `default`
             yield f"DATABASES[{alias!r}]"
     for alias, cache in settings.CACHES.items():
         if not _is_one_of(cache["BACKEND"], _LOCAL_CACHES):
             yield f"CACHES[{alias!r}]"
-    yield from _remote_storages()
+    yield from _storages()
     yield from (name for name in _TASK_QUEUES if getattr(settings, name, None))
 
 
-def _remote_storages() -> Iterator[str]:
+def _storages() -> Iterator[str]:
+    """Include a directory that is still empty, because the real site may receive an upload at any time."""
     replaced = ("staticfiles", kept_options().get("BACKUP_STORAGE"))
+    fields = [each for model in apps.get_models() for each in model._meta.local_fields if isinstance(each, FileField)]
+    uses_default = any(issubclass(type(field.storage), DefaultStorage) for field in fields)
     for alias, storage in settings.STORAGES.items():
-        if alias not in replaced and not _is_one_of(storage["BACKEND"], _LOCAL_STORAGES):
+        if alias in replaced or _is_one_of(storage["BACKEND"], (InMemoryStorage,)):
+            continue
+        if not _is_one_of(storage["BACKEND"], (FileSystemStorage,)):
             yield f"STORAGES[{alias!r}]"
-    for model in apps.get_models():
-        for field in model._meta.local_fields:
-            if isinstance(field, FileField) and not issubclass(type(field.storage), (DefaultStorage, *_LOCAL_STORAGES)):
-                yield f"the storage of {field}"
+        elif (location := storage.get("OPTIONS", {}).get("location") or settings.MEDIA_ROOT) or uses_default:
+            yield f"files in {Path(location).absolute()} (STORAGES[{alias!r}])"
+    for field in fields:
+        if not issubclass(type(field.storage), (DefaultStorage, InMemoryStorage)):
+            yield f"the storage of {field}"
 
 
 def _is_one_of(backend: str, kinds: tuple[type, ...]) -> bool:
