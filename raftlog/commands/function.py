@@ -16,10 +16,12 @@ from raftlog.commands.idempotency.idempotency_key import IdempotencyName
 from raftlog.commands.middleware import loading
 from raftlog.commands.middleware.capturing import Captured, capture
 from raftlog.commands.values import codec
+from raftlog.commands.values.size import is_certainly_larger
 from raftlog.commands.values.value_type import encode_result
 from raftlog.exceptions import PayloadTooLarge
 
 MAX_RESULT_BYTES: Final = 1 << 20  # every host stores a result until its caller has acknowledged the result
+_SPLIT = "split it into smaller commands, or raise RAFTLOG['MAX_COMMAND_BYTES'] or @command(max_bytes=…)"
 # Seconds. This is below SQLite's default `timeout`, so that a write outlasts a command that never ends.
 DEFAULT_TIME_LIMIT: Final = 3.0
 MAX_TIME_LIMIT: Final = 3_600.0
@@ -107,6 +109,9 @@ class CommandFunction:
         TypeError for an annotation that cannot be resolved.
         """
         self.result_type.resolve()  # now, and not after the commit
+        limit = self.max_bytes or max_bytes
+        if is_certainly_larger(arguments, limit):
+            raise PayloadTooLarge(f"{self.name}: the arguments take more than the limit of {limit} bytes; {_SPLIT}")
         checked = self.arguments.check(self.name, arguments)
         captured = captured or capture(self.middleware)
         keyed = None
@@ -114,16 +119,16 @@ class CommandFunction:
             key = key.within(captured.key_namespace)
             keyed = key.asking("command", self.name, without_defaults(self.arguments.parameters, checked))
         body = codec.encode_command(self.name, checked, keyed, captured.values, captured.required)
-        limit = self.max_bytes or max_bytes
         if len(body) > limit:
             raise PayloadTooLarge(
-                f"{self.name}: the arguments take {len(body)} bytes with their context, the limit is {limit}; "
-                "split it into smaller commands, or raise RAFTLOG['MAX_COMMAND_BYTES'] or @command(max_bytes=…)"
+                f"{self.name}: the arguments take {len(body)} bytes with their context, the limit is {limit}; {_SPLIT}"
             )
         return body
 
     def encode_result(self, value: Any) -> bytes:
         """Encode what the function has returned, for decode_result(). Raises TypeError, or ValueError if too large."""
+        if is_certainly_larger(value, MAX_RESULT_BYTES):
+            raise ValueError(f"{self.name} returned more than the limit of {MAX_RESULT_BYTES} bytes; return less")
         try:
             value = self.result_type.check(value)
         except codec.CannotEncode as error:
