@@ -190,10 +190,10 @@ def check_certificates(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_published_copies(settings: Settings) -> Iterator[CheckMessage]:
-    """W018: the log is among the files that the site serves (rule: private copies)."""
+    """E035: the log is among the files that the site serves (rule: private copies)."""
     if reason := why_path_is_published(settings.data_dir):
         message = f"The site could publish the log and the snapshots, because {reason}."
-        yield warning("W018", message, "Stop the node, move that directory elsewhere, and set RAFTLOG['DATA_DIR'].")
+        yield error("E035", message, "Stop the node, move that directory elsewhere, and set RAFTLOG['DATA_DIR'].")
 
 
 @check()
@@ -263,13 +263,13 @@ def check_database_mode(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_engine(settings: Settings) -> Iterator[CheckMessage]:
-    """E015, E024, W016: which aliases have a raftlog ENGINE, and whether that is the replicated one."""
+    """E015, E024, E034: which aliases have a raftlog ENGINE, and whether that is the replicated one."""
     replicated = settings.database
     for alias in connections.settings:
         if is_second_alias(alias, replicated):
             if _has_raftlog_engine(replicated) and not _has_raftlog_engine(alias):
                 message = f"DATABASES[{alias!r}] is the replicated database, but its writes are not replicated."
-                yield warning("W016", message, f"Give it the ENGINE of DATABASES[{replicated!r}].")
+                yield error("E034", message, f"Give it the ENGINE of DATABASES[{replicated!r}].")
             if _has_raftlog_engine(replicated) or not _has_raftlog_engine(alias):
                 continue
         if alias != replicated and _has_raftlog_engine(alias) and not is_test_database(alias):

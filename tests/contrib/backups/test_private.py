@@ -156,7 +156,7 @@ def test_a_storage_that_is_down_passes_the_check_and_is_examined_when_it_returns
 
 def test_a_data_directory_that_the_site_serves_is_a_warning(settings, tmp_path):
     settings.MEDIA_ROOT, settings.RAFTLOG = tmp_path, {"DATA_DIR": tmp_path / "raft"}
-    assert [each.id for each in checks.check_published_copies()] == ["raftlog.W018"]
+    assert [each.id for each in checks.check_published_copies()] == ["raftlog.E035"]
 
 
 def test_a_snapshot_that_is_pulled_again_after_a_failed_installation_is_private(tmp_path):

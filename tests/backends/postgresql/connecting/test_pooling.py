@@ -177,4 +177,4 @@ def test_a_command_cannot_use_a_second_alias(stack, database):
 
 def test_a_second_alias_with_a_stock_engine_is_reported(stack, database):
     another(stack, database, ENGINE="django.db.backends.postgresql")
-    assert "raftlog.W016" in [message.id for message in checks.check_engine(None)]
+    assert "raftlog.E034" in [message.id for message in checks.check_engine(None)]
