@@ -38,6 +38,7 @@ logger = logging.getLogger("raftlog.middleware")
 
 # Used if the project has that template, with `title`, `detail` and `status` in the context.
 TEMPLATE: Final = "503.html"
+RETRY_STATUS: Final = 425  # the only one that HAProxy can retry on, and that says that a request may be repeated
 REPEATABLE: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE", "PUT", "DELETE"})
 # Django answers these with a status below 500, so they do not explain a server error.
 _CLIENT_ERRORS: Final = (BadRequest, Http404, PermissionDenied, SuspiciousOperation)
@@ -77,6 +78,8 @@ class ServiceUnavailableMiddleware(Middleware):
             response = unavailable(request, failure, effects)
         add_server_timing(response, seconds)
         end_when_drained(response)
+        if balancer_asks_for_retry_status(request, response):
+            use_retry_status(request, response)
         return response
 
     async def ahandle(self, request: HttpRequest) -> HttpResponse:
@@ -95,6 +98,8 @@ class ServiceUnavailableMiddleware(Middleware):
             response = await sync_to_async(unavailable)(request, failure, effects)  # unavailable() renders a template
         add_server_timing(response, seconds)
         end_when_drained(response)
+        if balancer_asks_for_retry_status(request, response):
+            await sync_to_async(use_retry_status)(request, response)  # it logs
         return response
 
     def respond(self, request: HttpRequest) -> HttpResponse:
@@ -138,6 +143,18 @@ def add_server_timing(response: HttpResponse, seconds: dict[waits.WaitEvent, flo
     if settings.DEBUG and seconds:
         timings = [f"raftlog-{event};dur={1000 * total:.1f}" for event, total in seconds.items()]
         response["Server-Timing"] = ", ".join(filter(None, [response.get("Server-Timing"), *timings]))
+
+
+def balancer_asks_for_retry_status(request: HttpRequest, response: HttpResponse) -> bool:
+    is_refusal = response.status_code == 503 and hasattr(response, "raftlog_reports_outage")
+    return is_refusal and request.headers.get("X-Raftlog-Retry-Status") == str(RETRY_STATUS)
+
+
+def use_retry_status(request: HttpRequest, response: HttpResponse) -> None:
+    """Let HAProxy, which retries by the status alone, tell this 503 from a view's own. Its client still gets 503."""
+    log_response("%s: %s", response.reason_phrase, request.path, response=response, request=request)
+    response.status_code = RETRY_STATUS
+    response["X-Raftlog-Status"] = "503"
 
 
 def explaining_failure(request: HttpRequest, response: HttpResponse, effects: Effects) -> BaseException | None:

@@ -7,16 +7,23 @@ import socket
 import subprocess
 import tempfile
 import threading
+from collections.abc import Callable
 from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
+from django.http import HttpResponse
+from django.test import RequestFactory
 
 from raftlog import conf
 from raftlog.contrib.deploy.files import render_files
 from raftlog.contrib.deploy.plan import FORWARDING_HEADERS, Choices, plan
+from raftlog.exceptions import NotProposed
+from raftlog.middleware import ServiceUnavailableMiddleware
+from raftlog.middleware.unavailable import unavailable
 from raftlog.testing.processes import free_ports
 from tests import services
 from tests.deployment.hosts import write_nginx_main
@@ -29,6 +36,12 @@ DOWNLOADED = ["a.html", "a.HTM", "a.svg", "a.xhtml", "a.xml", "a.js", "a"]
 urlpatterns = []
 
 
+def refuse(request):
+    if request.path == "/outage/":
+        return unavailable(request, NotProposed("there is no leader"), request.raftlog_effects)
+    return HttpResponse(status=503)
+
+
 class EchoHeaders(BaseHTTPRequestHandler):
     """Takes the place of the web server."""
 
@@ -37,6 +50,16 @@ class EchoHeaders(BaseHTTPRequestHandler):
         self.send_header("Content-Type", "text/html")
         self.end_headers()
         self.wfile.write(json.dumps([(name.lower(), value) for name, value in self.headers.items()]).encode())
+
+    def do_POST(self):
+        """Refuse as a view does or, for /outage/, as ServiceUnavailableMiddleware does."""
+        self.server.posted.append(self.path)
+        request = RequestFactory().post(self.path, headers=dict(self.headers))
+        response = ServiceUnavailableMiddleware(refuse)(request)
+        self.send_response(response.status_code)
+        for name, value in response.items():
+            self.send_header(name, value)
+        self.end_headers()
 
     def log_message(self, *arguments):
         pass
@@ -57,9 +80,15 @@ def running(program, *arguments, port):
             process.terminate()
 
 
+class Site(NamedTuple):
+    get: Callable
+    post: Callable
+    web_server: ThreadingHTTPServer
+
+
 @pytest.fixture
 def serve(settings):
-    """Starts both proxies, and returns a function that sends a request through them."""
+    """Starts both proxies, and returns the Site behind them."""
     if os.getuid():
         services.missing("nginx needs root, to change the owner of its directories")
     with ExitStack() as stack:
@@ -72,6 +101,7 @@ def serve(settings):
             (settings.MEDIA_ROOT / name).write_text("an upload")
         node_port, http_port, web_port, public_port = free_ports(4)
         web = stack.enter_context(ThreadingHTTPServer(("127.0.0.1", web_port), EchoHeaders))
+        web.posted = []
         threading.Thread(target=web.serve_forever).start()
         stack.callback(web.shutdown)
 
@@ -81,6 +111,13 @@ def serve(settings):
                 response = client.getresponse()
                 assert response.status == 200
                 return response.headers, response.read()
+
+        def post(path):
+            with closing(HTTPConnection("127.0.0.1", public_port, timeout=60)) as client:
+                client.request("POST", path, headers={"Content-Length": "0"})
+                response = client.getresponse()
+                assert "X-Raftlog-Status" not in response.headers
+                return response.status
 
         def serve(**options):
             node = conf.load_settings({"ADDRESS": f"ws://127.0.0.1:{node_port}", "DATA_DIR": directory / "raft"})
@@ -95,13 +132,13 @@ def serve(settings):
             main = write_nginx_main(directory, directory / "shop.conf")
             stack.enter_context(running("nginx", "-c", main, port=http_port))
             stack.enter_context(running("haproxy", "-db", "-q", "-f", directory / "haproxy.cfg", port=public_port))
-            return get
+            return Site(get, post, web)
 
         yield serve
 
 
 def test_an_upload_never_runs_as_a_page_of_the_site(serve):
-    get = serve()
+    get = serve().get
     for name in SHOWN + DOWNLOADED:
         headers, content = get(f"/media/{name}")
         assert (content, headers["X-Content-Type-Options"]) == (b"an upload", "nosniff")
@@ -110,7 +147,7 @@ def test_an_upload_never_runs_as_a_page_of_the_site(serve):
 
 
 def test_an_upload_that_the_project_serves_is_in_a_sandbox_too(serve):
-    get = serve(serve_media=False)
+    get = serve(serve_media=False).get
     assert get("/media/a.html")[0]["Content-Security-Policy"] == "sandbox"
     assert get("/page/")[0]["Content-Security-Policy"] is None
 
@@ -118,7 +155,7 @@ def test_an_upload_that_the_project_serves_is_in_a_sandbox_too(serve):
 def test_a_client_cannot_forge_a_forwarding_header(serve):
     names = [*FORWARDING_HEADERS, "X-Forwarded-For", "X-Forwarded-Proto", "X-Real-IP", "X-Forwarded-Anything"]
     forged = dict.fromkeys([*names, "X-Original-Forwarded-For", "X_Forwarded_For", "SCRIPT_NAME"], "forged")
-    get = serve(serve_media=False)
+    get = serve(serve_media=False).get
     for path in ("/page/", "/media/a.html"):
         received = json.loads(get(path, Host="shop.example", **forged)[1])
         assert sorted(received) == [
@@ -127,5 +164,20 @@ def test_a_client_cannot_forge_a_forwarding_header(serve):
             ["host", "shop.example"],
             ["x-forwarded-for", "127.0.0.1"],
             ["x-forwarded-proto", "http"],
+            ["x-raftlog-retry-status", "425"],
             ["x-real-ip", "127.0.0.1"],
         ]
+
+
+@pytest.mark.parametrize(("path", "attempts"), [("/own/", 1), ("/outage/", 2)])
+def test_a_post_is_repeated_after_raftlogs_503_but_not_after_a_views(serve, path, attempts):
+    site = serve()
+    assert site.post(path) == 503
+    assert site.web_server.posted == [path] * attempts
+
+
+def test_a_client_gets_503_if_no_web_server_listens(serve):
+    site = serve()
+    site.web_server.shutdown()
+    site.web_server.server_close()
+    assert site.post("/own/") == 503

@@ -19,6 +19,7 @@ from raftlog.client.node_log import log_for
 from raftlog.commands.decorator import command
 from raftlog.exceptions import CommandNotSupported, NotProposed, OutcomeUnknown
 from raftlog.exceptions.database import DatabaseMissing
+from raftlog.middleware import ServiceUnavailableMiddleware
 from tests.client.one_node import one_node, sqlite_settings
 
 
@@ -200,6 +201,17 @@ def test_a_commit_without_a_node_gets_503(node, client, monkeypatch):
     monkeypatch.setattr(log_for("default"), "timeout", 0.1)  # for which the commit waits for the node to restart
     node.unavailable = True
     assert client.post("/write/").status_code == 503
+
+
+def test_a_balancer_can_tell_a_refusal_from_a_views_own_503(node, client, rf, caplog):
+    headers = {"X-Raftlog-Retry-Status": "425"}
+    own = ServiceUnavailableMiddleware(lambda request: HttpResponse(status=503))(rf.post("/", headers=headers))
+    assert own.status_code == 503
+    node.unavailable = True
+    async_client = AsyncClient(raise_request_exception=False)
+    for response in client.post("/write/", headers=headers), asyncio.run(async_client.post("/write/", headers=headers)):
+        assert (response.status_code, response["X-Raftlog-Status"]) == (425, "503")
+    assert [record.status_code for record in caplog.records if record.name == "django.request"] == [503, 503]
 
 
 def test_a_write_without_a_node_gets_503_under_asgi(node):
