@@ -13,11 +13,10 @@ from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import gettext_noop
 
-from raftlog import conf
 from raftlog.admin.cluster import colours
 from raftlog.admin.member_actions import accepts_changes, advised_action, is_changing, possible_actions
 from raftlog.admin.pages import may, refuse_unless, render, report_of_cluster
-from raftlog.conf import load_settings
+from raftlog.conf import addresses, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.models import Cluster as ClusterModel
@@ -59,13 +58,11 @@ class NodeForm(forms.Form):
     )
 
     def clean_address(self) -> str:
-        address = str(self.cleaned_data["address"])
         try:
-            conf.parse_address(address)
+            return addresses.clean_address(str(self.cleaned_data["address"]))
         except ValueError as error:
             message = _("%(error)s. Use ws://host:port or wss://host:port.")
             raise forms.ValidationError(message, params={"error": error}) from error
-        return address
 
 
 class MembershipChange:
@@ -115,7 +112,7 @@ class MembershipChange:
                 "manage.py raft replace %(node)s ADDRESS"
             )
             raise ConfigurationChangeRefused(message % {"node": node_id})
-        return Server(address, self.cluster.incarnation_at(address, node_id), priority)
+        return self.cluster.new_server(address, node_id, priority)
 
     @property
     def quorum(self) -> tuple[str, str]:

@@ -17,9 +17,12 @@ from raftlog.utils.redaction import without_credentials
 PREFIX: Final = "RAFTLOG_"
 _BOOLEANS: Final = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(("false", "no", "off", "0"), False)
 
+Mistake = tuple[str, str, str, str]  # code, key, message and hint
+
 # The variables that ignore_current() found, with their values.
 _ignored: set[tuple[str, str]] = set()
 _ignores_all = False
+_is_replaced = False
 
 
 def _items(text: str) -> list[str]:
@@ -44,8 +47,8 @@ _FORMATS: Final[dict[str, tuple[Callable[[str], Any], str]]] = {
 }
 
 
-def read(types: Mapping[str, str]) -> tuple[dict[str, Any], list[tuple[str, str, str, str]]]:
-    """Return the values by key, and (code, key, message, hint) for each mistake. An empty variable counts as unset.
+def read(types: Mapping[str, str]) -> tuple[dict[str, Any], list[Mistake]]:
+    """Return the values by key, and the mistakes. Empty variables are left out (see typos.py).
 
     `types` maps each key to its type annotation.
     """
@@ -69,6 +72,8 @@ def read(types: Mapping[str, str]) -> tuple[dict[str, Any], list[tuple[str, str,
 
 def ignore_current() -> None:
     """Ignore the variables that are set now, for the rest of this process. Child processes still inherit them."""
+    global _is_replaced
+    _is_replaced = True
     _ignored.update(_variables())
 
 
@@ -76,6 +81,11 @@ def ignore_all() -> None:
     """Like ignore_current(), but also ignore the variables that are set later."""
     global _ignores_all
     _ignores_all = True
+
+
+def is_replaced() -> bool:
+    """Return whether a test run or a playground has put its own settings in the place of the project's."""
+    return _is_replaced or _ignores_all
 
 
 def _variables() -> list[tuple[str, str]]:

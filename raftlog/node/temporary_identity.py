@@ -12,6 +12,7 @@ import msgspec
 from django.core.exceptions import ImproperlyConfigured
 
 from raftlog import conf
+from raftlog.conf.addresses import parse_address
 from raftlog.conf.temporary import FILE_NAME, TemporaryIdentity, read_identity
 from raftlog.exceptions.storage import IdentityMismatch
 from raftlog.exceptions.transport import TransportError
@@ -98,7 +99,7 @@ def _choose_address(settings: conf.Settings, bind: tuple[str, int] | None) -> st
     host, port = bind or (settings.bind if "BIND" in given else ("", 0))
     if host in ("", "0.0.0.0", "::"):
         host = _wait_for_route(members)
-    scheme = conf.parse_address(members[0])[0]
+    scheme = parse_address(members[0])[0]
     if ":" in host:
         return f"{scheme}://[{host}]:{port or _free_port(host, socket.AF_INET6)}"
     return f"{scheme}://{host}:{port or _free_port(host, socket.AF_INET)}"
@@ -119,7 +120,7 @@ def _source_address(members: Iterable[str]) -> str:
     """Return the IP address that a connection to one of the members would come from. Raises TransportError."""
     errors = []
     for address in members:
-        _, host, port = conf.parse_address(address)
+        _, host, port = parse_address(address)
         try:
             family, kind, _, _, target = min(socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM))  # IPv4 first
             with socket.socket(family, kind) as probe:

@@ -8,7 +8,8 @@ from collections.abc import Callable
 from contextlib import closing
 from typing import Final
 
-from raftlog.conf import Settings, parse_bind
+from raftlog.conf import Settings
+from raftlog.conf.addresses import parse_bind
 from raftlog.node.readiness import NotReadyReason
 from raftlog.operations.status.probe_paths import PING, site_headers
 from raftlog.raft.server.component import Component

@@ -5,7 +5,8 @@ from __future__ import annotations
 import socket
 import ssl
 
-from raftlog.conf import Settings, parse_address
+from raftlog.conf import Settings
+from raftlog.conf.addresses import parse_address
 from raftlog.exceptions.transport import TransportError
 from raftlog.raft.transport.certificates import HOW_TO_MAKE, Certificates, TlsFiles, make_certificates, member_context
 

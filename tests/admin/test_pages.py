@@ -229,7 +229,7 @@ def test_a_replacement_names_both_nodes_and_keeps_the_priority(monkeypatch):
     cluster = SimpleNamespace(
         configuration=configuration,
         member=lambda node_id: MemberStatus(voter=True),
-        incarnation_at=lambda address, node_id: "directory-d",
+        new_server=lambda address, node_id, priority: Server(address, "directory-d", priority),
         refuse_impossible=lambda target: None,
     )
     monkeypatch.setattr(members, "Cluster", lambda settings, leader_timeout: cluster)

@@ -5,6 +5,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from raftlog import conf
+from raftlog.conf import addresses
 
 KEYS = [*sorted(conf.KNOWN_KEYS), "NODEID", "", "a\x00b"]
 ADDRESSES = ["ws://a:1", "wss://[::1]:70000", "ws://", "http://x:1", "a:b:c", "ws://h:0", "/", "\x00", "é" * 300]
@@ -45,7 +46,7 @@ def test_any_settings_give_settings_or_named_problems(raw):
 @given(st.text(max_size=40))
 def test_any_address_is_parsed_or_refused_with_a_reason(text):
     try:
-        scheme, host, port = conf.parse_address(text)
+        scheme, host, port = addresses.parse_address(text)
     except ValueError as error:
         reason = str(error)
     else:

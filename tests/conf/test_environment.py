@@ -30,7 +30,8 @@ def test_variables_override_the_dictionary(export, settings, tmp_path):
 
 def test_every_simple_key_can_be_exported(export):
     defaults = conf.load_settings()
-    export(**{each.name.upper(): each.default for each in fields(defaults) if "limits" in each.metadata})
+    simple = [each for each in fields(defaults) if "limits" in each.metadata]
+    export(**{each.name.upper(): each.default for each in simple if each.default != ""})
     assert conf.load_settings() == defaults
 
 

@@ -19,7 +19,8 @@ from django.db import connections
 from django.urls import is_valid_path
 
 from raftlog.apply.port import BackendPort
-from raftlog.conf import Settings, parse_address
+from raftlog.conf import Settings
+from raftlog.conf.addresses import parse_address
 from raftlog.contrib.deploy.sandbox import sandbox
 from raftlog.operations.recovery.local_state import local_media_root
 from raftlog.operations.status import probe_paths

@@ -61,8 +61,7 @@ def _add(options: dict[str, Any], output: Output) -> None:
         node_id: address for node_id, address in settings.members.items() if node_id not in before.servers
     }
     for node_id, address in added.items():
-        incarnation = cluster.incarnation_at(address, node_id)
-        server = Server(address, incarnation, options["priority"] or 0)
+        server = cluster.new_server(address, node_id, options["priority"] or 0)
         if node_id not in before.servers:
             target = target.with_server(node_id, server, voter=not options["learner"])
         elif difference := _difference(before, node_id, server, options):

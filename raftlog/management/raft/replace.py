@@ -21,7 +21,6 @@ from raftlog.management.confirm import confirm
 from raftlog.management.output import Output
 from raftlog.management.raft.members import add_change_arguments, apply_configurations, stable_cluster
 from raftlog.operations.membership.members import describe, tolerance
-from raftlog.raft.consensus.configuration import Server
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -35,7 +34,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     cluster = stable_cluster(options, output)
     old, new, address = options["node_id"], options["new_node_id"] or options["node_id"], options["address"]
     member, before = cluster.present_or_former_member(old), cluster.configuration
-    server = Server(address, cluster.incarnation_at(address, new), member.priority)
+    server = cluster.new_server(address, new, member.priority)
     # An interrupted run may have removed the old member, or added the new one as well.
     is_there = old in before.servers and before.servers[old].incarnation != server.incarnation
     without = before.without(old) if is_there else before

@@ -52,6 +52,7 @@ from raftlog import conf
 from raftlog.admin.links import LinkedPages
 from raftlog.client.this_process import current_node
 from raftlog.conf import load_settings
+from raftlog.conf.addresses import parse_bind
 from raftlog.conf.weak_keys import check_keys
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import DirectoryInUse
@@ -98,7 +99,7 @@ def run(options: dict[str, Any], output: Output) -> int:
 def checked_settings(options: dict[str, Any]) -> conf.Settings:
     """Apply the options to the settings, and run the system checks."""
     try:
-        bind = conf.parse_bind(options["bind"]) if options["bind"] else None
+        bind = parse_bind(options["bind"]) if options["bind"] else None
     except ValueError as error:
         raise CommandError(f"--bind {options['bind']}: {error}. Use HOST:PORT.") from error
     if options["temporary"]:

@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.conf import parse_address
+from raftlog.conf.addresses import clean_address
 from raftlog.management.output import Output
 from raftlog.management.raft.members import add_change_arguments, apply_configurations, stable_cluster
 
@@ -33,7 +33,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         raise CommandError("Pass --address, --priority or both.")
     if "address" in changes:
         try:
-            parse_address(changes["address"])
+            changes["address"] = clean_address(changes["address"])
         except ValueError as error:
             raise CommandError(f"--address {changes['address']}: {error}. Use ws://host:port.") from error
     cluster = stable_cluster(options, output)

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from django.conf import settings as django_settings
 
-from raftlog.conf import parse_address
+from raftlog.conf.addresses import parse_address
 from raftlog.operations.status.sections import Found, Step
 from raftlog.raft.server.problems import WarningCode
 

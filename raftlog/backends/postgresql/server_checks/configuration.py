@@ -10,7 +10,8 @@ from functools import partial
 from typing import Final
 
 from raftlog.backends.postgresql.server_checks.inspection import Attempt, InspectionFailure, PublishedServer, ServerInfo
-from raftlog.conf import Settings, parse_address
+from raftlog.conf import Settings
+from raftlog.conf.addresses import parse_address
 
 # For example: no pg_hba.conf entry for host "10.0.0.2", user "shop", database "shop"
 _NO_HBA_ENTRY: Final = re.compile(r'pg_hba\.conf[^"]*"(?P<host>[^"]+)"[^"]*"(?P<role>[^"]+)"')

@@ -37,7 +37,8 @@ from django.db import connections
 from django.utils.module_loading import import_string
 
 from raftlog.backends.postgresql.server_checks import configuration, connection_limits, survey
-from raftlog.conf import Settings, load_settings, parse_address
+from raftlog.conf import Settings, load_settings
+from raftlog.conf.addresses import parse_address
 from raftlog.conf.weak_keys import check_keys
 from raftlog.contrib.deploy import containers
 from raftlog.contrib.deploy.containers import ContainerChoices
