@@ -39,7 +39,8 @@ def check_replicas(cluster, host, build):
 
     def compare():
         result = parse_result(host.run("raft", "check-replicas", "--json", build=build).stdout)
-        return None if _is_false_difference(result) else result
+        has_old_node = any(each.build is cluster.old for each in cluster.running)
+        return None if has_old_node and _is_false_difference(result) else result
 
     result = cluster.wait_until(compare, "the nodes' computed values are identical")
     assert result["exit_code"] == 0, result

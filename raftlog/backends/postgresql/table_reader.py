@@ -30,7 +30,7 @@ from raftlog.backends.postgresql.own_objects.setup import own_schema
 from raftlog.backends.postgresql.sql.row_text import CANONICAL, SEPARATOR, Image, parse_records, record
 from raftlog.backends.reading import BaseSnapshot
 from raftlog.operations.divergence.definitions import Definitions
-from raftlog.operations.divergence.table_reader import TableRewritten
+from raftlog.operations.divergence.table_reader import COMPUTED, TableRewritten
 
 _TEXT_OID: Final = psycopg.postgres.types["text"].oid
 _FILLED_VIEWS: Final = (
@@ -147,7 +147,7 @@ class Snapshot(BaseSnapshot):
         table_schema = self.table_schema(table)
         if table_schema is not None and table_schema.is_view:  # no versions, but REFRESH is a schema entry
             return self._versions.positions().last_schema
-        return self._versions.table(table).changed  # rows have no versions of their own
+        return self._versions.table(table.removesuffix(COMPUTED)).changed  # rows have no versions of their own
 
     def _computed(self, table_schema: PostgreSQLTable) -> dict[str, str]:
         return {} if table_schema.is_view else computed_values(self._cursor, table_schema.oid)

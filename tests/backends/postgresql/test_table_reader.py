@@ -1,6 +1,7 @@
 """Scans and comparison of PostgreSQL databases, row by row."""
 
 from contextlib import closing
+from unittest.mock import Mock
 
 import pytest
 
@@ -10,6 +11,7 @@ from raftlog.node.divergence import digest
 from raftlog.operations.divergence import table_sums
 from raftlog.operations.divergence.differences import row_differences
 from raftlog.operations.divergence.row_requests import SumNextChunk, SumRows, reading
+from raftlog.operations.divergence.table_reader import COMPUTED
 from raftlog.operations.divergence.table_sums import remainders
 from tests.backends.postgresql import SCHEMA, connect, settings
 from tests.operations.divergence.databases import use_chunks_of
@@ -138,3 +140,10 @@ def test_a_scan_calls_the_slow_function_once_per_row():
         rows = snapshot.images("kinds", None, None, 10)
         calls = snapshot._value("SELECT calls FROM pg_stat_xact_user_functions WHERE funcname = 'row_text'")
     assert calls == 2 * len(rows)  # a table without a key is also sorted by its text
+
+
+def test_computed_values_were_last_written_when_their_rows_were(two, monkeypatch):
+    """Otherwise nodes at different entries would seem to compute different values from the same rows."""
+    with two[0].reader.snapshot() as snapshot:
+        monkeypatch.setattr(snapshot._versions, "table", lambda name: Mock(changed=8 if name == "parent" else 0))
+        assert snapshot.last_written("parent" + COMPUTED, ["1"]) == 8
