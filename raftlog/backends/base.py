@@ -26,6 +26,15 @@ from raftlog.utils.upstream import require
 
 require(BaseDatabaseWrapper, "_prepare_cursor", "close_if_health_check_failed", "close_if_unusable_or_obsolete")
 
+_OVERRIDDEN_CLASSES = (
+    "SchemaEditorClass",
+    "client_class",
+    "creation_class",
+    "features_class",
+    "introspection_class",
+    "ops_class",
+)
+
 
 class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
     """Mixin for the stock wrapper: one thread's connection to this host's replicated database."""
@@ -33,7 +42,7 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
     def __init_subclass__(cls) -> None:
         """If a subclass replaces a class such as `ops_class`, combine its class with raftlog's (derived.py)."""
         super().__init_subclass__()
-        for name in ("SchemaEditorClass", "creation_class", "features_class", "introspection_class", "ops_class"):
+        for name in _OVERRIDDEN_CLASSES:
             for base in cls.__mro__[1:]:
                 if issubclass(base, ReplicatedWrapper) and name in vars(base):
                     setattr(cls, name, combined(getattr(cls, name), getattr(base, name)))

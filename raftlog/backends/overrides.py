@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import sys
 from functools import cache
 from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS
+from django.db.backends.base.client import BaseDatabaseClient
 from django.db.backends.base.introspection import BaseDatabaseIntrospection
 from django.db.backends.base.operations import BaseDatabaseOperations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
@@ -21,6 +23,17 @@ class OwnTablesHidden(BaseDatabaseIntrospection):
 
     def get_table_list(self, cursor: Any) -> list[Any]:
         return [table for table in super().get_table_list(cursor) if table.name not in OWN_TABLES]
+
+
+class ReadOnlyShell(BaseDatabaseClient):
+    """Says why `dbshell` is read-only, which each backend arranges. Its writes would reach only this host."""
+
+    def runshell(self, parameters: Any) -> None:
+        sys.stderr.write(
+            "This shell is read-only, because its writes would not be replicated. To write, use a migration, or run "
+            f'connections["{self.connection.alias}"].cursor().execute(sql) in `manage.py shell`.\n'
+        )
+        super().runshell(parameters)
 
 
 class LocksNeedTransaction(BaseDatabaseOperations):

@@ -49,6 +49,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     """One thread's connection to the replicated database of this host."""
 
     SchemaEditorClass = overrides.DatabaseSchemaEditor
+    client_class = overrides.DatabaseClient
     creation_class = overrides.DatabaseCreation
     features_class = overrides.DatabaseFeatures
     introspection_class = overrides.DatabaseIntrospection
