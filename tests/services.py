@@ -23,6 +23,7 @@ PACKAGES = {
     "postgresql-15-partman": "/usr/share/postgresql/*/extension/pg_partman.control",
     "postgresql-15-repack": "/usr/lib/postgresql/*/bin/pg_repack",
     "pgbouncer": "pgbouncer",
+    "sqlite3": "sqlite3",
     "redis-server": "redis-server",
     "gdal-bin": "gdalinfo",
     "libsqlite3-mod-spatialite": "/usr/lib/*/mod_spatialite.so",
