@@ -7,6 +7,9 @@ excluded from snapshots and fingerprints.
 Snapshots, pruning and periods with the feed disabled leave gaps. The transaction that creates a gap also advances
 `began_after`, so that readers notice the gap.
 
+A restored or recovered cluster uses some of its predecessor's log indexes again. Its readers therefore get indexes that
+begin at the log time of its first entry, in microseconds, so that every index of a predecessor lies in a gap.
+
 The feed contains row keys and the names of changed columns, but no values. Readers fetch the values from the row.
 """
 
@@ -45,10 +48,18 @@ FEED_TABLES: Final = (
 )
 # A single statement sees a consistent state of the database on both vendors.
 _READ: Final = f"""
-SELECT a.cluster_id, a.applied_index, f.began_after, c.last_index, c.changes
+WITH newest AS (
+    SELECT replaced_at - replaced_index AS shift FROM raftlog_formercluster
+    WHERE cluster_id <> '' ORDER BY replaced_index DESC LIMIT 1
+), s AS (SELECT coalesce(max(shift), 0) AS shift FROM newest)
+SELECT a.cluster_id, s.shift, a.applied_index, f.began_after, c.last_index, c.changes
 FROM (SELECT cluster_id, applied_index FROM raftlog_appliedindex {CURRENT_ROW}) a
+CROSS JOIN s
 LEFT JOIN raftlog_changefeed f ON f.id = 1
-LEFT JOIN (SELECT last_index, changes FROM raftlog_change WHERE last_index > %s ORDER BY last_index LIMIT %s) c ON 1 = 1
+LEFT JOIN (
+    SELECT last_index, changes FROM raftlog_change
+    WHERE last_index > %s - (SELECT shift FROM s) ORDER BY last_index LIMIT %s
+) c ON 1 = 1
 ORDER BY c.last_index"""
 
 
@@ -60,6 +71,7 @@ class Group(msgspec.Struct, array_like=True, gc=False, omit_defaults=True):
     columns: list[str]
     keys: list[tuple[Any, ...]]
     call: int = 0  # if a command has made the change, the position of its call in the entry
+    key_columns: list[str] = []  # the names for the values of each key. 0.1.0 has not stored them
 
 
 class EntryChanges(msgspec.Struct, array_like=True, gc=False):
@@ -105,7 +117,8 @@ class ChangeCollector:
             if last.operation == operation and last.table == table and last.columns == names:
                 last.keys += keys
                 return
-        self.groups.append(Group(operation, table, names, keys))
+        key_columns = [table_schema.columns[position] for position in table_schema.key] if keys else []
+        self.groups.append(Group(operation, table, names, keys, key_columns=key_columns))
 
     def add_table(self, table: str, rows: int) -> None:
         """Add a change of rows whose keys are not listed."""
@@ -239,7 +252,8 @@ class FeedWriter:
 class Stretch(NamedTuple):
     """A section of the feed, with all changes up to the index `upto`.
 
-    The feed is complete after the index `began_after`, which is None if there is no feed.
+    The feed is complete after the index `began_after`, which is None if there is no feed. All indexes are those that
+    readers get, which differ from the log's after a restore.
     """
 
     cluster_id: str
@@ -257,8 +271,16 @@ def read_feed(connection: BaseDatabaseWrapper, after: int, limit: int) -> Stretc
     with connection.cursor() as cursor:
         cursor.execute(_READ, [after, limit])
         rows = cursor.fetchall()
-    cluster_id, applied_index, began_after = rows[0][:3] if rows else ("", 0, None)
+    cluster_id, shift, applied_index, began_after = rows[0][:4] if rows else ("", 0, 0, None)
     found = [(last_index, changes) for *_, last_index, changes in rows if last_index is not None]
-    entries = [entry for _, changes in found for entry in _decoder.decode(bytes(changes)) if entry.index > after]
+    entries = [entry for _, changes in found for entry in _decoder.decode(bytes(changes))]
+    for entry in entries:
+        entry.index += shift
     upto = found[-1][0] if len(found) == limit else applied_index
-    return Stretch(cluster_id, applied_index, began_after, upto, entries)
+    return Stretch(
+        cluster_id,
+        applied_index + shift,
+        None if began_after is None else began_after + shift,
+        upto + shift,
+        [entry for entry in entries if entry.index > after],
+    )

@@ -247,8 +247,8 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         await self._send_json({"type": "subscribed", "index": index, "models": labels})
         if index <= newest:
             return index
-        # A restore may have undone what the browser shows, and the new log uses the same indexes again. If this host is
-        # only behind the browser's previous one, the reset is needless but harmless.
+        # The browser may have followed another log, as before `raft init --adopt`. If this host is only behind the
+        # browser's previous one, the reset is needless but harmless.
         await self._send_json(_message(FeedReset(newest), models))
         return newest
 

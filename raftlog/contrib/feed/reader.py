@@ -10,7 +10,7 @@ import asyncio
 import itertools
 import logging
 from collections import deque
-from collections.abc import AsyncIterator, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
@@ -22,6 +22,7 @@ from django.db.utils import Error as DjangoDatabaseError
 
 from raftlog.apply.metadata.changes import NAMES, TABLE, Group, Stretch, read_feed
 from raftlog.apply.metadata.table_names import models_by_table, names_in_feed
+from raftlog.apply.transactions.table_schema import values_at
 from raftlog.client.node_log import log_for
 from raftlog.client.propose import current_session
 from raftlog.client.session import is_own_session
@@ -86,7 +87,8 @@ class Change:
         from_here: Whether this process made the change. This does not mean that the process has sent `post_save`, which
             `update()` and raw SQL do not. A command's changes are made by the leader's worker, and not by the command's
             caller.
-        entry_index: The index of the entry, which calls that have committed together share.
+        entry_index: The index of the entry, which calls that have committed together share. After a restore or a
+            recovery, the feed's indexes are far higher than the log's.
     """
 
     index: int
@@ -100,7 +102,8 @@ class Change:
 class FeedReset:
     """Changes up to `index` were missed. Rebuild anything derived from the feed from the current rows.
 
-    This happens if the feed had already discarded them or a snapshot was installed. The feed continues after `index`.
+    This happens if the feed had already discarded them, or after a snapshot, a restore or a recovery. The feed
+    continues after `index`.
     """
 
     index: int
@@ -383,7 +386,16 @@ def _rows_of_group(group: Group, connection: BaseDatabaseWrapper) -> list[Change
         return [ChangedRow(table, operation)]
     if (model := models_by_table().get(table)) is not None:
         fields = model._meta.pk_fields
-        if len(fields) != len(keys[0]):  # the ORM could not look the rows up by the table's key
+        if (positions := _positions_in_key(fields, group)) is None:  # the ORM could not look the rows up
             return [ChangedRow(table, NAMES[TABLE])]
-        keys = [tuple(map(as_python, fields, key, itertools.repeat(connection))) for key in keys]
+        keys = [tuple(map(as_python, fields, key, itertools.repeat(connection))) for key in values_at(positions, keys)]
     return [ChangedRow(table, operation, tuple(key), tuple(group.columns)) for key in keys]
+
+
+def _positions_in_key(fields: Sequence[models.Field[Any, Any]], group: Group) -> list[int] | None:
+    """Return where the table's key has each field of the model's, or None if the two keys have different columns."""
+    wanted = [str(field.column).lower() for field in fields]
+    stored = [name.lower() for name in group.key_columns] or wanted
+    if sorted(stored) != sorted(wanted) or len(group.keys[0]) != len(wanted):
+        return None
+    return [stored.index(name) for name in wanted]

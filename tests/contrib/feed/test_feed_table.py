@@ -14,7 +14,7 @@ from raftlog.exceptions.apply import ChangeFeedOff
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.snapshots import make as snapshots
 from tests.apply.faults import unavailable
-from tests.apply.log import CLUSTER, batch
+from tests.apply.log import CLUSTER, START, batch
 from tests.contrib.feed.models import Article
 from tests.snapshots.log_base import describe
 
@@ -169,6 +169,18 @@ def test_a_reader_gets_a_reset_when_the_log_belongs_to_another_cluster(node):
     node.settle()
     node.call(lambda: node.machine.apply(another_cluster(node.machine)))
     assert read_applied(connection).cluster_id == "d" * 32
-    assert list(live) == [FeedReset(node.machine.last_applied)]
-    assert changes_after(saved) == [FeedReset(node.machine.last_applied)]
-    assert changes_after(node.machine.last_applied) == []
+    assert list(live) == changes_after(saved) == [FeedReset(START)]
+    assert changes_after(START) == []
+
+
+def test_every_index_from_before_a_restore_gets_a_reset_although_the_log_reuses_it(any_node):
+    any_node.settle()
+    any_node.call(lambda: any_node.machine.apply(another_cluster(any_node.machine)))
+    first_index = any_node.machine.last_applied
+    articles = [Article.objects.create(title=str(number)) for number in range(5)]
+    any_node.settle()
+    after_restore = changes_after(START)
+    assert [change.rows[0].pk for change in after_restore] == [article.pk for article in articles]
+    assert changes_after(after_restore[2].index) == after_restore[3:]
+    for lost_index in range(first_index, any_node.machine.last_applied + 3):
+        assert changes_after(lost_index) == [FeedReset(after_restore[-1].index)]

@@ -165,9 +165,14 @@ Visit = define(
 )
 
 
-@pytest.mark.xfail(strict=True, reason="the feed has a key's values without its columns (docs/howto/changes.md)")
 def test_a_key_whose_columns_the_table_orders_differently_is_not_swapped(node, install):
     install(Visit)
     sql("CREATE TABLE visit (id integer NOT NULL, day integer NOT NULL, PRIMARY KEY (day, id))")
     found = rows_from(lambda: sql("INSERT INTO visit VALUES (1, 2)"), Visit)
-    assert found in ([(Visit, "insert", (1, 2))], [(Visit, "table", None)])
+    assert found == [(Visit, "insert", (1, 2))]
+
+
+def test_a_key_with_other_columns_than_the_models_is_not_taken_for_it(node, install):
+    install(Visit)
+    sql("CREATE TABLE visit (id integer NOT NULL, day integer, hour integer NOT NULL, PRIMARY KEY (id, hour))")
+    assert rows_from(lambda: sql("INSERT INTO visit VALUES (1, 2, 3)"), Visit) == [(Visit, "table", None)]
