@@ -7,6 +7,7 @@ import pytest
 
 from raftlog import conf
 from raftlog.apply import features
+from raftlog.apply.metadata.applied import SCHEMA_VERSION
 from raftlog.contrib.backups import restore
 from raftlog.contrib.backups.archive import Piece, read_piece, write_piece
 from raftlog.contrib.backups.errors import BackupError, DamagedFile
@@ -31,8 +32,8 @@ def snapshot(index, term=1):
         index=index, term=term, log_time=index * SECOND, configuration_index=1, configuration=Configuration(CLUSTER_ID)
     )
     return SnapshotHeader(
-        vendor="sqlite", cluster="shop", cluster_id=CLUSTER_ID, base=base, tables_version=2, raftlog="1", server="",
-        created_at=index * SECOND, rows={}, database_bytes=0, digest=b"",
+        vendor="sqlite", cluster="shop", cluster_id=CLUSTER_ID, base=base, tables_version=SCHEMA_VERSION,
+        raftlog="1", server="", created_at=index * SECOND, rows={}, database_bytes=0, digest=b"",
     )  # fmt: skip
 
 
