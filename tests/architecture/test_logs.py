@@ -36,8 +36,9 @@ def test_each_logger_is_in_the_table_and_no_other():
     names = {
         node.args[0].value
         for path in SOURCES
+        if path.name not in ("loggers.py", "log_queues.py")  # these look up loggers that others write to
         for node in calls(path)
-        if isinstance(node.func, ast.Attribute) and node.func.attr == "getLogger" and path.name != "loggers.py"
+        if isinstance(node.func, ast.Attribute) and node.func.attr == "getLogger"
     }
     assert set(rows("Loggers")) == names
     assert all(name.startswith("raftlog.") for name in names)
