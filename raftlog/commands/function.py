@@ -16,7 +16,7 @@ from raftlog.commands.idempotency.idempotency_key import IdempotencyName
 from raftlog.commands.middleware import loading
 from raftlog.commands.middleware.capturing import Captured, capture
 from raftlog.commands.values import codec
-from raftlog.commands.values.size import is_certainly_larger
+from raftlog.commands.values.size import least_size
 from raftlog.commands.values.value_type import encode_result
 from raftlog.exceptions import PayloadTooLarge
 
@@ -110,8 +110,10 @@ class CommandFunction:
         """
         self.result_type.resolve()  # now, and not after the commit
         limit = self.max_bytes or max_bytes
-        if is_certainly_larger(arguments, limit):
-            raise PayloadTooLarge(f"{self.name}: the arguments take more than the limit of {limit} bytes; {_SPLIT}")
+        if (size := least_size(arguments, limit)) > limit:
+            raise PayloadTooLarge(
+                f"{self.name}: the arguments take at least {size} bytes, the limit is {limit}; {_SPLIT}"
+            )
         checked = self.arguments.check(self.name, arguments)
         captured = captured or capture(self.middleware)
         keyed = None
@@ -127,8 +129,10 @@ class CommandFunction:
 
     def encode_result(self, value: Any) -> bytes:
         """Encode what the function has returned, for decode_result(). Raises TypeError, or ValueError if too large."""
-        if is_certainly_larger(value, MAX_RESULT_BYTES):
-            raise ValueError(f"{self.name} returned more than the limit of {MAX_RESULT_BYTES} bytes; return less")
+        if (size := least_size(value, MAX_RESULT_BYTES)) > MAX_RESULT_BYTES:
+            raise ValueError(
+                f"{self.name} returned at least {size} bytes, the limit is {MAX_RESULT_BYTES}; return less"
+            )
         try:
             value = self.result_type.check(value)
         except codec.CannotEncode as error:

@@ -179,12 +179,12 @@ def test_a_missing_argument_is_named():
 
 
 def test_an_argument_too_large_names_size_and_limit():
-    says = r"warehouse.add_item: the arguments take \d+ bytes with their context, the limit is 1048576"
+    says = r"warehouse.add_item: the arguments take at least \d+ bytes, the limit is 1048576"
     with pytest.raises(PayloadTooLarge, match=says):
         commands.add_item.encode({"name": "x" * (1 << 20)}, 1 << 20)
     small = Command(lambda *, text: None, name="small", max_bytes=30)
-    with pytest.raises(PayloadTooLarge, match="the limit is 30"):
-        small.encode({"text": "x" * 30}, 1 << 20)
+    with pytest.raises(PayloadTooLarge, match=r"take \d+ bytes with their context, the limit is 30"):
+        small.encode({"text": "x" * 20}, 1 << 20)
 
 
 def test_a_reader_waits_for_a_command_that_is_being_named():

@@ -18,21 +18,15 @@ _NUMBERS: Final = frozenset({int, float, bool, type(None)})
 _STORED: Final = frozenset({str, bytes, list, tuple, set, frozenset, dict})  # of a record's other attributes
 
 
-class _TooLarge(Exception):
-    pass
-
-
-def is_certainly_larger(value: Any, limit: int) -> bool:
-    """Return whether the encoding would exceed `limit` bytes, even at one byte for each item and each character.
+def least_size(value: Any, limit: int) -> int:
+    """Return a lower bound for the encoding's bytes: one for each item and each character. Counting ends past `limit`.
 
     The time depends on the memory that the value takes, and not on the size of its encoding.
     """
     try:
-        return _least_size(value, limit, {}) > limit
-    except _TooLarge:
-        return True
+        return _least_size(value, limit, {})
     except RecursionError:  # the codec has the message for a value that contains itself
-        return False
+        return 0
 
 
 def _least_size(value: Any, limit: int, known: dict[int, tuple[Any, int]]) -> int:
@@ -42,7 +36,7 @@ def _least_size(value: Any, limit: int, known: dict[int, tuple[Any, int]]) -> in
     size, parts = _split(value)
     for part in parts:
         if size > limit:
-            raise _TooLarge
+            break
         if type(part) is str:
             size += len(part)
         elif type(part) not in _NUMBERS:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from raftlog.commands.decorator import command
 from raftlog.commands.values import codec
-from raftlog.commands.values.size import is_certainly_larger
+from raftlog.commands.values.size import least_size
 from raftlog.exceptions import InvalidArguments, PayloadTooLarge
 
 LIMIT = 1 << 20
@@ -65,9 +65,9 @@ def test_a_value_with_shared_parts_is_refused_without_being_expanded(kind):
     value = SHARED[kind]()
     tracemalloc.start()
     try:
-        with pytest.raises(PayloadTooLarge, match=f"more than the limit of {LIMIT} bytes; split it"):
+        with pytest.raises(PayloadTooLarge, match=rf"at least \d+ bytes, the limit is {LIMIT}; split it"):
             store_anything.encode({"value": value}, LIMIT)
-        with pytest.raises(ValueError, match="returned more than the limit"):
+        with pytest.raises(ValueError, match=r"returned at least \d+ bytes, the limit is"):
             store_anything.encode_result(value)
         assert tracemalloc.get_traced_memory()[1] < LIMIT
     finally:
@@ -90,4 +90,4 @@ def containers(items):
 
 @given(st.recursive(SCALARS | st.decimals() | st.frozensets(SCALARS), containers))
 def test_a_value_that_fits_exactly_is_not_refused(value):
-    assert not is_certainly_larger(value, len(codec.encode(value)))
+    assert least_size(value, LIMIT) <= len(codec.encode(value))
