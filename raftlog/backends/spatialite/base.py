@@ -10,12 +10,17 @@ import re
 from typing import Any
 
 from django.contrib.gis.db.backends.spatialite import base as stock
+from django.contrib.gis.db.backends.spatialite.client import SpatiaLiteClient
 from django.contrib.gis.db.backends.spatialite.features import DatabaseFeatures as StockFeatures
 from django.contrib.gis.db.backends.spatialite.introspection import SpatiaLiteIntrospection
 from django.contrib.gis.db.backends.spatialite.operations import SpatiaLiteOperations
 from django.contrib.gis.db.backends.spatialite.schema import SpatialiteSchemaEditor
 
 from raftlog.backends.sqlite3 import base, overrides
+
+
+class DatabaseClient(overrides.DatabaseClient, SpatiaLiteClient):
+    """SpatiaLite's shell, with raftlog's changes for SQLite."""
 
 
 class DatabaseFeatures(overrides.DatabaseFeatures, StockFeatures):
@@ -40,6 +45,7 @@ class DatabaseWrapper(base.DatabaseWrapper, stock.DatabaseWrapper):
     """One thread's connection to the replicated database of this host."""
 
     SchemaEditorClass = DatabaseSchemaEditor
+    client_class = DatabaseClient
     features_class = DatabaseFeatures
     introspection_class = DatabaseIntrospection
     ops_class = DatabaseOperations
