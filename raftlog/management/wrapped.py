@@ -7,7 +7,7 @@ import os
 import signal
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple
 
@@ -59,6 +59,26 @@ def _stdout_reserved() -> Iterator[int | None]:
         sys.__stdout__.flush()
         os.dup2(original, 1)
         os.close(original)
+
+
+@contextmanager
+def adopting_orphans() -> Iterator[Callable[[], None]]:
+    """Become the parent of the command's processes if its supervisor dies. Yields a function that kills them."""
+    unrelated = supervisor.descendants().keys()
+
+    def kill_orphans() -> None:
+        while orphans := supervisor.descendants().keys() - unrelated:
+            for pid in orphans:
+                supervisor.kill(pid, signal.SIGKILL)
+            for pid in orphans:
+                with suppress(ChildProcessError):  # it becomes a child once its parent has ended
+                    os.waitpid(pid, 0)
+
+    supervisor.prctl(supervisor.PR_SET_CHILD_SUBREAPER, 1)
+    try:
+        yield kill_orphans
+    finally:
+        supervisor.prctl(supervisor.PR_SET_CHILD_SUBREAPER, 0)
 
 
 def has_terminal() -> bool:

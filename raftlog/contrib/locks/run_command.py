@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from raftlog.contrib.locks.lease import Lease
 from raftlog.management.supervisor import LOST
-from raftlog.management.wrapped import STOP_SIGNALS, Inherited, WrappedCommand
+from raftlog.management.wrapped import STOP_SIGNALS, Inherited, WrappedCommand, adopting_orphans
 from raftlog.utils import clock
 
 NOT_HELD: Final = 75  # exit code: the lock was not free, and the command was not run
@@ -91,7 +91,11 @@ def run_under(lease: Lease, command: Sequence[str], signals: Signals, *, say: Ca
     """
     environment = os.environ | {"RAFTLOG_FENCING_TOKEN": str(lease.token), "RAFTLOG_LOCK": lease.name}
     grace = min(lease.ttl * GRACE, LONGEST_GRACE)
-    with closing(WrappedCommand(signals.inherited)) as wrapped, signals.forward_to(wrapped):
+    with (
+        closing(WrappedCommand(signals.inherited)) as wrapped,
+        signals.forward_to(wrapped),
+        adopting_orphans() as kill_orphans,
+    ):
         if signals.received:
             return 128 + signals.received
         wrapped.set_deadline(clock.monotonic() + lease.remaining)
@@ -102,6 +106,8 @@ def run_under(lease: Lease, command: Sequence[str], signals: Signals, *, say: Ca
                 break
             except subprocess.TimeoutExpired:
                 _tell(wrapped, lease)
+        if code < 0:  # the supervisor was killed, and nothing else would stop its processes before the next holder's
+            kill_orphans()
     if code == LOST and lease.remaining <= grace + TELL_INTERVAL:  # the supervisor acts while that much time is left
         say(f"the lock {lease.name!r} (token {lease.token}) was lost, so {command[0]} was stopped. Try a longer --ttl")
     return 128 - code if code < 0 else code  # negative if the supervisor was killed, and the command with it

@@ -222,7 +222,6 @@ def test_errors_name_the_wrong_option_or_the_missing_app(lock_node, monkeypatch)
 
 
 @pytest.mark.long("integration")
-@pytest.mark.xfail(raises=AssertionError, strict=True, reason="only the supervisor knows the command's processes")
 def test_the_children_of_a_command_end_if_its_supervisor_is_killed(lock_node, tmp_path):
     log = tmp_path / "log"
     code, _, _ = raft("lock", "x", "--", "sh", "-c", f"sleep 60 & echo $! > {log}; kill -9 $PPID; wait")
