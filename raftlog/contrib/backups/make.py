@@ -27,7 +27,7 @@ from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.storage import DirectoryInUse, StorageError
 from raftlog.operations.ask import send
-from raftlog.operations.inspection.committed_log import LogPosition
+from raftlog.operations.inspection.committed_log import ContainsEntry, LogPosition
 from raftlog.operations.inspection.requests import (
     ContainsEntry,
     DescribeEntry,

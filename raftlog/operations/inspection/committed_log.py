@@ -12,6 +12,7 @@ from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.consensus_state import ConsensusState
+from raftlog.raft.server.node_request import NodeRequest
 
 if TYPE_CHECKING:  # subcommands import this module, and run no server
     from raftlog.raft.server.server import RaftServer
@@ -57,6 +58,12 @@ class LogState(NamedTuple):
     is_leader: bool
     base: LogPosition
     commit_index: int
+
+
+class ContainsEntry(NodeRequest[bool | None], frozen=True, tag="contains_entry"):
+    """See CommittedLog.contains()."""
+
+    position: LogPosition
 
 
 class CommittedLog:

@@ -6,7 +6,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from raftlog.operations.inspection.committed_log import LogPosition
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.server.node_request import NodeRequest
@@ -31,12 +30,6 @@ class DescribeEntry(NodeRequest[LogBase], frozen=True, tag="describe_entry"):
     """The answer is the base of a log that begins after this applied entry."""
 
     index: int
-
-
-class ContainsEntry(NodeRequest[bool | None], frozen=True, tag="contains_entry"):
-    """See CommittedLog.contains()."""
-
-    position: LogPosition
 
 
 class ElectionEvent(msgspec.Struct, frozen=True):
