@@ -28,10 +28,7 @@ from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.storage import DirectoryInUse, StorageError
 from raftlog.operations.ask import send
 from raftlog.operations.inspection.committed_log import ContainsEntry, LogPosition
-from raftlog.operations.inspection.requests import (
-    ContainsEntry,
-    DescribeEntry,
-)
+from raftlog.operations.inspection.requests import DescribeEntry
 from raftlog.operations.recovery.cluster_ids import database_origin, own_cluster_id
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log.filesystem import RealFileSystem
