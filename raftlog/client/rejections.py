@@ -10,6 +10,8 @@ from django.db.utils import IntegrityError
 
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
 from raftlog.exceptions.database import (
+    NotReplicable,
+    StaleGroup,
     TransactionConflict,
     TransactionOutcomeUnknown,
     TransactionTooLarge,
@@ -38,6 +40,15 @@ def retry_error(reason: str) -> TransactionConflict:
     return TransactionConflict(f"{reason}; nothing was changed. Retry the transaction")
 
 
+def always_rejected(apply_result: ApplyResult) -> NotReplicable:
+    """SQLite: return the exception for an entry that was rejected although no other transaction had interfered."""
+    return NotReplicable(
+        f"the transaction's row changes cannot be applied in the order in which SQLite reported them "
+        f"({apply_result.reason}); nothing was changed. If a foreign key action or its trigger writes to the parent's "
+        "table, make that change in a statement of its own. Otherwise, run `manage.py raft status`"
+    )
+
+
 def rejected_only_here(apply_result: ApplyResult, proposal_id: str = "") -> TransactionOutcomeUnknown:
     """PostgreSQL: return the exception for a rejection that is not in REJECTED_EVERYWHERE."""
     return TransactionOutcomeUnknown(
@@ -57,4 +68,6 @@ def conflict(apply_result: ApplyResult) -> Exception:
         name, _, text = apply_result.reason.partition(": ")
         kind: type[Exception] = getattr(utils, name)
         return kind(text)
+    if apply_result.kind is ApplyStatus.STALE_GROUP:
+        return StaleGroup(*retry_error(apply_result.reason).args)
     return retry_error(apply_result.reason)

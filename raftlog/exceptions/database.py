@@ -64,6 +64,10 @@ class WriteLockLost(TransactionConflict):
     """
 
 
+class StaleGroup(TransactionConflict):
+    """A command worker's entry was rejected, because of a change of leader. Only the worker sees this exception."""
+
+
 class PrimaryLost(TransactionConflict):
     """A failover ended the transaction on PostgreSQL. The transaction was rolled back and can be retried.
 

@@ -20,7 +20,7 @@ from tests.exception_examples import example_of
 ROOT = Path(raftlog.__file__).parent
 TABLE = {
     Handling(503, Retry.AUTOMATIC): ("PrimaryLost", "WriteLockLost"),
-    Handling(500, Retry.AUTOMATIC): ("TransactionConflict", "UniqueConflict"),
+    Handling(500, Retry.AUTOMATIC): ("StaleGroup", "TransactionConflict", "UniqueConflict"),
     Handling(503, Retry.SAFE): (
         "NotProposed",
         "TransactionNotProposed",

@@ -56,18 +56,17 @@ def test_a_proposal_inside_a_transaction_is_told_of_the_direct_call(leader):
         add_item.propose(name="nail")
 
 
-def test_hooks_run_after_the_caught_error_of_a_raw_statement(leader, declare, request):
+def test_hooks_run_after_the_caught_error_of_a_raw_statement_only_if_the_call_has_committed(leader, declare):
+    """PostgreSQL rolls back after any error. Django would run the hooks all the same, for rows that do not exist."""
     hooks = []
 
     @declare
     def catch():
+        Item.objects.create(name="nail")
         transaction.on_commit(lambda: hooks.append(1))
         with suppress(DatabaseError), connection.cursor() as cursor:
             cursor.execute("SELECT no_such_function()")
 
-    if connection.vendor == "postgresql":
-        reason = "Django runs the hooks although PostgreSQL has rolled back, which a call deliberately does not"
-        request.applymarker(pytest.mark.xfail(reason=reason, raises=AssertionError, strict=True))
     catch.propose()
     leader.settle()
-    assert hooks == [1]
+    assert (Item.objects.count(), hooks) == ((0, []) if connection.vendor == "postgresql" else (1, [1]))

@@ -17,7 +17,8 @@ from typing import Any
 from django.db import models
 from django.db.migrations.state import ProjectState
 
-from tests.differential import application, compare, project
+from raftlog.exceptions import NotReplicable
+from tests.differential import application, compare, project, triggers_and_keys
 from tests.differential.pictures import Picture, of_postgresql, of_sqlite
 from tests.differential.shrinking import Difference
 from tests.differential.sides import HOSTS, Raftlog, Stock
@@ -38,11 +39,13 @@ class Sides:
 
     def run(self, step: Step) -> tuple[str, str]:
         """Run a step on both sides. Returns kind and words of the difference, or "" and "" if there is none."""
-        expected = self.stock.run(step)
         try:
             found = self.raftlog.run(step)
         except Exception as error:  # noqa: BLE001  (whatever it is, the other host would stop)
             return f"apply {type(error).__name__}", f"the other host cannot apply it: {compare.shown(error)}"
+        if step.kind == "refusable" and found and _is_refused_replace(found[-1]):
+            return "", ""
+        expected = self.stock.run(step)
         if words := compare.outcomes(expected, found):
             return f"results {[type(note).__name__ for note in (*expected[-1:], *found[-1:])]}", words
         return self.compare_databases() if step.kind in ("migrate", "unmigrate") else ("", "")
@@ -55,6 +58,12 @@ class Sides:
         words = compare.sides(stock, first)
         return ("stock" if words else "", words)
 
+    def finish(self) -> tuple[str, str]:
+        """Like compare_databases(), but also scan the rows, because all hosts may have the same wrong fingerprint."""
+        if tables := self.raftlog.wrong_fingerprints():
+            return "fingerprints", f"the rows differ from the fingerprint of {', '.join(tables)}"
+        return self.compare_databases()
+
     def _pictures(self) -> list[Picture]:
         raw = self.stock.raw()
         try:
@@ -65,6 +74,10 @@ class Sides:
     def close(self) -> None:
         self.stock.close()
         self.raftlog.close()
+
+
+def _is_refused_replace(note: Any) -> bool:
+    return isinstance(note, NotReplicable) and "Remove the REPLACE" in str(note)
 
 
 @contextmanager
@@ -85,14 +98,21 @@ def run_seed(engine: str, seed: int) -> Difference | None:
     rng = random.Random(f"{engine} {seed}")
     steps: list[Step] = []
     with fresh(engine) as sides:
-        for number in range(STEPS):
-            step = write(rng, engine, number, sides)
+        for step in program(rng, engine, sides):
             steps.append(step)
             kind, words = sides.run(step)
             if words:
                 return Difference(tuple(steps), kind, words)
-        kind, words = sides.compare_databases()
+        kind, words = sides.finish()
     return Difference(tuple(steps), kind, words) if words else None
+
+
+def program(rng: random.Random, engine: str, sides: Sides) -> Iterator[Step]:
+    """Yield the steps. Each must have run before the next one is written."""
+    for number in range(STEPS):
+        yield write(rng, engine, number, sides)
+    if engine == "sqlite3":
+        yield from triggers_and_keys.steps(rng)
 
 
 def write(rng: random.Random, engine: str, number: int, sides: Sides) -> Step:
@@ -118,5 +138,5 @@ def run_steps(engine: str, steps: Iterable[Step], hosts: int = HOSTS) -> Differe
             kind, words = sides.run(step)
             if words:
                 return Difference(tuple(done), kind, words)
-        kind, words = sides.compare_databases()
+        kind, words = sides.finish()
     return Difference(tuple(done), kind, words) if words else None

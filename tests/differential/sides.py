@@ -20,6 +20,7 @@ from raftlog.apply.transactions.write_set import Replay
 from raftlog.backends.transaction import State
 from tests.backends import cluster as sqlite_cluster
 from tests.backends import postgresql
+from tests.backends.sqlite3.fingerprints import wrong_fingerprints
 from tests.differential.steps import APP, NAMES, Step
 
 HOSTS: Final = 2
@@ -71,6 +72,9 @@ class Side:
             with transaction.atomic(alias):
                 for child in step.children:
                     self._run(child, alias, notes)
+        elif step.kind == "refusable":
+            for child in step.children:
+                self._run(child, alias, notes)
         elif step.kind == "attempt":
             try:
                 self._run(replace(step, kind="atomic"), alias, notes)
@@ -201,6 +205,14 @@ class Raftlog(Side):
         has_lock = any(isinstance(change, Replay) for change in local.capture.sink.changes)  # it is never paused then
         if local.state is State.WRITING and not has_lock:
             local.pause()
+
+    def wrong_fingerprints(self) -> list[str]:
+        """Scan each host's rows, as a node does every hour, and return the tables whose fingerprint differs."""
+        return [
+            f"{table} on {host.name}"
+            for host in (self.cluster.hosts if self.engine == "sqlite3" else ())
+            for table in wrong_fingerprints(host.raw)
+        ]
 
     def raw(self) -> list[Any]:
         """The connections on which the hosts apply."""

@@ -47,6 +47,8 @@ NAMES: Final[dict[str, Any]] = {
 class Step:
     """`kind` is "migrate" (with operations as children), "operation", "unmigrate", "atomic", "attempt" or "code".
 
+    It may also be "refusable": steps in which raftlog may refuse a REPLACE, and which the stock side then skips.
+
     "unmigrate" undoes the last migration. "attempt" is an atomic() block that notes its exception, and continues.
     Among a migration's operations, "beside" is a transaction that another connection commits at that point.
     `host` is the number of the host on which the step runs.
@@ -62,7 +64,7 @@ class Step:
             return self.text
         if self.kind == "operation":
             return f"{self.text},"
-        if self.kind in ("atomic", "attempt", "beside"):
+        if self.kind in ("atomic", "attempt", "beside", "refusable"):
             host = f"host={self.host}" if self.kind == "beside" else ""
             return f"with {self.kind}({host}):\n" + textwrap.indent(
                 "\n".join(child.source() for child in self.children), "    "

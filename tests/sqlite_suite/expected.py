@@ -12,7 +12,8 @@ REFUSED = (
     Difference("`SAVEPOINT` outside a transaction", "", "^a savepoint outside"),
     Difference("a few are skipped or refused", "^PRAGMA"),
     Difference("whose columns hide its rowid", "", "hide its rowid"),
-    Difference("`REPLACE` in a table with a partial", "", "partial or expression-based unique index"),
+    Difference("A write in which `REPLACE` may delete rows", "", "REPLACE may delete rows of"),
+    Difference("a trigger's `FAIL` stops the update", "", "Use ABORT instead of FAIL"),
     Difference("SQLite's other internal tables", "", "belongs to SQLite"),
     Difference("that is not a table's only row", "", "^sqlite_sequence cannot have"),
 )

@@ -19,7 +19,7 @@ from raftlog.apply.failures import is_deadlock, is_infrastructure, is_refusal
 from raftlog.apply.metadata.sessions import read_sessions
 from raftlog.apply.port import Blocked, GroupPort, port_of
 from raftlog.apply.transactions.write_set import SKIPPED, CallGroup, CallRecord
-from raftlog.client.handling import Retry, handling_of
+from raftlog.client.handling import Retry, handling_of, is_unavailable
 from raftlog.client.write_lock import claiming_for_commands
 from raftlog.commands.failures import encode_failure
 from raftlog.commands.function import CommandFunction
@@ -34,7 +34,7 @@ from raftlog.conf import query_caches
 from raftlog.django_internals.transactions import is_closed_in_transaction, needs_rollback
 from raftlog.exceptions import CommandNotSupported, RaftlogError
 from raftlog.exceptions.commands import CommandBlocked
-from raftlog.exceptions.database import TransactionConflict
+from raftlog.exceptions.database import StaleGroup, TransactionConflict
 from raftlog.raft.consensus.entries import HEADER_BYTES, client_header
 from raftlog.raft.server.commands.calls import GROUP_TIME, LONG_GROUP_TIME, Call, CallBatch, Mark, Marking, Report
 from raftlog.raft.server.ports import FAILED
@@ -43,7 +43,7 @@ from raftlog.utils.redaction import error_without_values
 
 MAX_GROUP_TIME: Final = 1.0  # seconds, for a group that has had to wait long for the write lock
 MAX_RESULT_BYTES: Final = 1 << 20  # after which no further call joins a group
-MAX_ATTEMPTS: Final = 20  # after which a deadlock or a serialization failure is the call's result
+MAX_ATTEMPTS: Final = 20  # after which a conflict, such as a deadlock, is the call's result
 
 # Wraps the project's code of one call, to enforce the call's time limit. The function gets the call, its command and
 # the transaction.
@@ -320,5 +320,10 @@ def _is_conflict(error: BaseException) -> bool:
 
 
 def _is_outage(error: Exception) -> bool:
-    """Whether an error of raftlog's own means that a later attempt may succeed, with any calls."""
+    """Whether an error of raftlog's own says nothing about the calls, and so does not count as an attempt at them.
+
+    Any conflict that a failover has not caused does count, because the same call may cause it every time.
+    """
+    if isinstance(error, TransactionConflict):
+        return isinstance(error, StaleGroup) or is_unavailable(error)
     return handling_of(error).retry is not Retry.NEVER

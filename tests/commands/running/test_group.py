@@ -7,14 +7,19 @@ from math import inf
 import pytest
 from django.db import close_old_connections, connection, connections, transaction
 
+from raftlog.apply.transactions.results import ApplyResult, ApplyStatus
+from raftlog.apply.transactions.write_set import CallGroup
+from raftlog.client.rejections import conflict
 from raftlog.commands import failures
 from raftlog.commands.running import group
-from raftlog.exceptions.database import NotReplicable
+from raftlog.exceptions.database import NotReplicable, PrimaryLost, TransactionConflict, WriteLockLost
 from raftlog.raft.consensus.entries import KEY
 from raftlog.raft.server.commands.calls import Call
+from raftlog.raft.server.ports import APPLIED
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item, Order
 from tests.backends import postgresql
+from tests.backends.sqlite3.capture.test_cascades import REVIVE, TREE
 from tests.commands.caller import Caller, group_sizes
 from tests.marks import POSTGRESQL
 
@@ -221,10 +226,45 @@ def test_a_trigger_that_hosts_cannot_follow_is_refused_to_its_call_alone(node, d
 
 def test_a_replace_that_cannot_be_captured_is_refused_to_its_call_alone(node):
     commands.run_sql(sql="CREATE TRIGGER own AFTER DELETE ON warehouse_item BEGIN SELECT 1; END")
-    commands.run_sql(sql="CREATE UNIQUE INDEX any_case ON warehouse_item (lower(name))")
     sql = "UPDATE OR REPLACE warehouse_item SET name = 'A'"
     assert between_two_items(Caller(node), commands.run_sql, sql=sql) == "NotReplicable"
     assert names() == ["a", "z"]
+
+
+def test_a_call_whose_entry_is_always_rejected_fails_alone(node):
+    connection.cursor().executescript(TREE + REVIVE)
+    assert between_two_items(Caller(node), commands.run_sql, sql="DELETE FROM tree WHERE id = 3") == "NotReplicable"
+    assert names() == ["a", "z"]
+
+
+def fail_commits(monkeypatch, error):
+    """Make each group fail after its calls have run, unless they have all failed."""
+
+    def call_group(term, records):
+        if any(record.status == APPLIED for record in records):
+            raise error
+        return CallGroup(term, records)
+
+    monkeypatch.setattr(group, "CallGroup", call_group)
+
+
+def test_a_call_whose_commit_always_conflicts_fails_after_its_attempts(caller, declare, monkeypatch):
+    runs = []
+    call = caller.call(declare(lambda: runs.append(1)))
+    fail_commits(monkeypatch, TransactionConflict("as told"))
+    assert caller.together(call) == ["TransactionConflict"]
+    assert len(runs) == group.MAX_ATTEMPTS + 1
+
+
+@pytest.mark.parametrize(
+    "error", [WriteLockLost("lost"), PrimaryLost("lost"), conflict(ApplyResult(ApplyStatus.STALE_GROUP))], ids=repr
+)
+def test_a_failover_does_not_count_as_an_attempt(leader, caller, monkeypatch, error):
+    call = Call(caller.call(commands.add_item, name="nail"), attempts=group.MAX_ATTEMPTS)
+    fail_commits(monkeypatch, error)
+    report = attempt(leader, call)
+    assert report.problem
+    assert report.calls == []
 
 
 def test_a_call_may_fill_a_search_index(node):

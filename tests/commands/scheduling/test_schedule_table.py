@@ -18,9 +18,10 @@ from raftlog.commands.values import codec
 from raftlog.exceptions import CommandNotSupported, InsideTransaction, InvalidArguments
 from raftlog.exceptions.commands import CommandCrashed
 from raftlog.models import ScheduledCall
-from tests.apply.warehouse.commands import add_item, take
+from tests.apply.warehouse.commands import add_item, run_sql, take
 from tests.apply.warehouse.models import Item
 from tests.backends import postgresql
+from tests.backends.sqlite3.capture.test_cascades import REVIVE, TREE
 from tests.marks import LONG_POSTGRESQL
 from tests.waiting import wait_until
 
@@ -195,6 +196,16 @@ def test_a_call_that_fails_is_kept_and_the_others_run(leader, now, declare, capl
         assert any(record.levelno == logging.ERROR and failing.name in record.message for record in caplog.records)
     assert due(leader) == []
     assert count_states("default", leader.log_time) == ((0, 1, 0) if how == "unknown" else (1, 0, 0))
+
+
+@pytest.mark.parametrize("leader", ["sqlite"], indirect=True)
+def test_a_call_whose_entry_is_always_rejected_is_kept_and_the_others_run(leader, now):
+    connection.cursor().executescript(TREE + REVIVE)
+    run_sql.using(run_after=now).schedule(sql="DELETE FROM tree WHERE id = 3")
+    add_item.using(run_after=now).schedule(name="after")
+    travel(leader, 0)
+    assert (names(), due(leader)) == (["after"], [])
+    assert "cannot be applied" in read_failure(bytes(ScheduledCall.objects.get().failure)).text
 
 
 def schedule_unknown(now):

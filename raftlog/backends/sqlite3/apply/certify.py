@@ -85,3 +85,8 @@ def _by_table(rows: Iterable[tuple[str, tuple[Any, ...]]]) -> dict[str, list[tup
     for name, key in rows:
         found.setdefault(name, []).append(key)
     return found
+
+
+def others_have_written(base: int) -> str:
+    """Return the reason with which the entry of a sole writer is rejected if its transaction has lost the lock."""
+    return f"others have written since entry {base}"

@@ -42,7 +42,7 @@ from raftlog.apply.transactions.write_set import (
     row_hashes,
 )
 from raftlog.backends.sqlite3.apply.additions import constraints_as_conflicts, evaluate_addition
-from raftlog.backends.sqlite3.apply.certify import check_keys_in_order, check_unchanged_since
+from raftlog.backends.sqlite3.apply.certify import check_keys_in_order, check_unchanged_since, others_have_written
 from raftlog.backends.sqlite3.apply.entry_changes import EntryChanges
 from raftlog.backends.sqlite3.apply.project_triggers import ProjectTriggers
 from raftlog.backends.sqlite3.apply.statistics import write_statistics
@@ -146,7 +146,7 @@ class TransactionEntry(BaseEntry):
         if max(recent.last_data, recent.last_schema) <= base:
             return  # nothing has changed since its base
         if write_set.flags & SOLE_WRITER:  # rule: cluster's write lock
-            raise Refused(ApplyStatus.CONFLICT, f"others have written since entry {base}")
+            raise Refused(ApplyStatus.CONFLICT, others_have_written(base))
         if self.is_schema:
             raise Refused(ApplyStatus.CONFLICT, f"rows or schema changed after entry {base}, on which it is based")
         self._certify_rows()

@@ -82,6 +82,26 @@ class Changes:
         self._recent.append(encoded)
         self._size += len(encoded)
 
+    def rows_from(self, start: int) -> Iterator[tuple[int, Row]]:
+        """Yield each changed row from this position on, with its position."""
+        for position, change in enumerate(self._changes_from(start), start):
+            if not isinstance(change, bytes):
+                yield position, change
+
+    def insert_row(self, position: int, row: Row) -> None:
+        """Like append_row(), but put the row before the change at this position."""
+        later = list(self._changes_from(position))
+        self.truncate(position)
+        for change in (row, *later):
+            if isinstance(change, bytes):
+                self.append(_decode_step(change))
+            else:
+                self.append_row(change)
+
+    def _changes_from(self, start: int) -> Iterator[_Change]:
+        for number in range(bisect_right(self._starts, start) - 1, len(self._starts)):
+            yield from self._batch(number)[max(start - self._starts[number], 0) :]
+
     def _end_batch(self) -> None:
         if self._recent:
             self._spool.append(_encode(self._recent))

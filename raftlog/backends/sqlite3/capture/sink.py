@@ -9,7 +9,8 @@ from typing import Any
 
 from django.db.utils import OperationalError
 
-from raftlog.apply.transactions.write_set import DELETE, UPDATE, Captured, RowChanges, Value
+from raftlog.apply.transactions.write_set import UPDATE, Captured, RowChanges, Value
+from raftlog.backends.sqlite3.capture.cascades import record_update
 from raftlog.backends.sqlite3.capture.changes import Changes
 from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable
 from raftlog.backends.sqlite3.tables.references import Reference
@@ -52,8 +53,8 @@ class RowSink:
         self.error: Exception | None = None
         # The values of a wide row received so far (see on_part()).
         self._parts: tuple[Value, ...] = ()
-        # Trigger number -> the rows that the next written row would replace.
-        self._conflicting: dict[int, list[tuple[Value, ...]]] = {}
+        # (trigger number, key) -> the length of `changes` when each unfinished update of that row began.
+        self._updating: dict[tuple[int, tuple[object, ...]], list[int]] = {}
         # Trigger number -> the positions of the columns that on_sets() has reported for the next updated row.
         self._assigned: dict[int, set[int]] = {}
         # Trigger number -> the values that on_preserve() has received.
@@ -79,10 +80,11 @@ class RowSink:
                 if self.rows_left == 0:
                     raise RowLimitReached
                 self.rows_left -= 1
-            if self._conflicting and operation != DELETE:
-                for replaced in self._conflicting.pop(table, ()):
-                    self.changes.append_row((DELETE, table, (), replaced))
-            self.changes.append_row((operation, table, assigned, values))
+            row = (operation, table, assigned, values)
+            if self._updating and operation == UPDATE:
+                record_update(self.changes, row, self._start_of_update(table, values))
+            else:
+                self.changes.append_row(row)
         except (RowLimitReached, OperationalError) as error:
             self.error = error
             raise
@@ -106,17 +108,22 @@ class RowSink:
         if self.enabled:
             self._assigned.setdefault(table, set()).add(position)
 
-    def on_writing(self, table: int) -> None:
-        """Called before each row is written (replaced.py).
+    def on_updating(self, table: int, *key: Value) -> None:
+        """Called before an update that may have foreign key actions (cascades.py)."""
+        if self.enabled:
+            self._updating.setdefault((table, key), []).append(len(self.changes))
 
-        If on_conflicting() has left any rows, the previous row was skipped and so did not replace them.
-        """
-        self._conflicting.pop(table, None)
+    def has_unfinished_update(self, start: int) -> bool:
+        """Return whether an update that began at or after this position has caused changes, but was not captured."""
+        return any(start <= began < len(self.changes) for starts in self._updating.values() for began in starts)
 
-    def on_conflicting(self, table: int, *values: Value) -> None:
-        """Receive an existing row that shares a unique value with the row about to be written (replaced.py)."""
-        self._conflicting.setdefault(table, []).append(self._parts + values)
-        self._parts = ()
+    def _start_of_update(self, table: int, values: tuple[Value, ...]) -> int:
+        """Return the position at which on_updating() was called for this update, or else the current one."""
+        row = (table, self.table_schemas[table].key_of(values))
+        starts = self._updating.pop(row, [len(self.changes)])
+        if len(starts) > 1:
+            self._updating[row] = starts[:-1]
+        return starts[-1]
 
     def _reject_unless_muted(self, table: int) -> None:
         self._parts = ()
@@ -145,7 +152,7 @@ class RowSink:
         self.checked_changes = min(self.checked_changes, length)
         self.statement_positions = [position for position in self.statement_positions if position < length]
         self._parts = ()
-        self._conflicting.clear()
+        self._updating.clear()
         self._assigned.clear()
         self._preserved.clear()
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import Final
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
 from raftlog.backends.sqlite3.connection.callbacks import Callbacks
@@ -48,15 +48,6 @@ _REFUSED_IGNORE: Final = (
 _ROW_ACTIONS: Final = frozenset({sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE, sqlite3.SQLITE_DELETE})
 
 
-class ReplaceRefusal(NamedTuple):
-    """Why a table's capture triggers would miss rows that REPLACE deletes (capture/replaced.py)."""
-
-    reason: str
-    is_declared: bool  # the table declares ON CONFLICT REPLACE, so any write may replace rows
-    # Some trigger uses REPLACE. The triggers that it fires inherit the clause, so any trigger's write may replace rows.
-    applies_to_triggers: bool
-
-
 class Authorizer:
     """One connection's callback. The attributes are set for each statement, with the connection's lock held.
 
@@ -84,24 +75,18 @@ class Authorizer:
         # The tables that have capture triggers, and the tables that the statement writes to although they have none.
         self._captured_tables: Mapping[str, int] = {}
         self.missing_triggers: set[str] = set()
-        self._replace_refusals: Mapping[int, ReplaceRefusal] = {}  # by the numbers in _captured_tables
         # Tables whose rows are not captured. SQLite itself ensures that only their modules write to the `shadows`.
         self.virtual_tables: VirtualTables = NO_VIRTUAL_TABLES
         # Why the last statement was refused, or "". The caller clears this before each statement.
         self.refusal = ""
 
     def allow_captured_writes(
-        self,
-        info: StatementInfo,
-        captured_tables: Mapping[str, int],
-        replace_refusals: Mapping[int, ReplaceRefusal],
-        virtual_tables: VirtualTables,
+        self, info: StatementInfo, captured_tables: Mapping[str, int], virtual_tables: VirtualTables
     ) -> None:
         """Let the next statement write to the tables that have capture triggers, and to virtual tables."""
         self.preparing = info
         self._may_write = True
         self._captured_tables = captured_tables
-        self._replace_refusals = replace_refusals
         self.virtual_tables = virtual_tables
         self.missing_triggers = set()
         self.refusal = ""
@@ -163,7 +148,6 @@ class Authorizer:
         if database == "temp":  # SQLite reports `CREATE TABLE temp.name` as it does a permanent table
             action = _AS_TEMPORARY.get(action, action)
         reason = self._refusal_of(action, first or "", second, info)
-        reason = reason or self._replace_refusal(action, first or "", info, is_in_trigger=trigger_or_view is not None)
         if trigger_or_view and first and info is not None and action in _ROW_ACTIONS:
             self._note_read_by(trigger_or_view, first, info)
         if not reason:
@@ -200,16 +184,6 @@ class Authorizer:
         if info is None or not self._is_schema(info) or not self._may_write:
             return "schema statements must go through Django's cursor"
         return self._schema_refusal(action, first, second, info)
-
-    def _replace_refusal(self, action: int, table: str, info: StatementInfo | None, *, is_in_trigger: bool) -> str:
-        """Refuse an INSERT or UPDATE that may replace rows without the capture triggers seeing them."""
-        if action not in (sqlite3.SQLITE_INSERT, sqlite3.SQLITE_UPDATE):
-            return ""
-        refusal = self._replace_refusals.get(self._captured_tables.get(table, 0))
-        if refusal is None or self._is_replayed or not isinstance(info, WriteInfo):
-            return ""
-        may_replace = info.replaces or refusal.is_declared or (is_in_trigger and refusal.applies_to_triggers)
-        return refusal.reason if may_replace else ""
 
     def _schema_refusal(self, action: int, first: str, second: str | None, info: StatementInfo) -> str:
         if action == sqlite3.SQLITE_CREATE_VTABLE:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import partial
 from typing import Final, NoReturn
 
@@ -21,6 +21,7 @@ from raftlog.apply.transactions.table_schema import OWN_TABLES, ForeignKey, Unsu
 from raftlog.apply.transactions.write_set import DELETE, INSERT, Replay, Statement
 from raftlog.backends.sqlite3.capture.counters import capturing_counters
 from raftlog.backends.sqlite3.capture.proof import run_with_checksum
+from raftlog.backends.sqlite3.capture.recursion import pinned_row_refusal
 from raftlog.backends.sqlite3.capture.replayable import as_replay
 from raftlog.backends.sqlite3.capture.sink import RowLimitReached
 from raftlog.backends.sqlite3.capture.virtual_tables import as_stored, virtual_write
@@ -36,6 +37,10 @@ from raftlog.exceptions.database import NotReplicable
 from raftlog.sql import large_statements
 
 _TABLES_WITHOUT_TRIGGERS: Final = frozenset({"sqlite_sequence", *OWN_TABLES})
+_FAILED_IN_ACTION: Final = (
+    "a statement on {table} failed ({error}) while it updated a row with a foreign key action. FAIL in a trigger may "
+    "have kept that row, which raftlog cannot capture, so the transaction was rolled back. Use ABORT instead of FAIL"
+)
 
 
 class Writer:
@@ -125,20 +130,18 @@ class Writer:
         capture = transaction.capture
         sink = capture.sink
         transaction.dependencies.read_set.before_change(transaction.read_ahead)
-        if info.replaces:
-            with transaction.internal():
-                capture.before_replace()
+        with transaction.internal():
+            needs_recursion = capture.before_write(info)
         self._changes_before_execution = len(sink.changes)
         self._has_partial_changes = False
         while True:
             self._captured_before = len(sink.changes)
             self._counted_before = transaction.connection.changes_in_sqlite
             sink.rows_left = large_statements.LARGE_ROWS if may_replay else None
-            authorizer.allow_captured_writes(
-                info, capture.installed, capture.replace_refusals, capture.schema.virtual_tables
-            )
+            authorizer.allow_captured_writes(info, capture.installed, capture.schema.virtual_tables)
             try:
-                self._execute(cursor, parameter_sets, info, is_many=is_many)
+                with self._recursive_triggers() if needs_recursion else nullcontext():
+                    self._execute(cursor, parameter_sets, info, is_many=is_many)
                 break
             except sqlite3.Error as error:
                 self._discard_undone(error, info)
@@ -155,6 +158,19 @@ class Writer:
             self._install_triggers(authorizer.missing_triggers)
         if transaction.tables_to_check is not None:
             transaction.tables_to_check |= info.writes
+
+    @contextmanager
+    def _recursive_triggers(self) -> Iterator[None]:
+        """Let the capture triggers see the rows that REPLACE deletes (rule: replace beside triggers)."""
+        transaction = self._transaction
+        transaction.read_ahead()  # the PRAGMA expires all statements, which can abort an unfinished query
+        try:
+            with transaction.internal():
+                transaction.capture.set_recursion(on=True)
+            yield
+        finally:
+            with transaction.internal():
+                transaction.capture.set_recursion(on=False)
 
     def _execute(
         self, cursor: GuardedCursor, parameter_sets: list[Parameters], info: WriteInfo, *, is_many: bool
@@ -202,6 +218,10 @@ class Writer:
         if isinstance(error, sqlite3.IntegrityError) and has_open_transaction(transaction.connection):
             with transaction.internal():
                 self._has_partial_changes = capture.schema.has_triggers() and capture.has_partial_changes(start)
+        if self._has_partial_changes and capture.sink.has_unfinished_update(start):
+            self._has_partial_changes = False
+            transaction.die(NotReplicable(_FAILED_IN_ACTION.format(table=info.target, error=error)))
+            transaction.raise_if_dead()
         capture.sink.truncate(len(capture.sink.changes) if self._has_partial_changes else start)
         if self._has_partial_changes:
             self._check_captured(info)
@@ -348,4 +368,6 @@ class Writer:
         if isinstance(error, sqlite3.IntegrityError) and transaction.state is not State.IDLE:
             # The statement has conflicted with an existing row, which amounts to reading that row.
             transaction.dependencies.read_set.add_tables(info.reads | info.writes)
+        if getattr(error, "sqlite_errorname", "") == "SQLITE_CONSTRAINT_PINNED":
+            raise pinned_row_refusal(", ".join(sorted(info.writes))) from None
         raise error

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from raftlog.backends.sqlite3.sql import pragmas
+from raftlog.backends.sqlite3.sql.row_writes import RowWrite, row_writes
 from raftlog.sql.large_statements import may_be_large
 from raftlog.sql.relations import relation_positions
 from raftlog.sql.statements import KINDS, StatementKind
@@ -82,7 +83,7 @@ class WriteInfo(StatementInfo):
 
     target: str  # the table that it writes to, in lower case
     has_second_table: bool  # through SELECT, WITH, UPDATE … FROM or `x IN table`
-    replaces: bool  # REPLACE, OR REPLACE
+    row_writes: tuple[RowWrite, ...]  # without those of its triggers
     sets_sequence: bool  # it names sqlite_sequence
     may_be_large: bool  # see large_statements.may_be_large()
 
@@ -204,9 +205,8 @@ def _describe_write(common: _Common, words: Words, keyword_position: int) -> Wri
         )
     target = words.write_target()
     has_second_table = _has_second_table(words, keyword_position)
-    replaces = "REPLACE" in (word, clause)
     sets_sequence = any(token.text.lower() == "sqlite_sequence" for token in words.tokens)
-    of_write = (*common, target, has_second_table, replaces, sets_sequence, may_be_large(words))
+    of_write = (*common, target, has_second_table, row_writes(words), sets_sequence, may_be_large(words))
 
     has_conflict_clause = clause in ("IGNORE", "REPLACE") or words.has(("ON",), ("CONFLICT",))
     if word != "INSERT" or has_second_table or has_conflict_clause:

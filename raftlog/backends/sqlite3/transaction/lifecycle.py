@@ -42,11 +42,12 @@ from raftlog.backends.sqlite3.optimistic.pause import Pausing
 from raftlog.backends.sqlite3.schema.modules import require_modules
 from raftlog.backends.sqlite3.sql.statements import StatementInfo
 from raftlog.backends.sqlite3.transaction.altering import AlteredTables, Classification
+from raftlog.backends.sqlite3.transaction.rejection import would_recur
 from raftlog.backends.sqlite3.transaction.sqlite_transaction import SQLiteTransaction
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects, freshness
 from raftlog.client.node_log import NodeLog
-from raftlog.client.rejections import retry_error
+from raftlog.client.rejections import always_rejected, retry_error
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.write_lock import locked, lost
 from raftlog.conf import load_settings
@@ -382,9 +383,15 @@ class Transaction(BaseTransaction):
             self._roll_back_locally()
             apply_result = self._send(write_set)
             if apply_result.kind is not ApplyStatus.APPLIED:
+                self._raise_if_always_rejected(write_set, apply_result)
                 raise self._refused(apply_result)
         finally:
             self._abandon()
+
+    def _raise_if_always_rejected(self, write_set: WriteSet, apply_result: ApplyResult) -> None:
+        with self.internal():
+            if would_recur(self.applier, write_set, apply_result):
+                raise always_rejected(apply_result)
 
     def _check_schema_entry(self, write_set: WriteSet) -> None:
         """Describe the altered tables in the entry, and raise the error that applying the entry would cause."""

@@ -159,12 +159,12 @@ def test_what_a_trigger_did_before_a_pause_is_not_done_twice(cluster):
 def test_a_replace_that_cannot_be_captured_is_still_refused_after_a_pause(cluster):
     host = cluster.hosts[0]
     host.run("CREATE TRIGGER noted AFTER INSERT ON worded BEGIN INSERT INTO plain VALUES (NEW.n, 0); END")
-    host.run("CREATE UNIQUE INDEX positive ON worded (n) WHERE n > 0")
+    host.run("CREATE TRIGGER gone AFTER DELETE ON worded BEGIN DELETE FROM plain; END")
     with Effects(), transaction.atomic(host.name):
         host.run("INSERT INTO worded VALUES ('a', 7)")
-        for _ in range(2):  # the second time, the triggers for REPLACE exist before the pause
+        for _ in range(2):
             be_paused(host)
-            with pytest.raises(NotReplicable, match="unique index 'positive'"):
+            with pytest.raises(NotReplicable, match="DELETE trigger 'gone'"):
                 host.run("REPLACE INTO worded VALUES ('b', 7)")
         host.run("INSERT INTO worded VALUES ('c', 8)")
     assert host.run("SELECT word FROM worded ORDER BY word") == [("a",), ("c",)]

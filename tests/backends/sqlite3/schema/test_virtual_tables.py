@@ -149,7 +149,9 @@ class Writer:
             ("DELETE FROM note WHERE id = %s", (key,)),
         )
         sql, parameters = rng.choice(statements)
-        host.run(sql, *parameters)
+        # The indexes have DELETE triggers.
+        with pytest.raises(NotReplicable, match="upsert") if sql.startswith("REPLACE") else nullcontext():
+            host.run(sql, *parameters)
 
     def work(self, host, other, depth: int = 0) -> None:
         """A transaction with savepoints, some of which are rolled back. The other host may write meanwhile."""
