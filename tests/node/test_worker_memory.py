@@ -22,10 +22,8 @@ from raftlog.raft.server.commands.call_queue import CallQueue
 from raftlog.raft.server.commands.calls import Call, CallBatch, Report
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import add_item
+from tests.node.workers import CALL, MIB, full_container
 from tests.waiting import wait_until
-
-MIB = 1 << 20
-CALL = Call(client_payload(COMMAND, b"s" * 16, 1, 0, codec.encode_command("shop.statement", {})))
 
 
 @pytest.mark.parametrize(
@@ -46,13 +44,6 @@ def test_the_lowest_limit_is_found(tmp_path, monkeypatch, group, files, expected
     monkeypatch.setattr(memory, "CGROUPS", tmp_path)
     limit = memory.find_limit()
     assert (limit and limit.size) == expected
-
-
-def full_container(directory, anonymous):
-    """It has 100 MiB, and the page cache takes what the processes leave."""
-    (directory / "memory.max").write_text(str(100 * MIB))
-    (directory / "memory.stat").write_text(f"anon {anonymous * MIB}\nfile {(100 - anonymous) * MIB}\n")
-    return memory.MemoryLimit(100 * MIB, directory / "memory.max", "anon")
 
 
 @pytest.mark.parametrize(("worker", "others", "is_excess"), [(50, 20, False), (50, 40, True), (5, 94, False)])

@@ -165,6 +165,13 @@ def test_a_hook_that_hangs_delays_nothing_and_survives_another_calls_time_limit(
     wait_until(lambda: marks(cluster, "hook of hanging") == 1, "the hook has run")
 
 
+def test_the_log_names_the_command_whose_hook_a_crash_has_ended(cluster):
+    leader = cluster.leader
+    assert leader.application.run("add.propose(name='crashed', hangs=True)")
+    assert leader.application.run("misbehave.propose('exit')")["error"] == "CommandCrashed"
+    wait_until(lambda: "hooks of the command 'errands.add' had not ended" in leader.log_file.read_text())
+
+
 def start_waiting_for_hook(caller, name):
     caller.application.send(f"waiting_for_hooks(add, 1, name={name!r}, hangs=True)")
 

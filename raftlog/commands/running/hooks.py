@@ -5,8 +5,8 @@ from __future__ import annotations
 import decimal
 import logging
 import threading
-from collections import deque
-from collections.abc import Callable, Iterator
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
@@ -69,6 +69,13 @@ class HookThreads:
         self._waiting: deque[_Job] = deque()  # those that found no free thread, in the order of the commits
         self._threads = 0
         self._committing = 0  # the number of open expecting() blocks
+        self._unfinished: Counter[str] = Counter()  # the hooks that are running or waiting, by their command
+        self._publish: Callable[[Iterable[str]], None] | None = None
+
+    def publish_to(self, publish: Callable[[Iterable[str]], None]) -> None:
+        """From now on, call `publish` with the commands that have unfinished hooks, whenever those may have changed."""
+        with self._changed:
+            self._publish = publish
 
     @contextmanager
     def expecting(self) -> Iterator[None]:
@@ -95,6 +102,7 @@ class HookThreads:
                 release_caller()
             return
         job = _Job(hooks, decimal.getcontext().copy(), release_caller)
+        self._count(hooks, 1)
         with self._changed:
             has_free_thread = self._threads < MAX_THREADS
             if has_free_thread:
@@ -114,6 +122,15 @@ class HookThreads:
         with self._changed:
             return self._changed.wait_for(lambda: not (self._threads or self._committing), timeout)
 
+    def _count(self, hooks: list[Hook], change: int) -> None:
+        with self._changed:
+            for hook in hooks:
+                self._unfinished[hook.command] += change
+                if not self._unfinished[hook.command]:
+                    del self._unfinished[hook.command]
+            if self._publish is not None:
+                self._publish(self._unfinished)
+
     def _start_thread(self, job: _Job) -> None:
         name = f"{threading.current_thread().name}-hooks"  # in a test cluster, the name selects the host
         try:
@@ -125,6 +142,7 @@ class HookThreads:
         while job is not None:
             with decimal.localcontext(job.decimal_context):
                 run_hooks(job.hooks)
+            self._count(job.hooks, -1)
             if job.release_caller is not None:
                 job.release_caller()
             with suppress(Error):

@@ -13,6 +13,7 @@ import os
 import signal
 import threading
 from collections.abc import Iterator
+from functools import partial
 from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Final
@@ -28,6 +29,7 @@ from raftlog.commands.running.hooks import hook_threads
 from raftlog.commands.running.runner import Interrupted
 from raftlog.conf import Settings
 from raftlog.node.local_proposer import use_only_raft_run
+from raftlog.node.worker import unfinished_hooks
 from raftlog.node.worker.progress import Progress, RunningCall
 from raftlog.raft.server.commands.calls import Call, CallBatch
 from raftlog.utils import clock, log_queues
@@ -39,8 +41,9 @@ _decode_batch = msgspec.msgpack.Decoder(CallBatch).decode
 
 
 def main(settings: Settings, progress: Progress, descriptors: list[int]) -> None:
-    """`descriptors` are the connection to the node, and a pipe for the stack at a crash or a time limit."""
-    channel, stack_pipe = Connection(descriptors[0]), descriptors[1]
+    """`descriptors` are the node's connection, a pipe for the stack at a crash or time limit, and the hooks' list."""
+    channel, stack_pipe, hooks_file = Connection(descriptors[0]), descriptors[1], descriptors[2]
+    hook_threads.publish_to(partial(unfinished_hooks.write, hooks_file))
     name_this_program("the command worker")
     threading.current_thread().name = f"raftlog-{settings.node_id}-commands"  # rule: direct connections
     use_only_raft_run()

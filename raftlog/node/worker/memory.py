@@ -19,6 +19,7 @@ CGROUPS: Final = Path("/sys/fs/cgroup")
 # so that a slow leak fails no call. Above the second, it is killed.
 REPLACE_SHARE: Final = 0.6
 KILL_SHARE: Final = 0.75
+KILL_SHARE_WITH_HOOKS: Final = 0.9  # takes the place of the second while the worker has unfinished hooks
 MIN_SHARE: Final = 0.1  # of the limit, below which the worker is not the cause of a shortage
 _UNLIMITED: Final = 1 << 60  # cgroup v1 shows a larger number if there is no limit
 

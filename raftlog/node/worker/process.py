@@ -23,7 +23,7 @@ from raftlog.commands.values import codec
 from raftlog.conf import Settings
 from raftlog.exceptions import CommandFailed, CommandTimedOut
 from raftlog.exceptions.commands import CommandCrashed
-from raftlog.node.worker import child, memory
+from raftlog.node.worker import child, memory, unfinished_hooks
 from raftlog.node.worker.fork_server import ForkServer
 from raftlog.node.worker.interface import Worker
 from raftlog.node.worker.progress import Progress
@@ -40,7 +40,9 @@ SIGNAL_INTERVAL: Final = 0.4  # seconds after which the function is interrupted 
 # Seconds for which none of the worker's threads may run between two calls, for example because of a hook.
 MAX_SILENCE: Final = 5
 HOOK_TIME: Final = 60.0  # seconds that a replaced worker has for its hooks
-MAX_REPLACED: Final = 8  # workers that are still running hooks. Beyond this, the oldest is killed
+# Seconds for which other calls wait for the hooks of a worker that must be killed before they can run.
+HOOK_GRACE: Final = 10.0
+MAX_REPLACED: Final = 8  # workers that are still running hooks. Beyond this, the oldest has only HOOK_GRACE
 _STACK_BYTES: Final = 64 << 10
 
 _decode_report = msgspec.msgpack.Decoder(Report).decode
@@ -51,25 +53,30 @@ class _Child:
 
     def __init__(self, fork_server: ForkServer) -> None:
         self._fork_server = fork_server
-        self.kill_at = inf  # once the worker is replaced
+        self.replaced_at = inf
         ours, theirs = socket.socketpair()
-        with ours, theirs:
+        with ours, theirs, contextlib.ExitStack() as on_failure:
             ours.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("@ll", MAX_SILENCE, 0))
+            self._hooks_file = unfinished_hooks.create()
+            on_failure.callback(os.close, self._hooks_file)
             self._stack_pipe, their_pipe = os.pipe()
+            on_failure.callback(os.close, self._stack_pipe)
             try:
                 for descriptor in (self._stack_pipe, their_pipe):
                     os.set_blocking(descriptor, False)
-                self.pid = fork_server.start([theirs.fileno(), their_pipe])
-            except BaseException:
-                os.close(self._stack_pipe)
-                raise
+                self.pid = fork_server.start([theirs.fileno(), their_pipe, self._hooks_file])
             finally:
                 os.close(their_pipe)
             self.channel = Connection(ours.detach())
+            on_failure.pop_all()
         self._inherited_memory = memory.anonymous_memory(self.pid)  # which it shares with the fork server
 
     def allocated_memory(self) -> int:
         return memory.anonymous_memory(self.pid) - self._inherited_memory
+
+    @property
+    def has_unfinished_hooks(self) -> bool:
+        return bool(unfinished_hooks.read(self._hooks_file))
 
     def read_stack(self) -> str:
         """Return the project's part of the last stack that the process has written, with the innermost call last."""
@@ -85,11 +92,17 @@ class _Child:
         """Wait for the end of the pipe, which the process keeps open until it exits."""
         return bool(wait([self._stack_pipe], timeout)) and not os.read(self._stack_pipe, _STACK_BYTES)
 
-    def end(self) -> int:
-        """See ForkServer.end()."""
+    def end(self, reason: str = "") -> int:
+        """Like ForkServer.end(), and log the hooks that are lost. `reason` says why the worker is killed, if it is."""
         self.channel.close()
         os.close(self._stack_pipe)
-        return self._fork_server.end(self.pid)
+        try:
+            code = self._fork_server.end(self.pid)
+            for command in unfinished_hooks.read(self._hooks_file):
+                _log_lost_hooks(command, f"was killed, because {reason}" if reason else _describe_exit(code))
+        finally:
+            os.close(self._hooks_file)
+        return code
 
 
 class ProcessWorker(Worker):
@@ -113,9 +126,7 @@ class ProcessWorker(Worker):
         yield
         self._replace_child()
         for each in self._replaced:
-            while not each.has_exited(CHECK_INTERVAL) and clock.monotonic() < min(self._deadline, each.kill_at):
-                pass
-            _end_replaced(each)
+            self._end_replaced(each, HOOK_TIME, "its node was stopping")
         self._replaced = []
 
     @property
@@ -132,10 +143,33 @@ class ProcessWorker(Worker):
             if self._excess_memory(self._child, memory.REPLACE_SHARE):
                 self._replace_child()
         for each in list(self._replaced):
-            must_end = len(self._replaced) > MAX_REPLACED or clock.monotonic() > each.kill_at
-            if must_end or each.has_exited() or self._excess_memory(each, memory.KILL_SHARE):
+            reason = self._reason_to_kill(each)
+            if reason or each.has_exited():
                 self._replaced.remove(each)
-                _end_replaced(each)
+                each.end(reason)
+        while len(self._replaced) > MAX_REPLACED:
+            reason = f"{MAX_REPLACED} newer workers had been replaced too"
+            self._end_replaced(self._replaced.pop(0), HOOK_GRACE, reason)
+
+    def _reason_to_kill(self, replaced: _Child) -> str:
+        if clock.monotonic() > replaced.replaced_at + HOOK_TIME:
+            return f"it had been replaced {HOOK_TIME:g} s before"
+        excess = self._fatal_excess(replaced)
+        return f"it {excess}" if excess else ""
+
+    def _end_replaced(self, process: _Child, seconds: float, reason: str) -> None:
+        """Wait for a worker to exit, and kill it `seconds` after its replacement at the latest."""
+        while not process.has_exited(CHECK_INTERVAL):
+            if clock.monotonic() > min(self._deadline, process.replaced_at + seconds) or self._fatal_excess(process):
+                process.end(self._reason_to_kill(process) or reason)
+                return
+        process.end()
+
+    def _fatal_excess(self, process: _Child) -> str:
+        excess = self._excess_memory(process, memory.KILL_SHARE)
+        if excess and process.has_unfinished_hooks:
+            return self._excess_memory(process, memory.KILL_SHARE_WITH_HOOKS)
+        return excess
 
     def _excess_memory(self, process: _Child, share: float) -> str:
         if self._memory_limit is None:
@@ -160,31 +194,40 @@ class ProcessWorker(Worker):
             while not process.channel.poll(CHECK_INTERVAL):
                 self._fork_server.check()
                 self.progress.set_may_extend(may_extend())
-                if excess := self._excess_memory(process, memory.KILL_SHARE):
+                if excess := self._fatal_excess(process):
                     return self._end_for_memory(process, batch, excess, clock.monotonic() - began_at)
                 running = self.progress.running
                 if running is not None and running.is_overdue():
-                    if running == overdue and running.is_overdue(GRACE):
-                        return self._after_end(process, batch, may_finish_hooks=False)
+                    if running == overdue and running.is_overdue(self._grace(process, GRACE)):
+                        return self._after_end(process, batch, "another call did not stop at its time limit")
                     if clock.monotonic() >= signal_at or running != overdue:
                         overdue, signal_at = running, clock.monotonic() + SIGNAL_INTERVAL
                         os.kill(process.pid, child.TIME_LIMIT_SIGNAL)
-                elif clock.monotonic() > self._deadline or (running is None and self.progress.silent_for > MAX_SILENCE):
+                elif clock.monotonic() > self._deadline:
                     self.progress.running = None  # the end of the process is not the call's fault
-                    return self._after_end(process, batch, may_finish_hooks=False)
+                    return self._after_end(process, batch, "its node was stopping")
+                elif running is None and self.progress.silent_for > self._grace(process, MAX_SILENCE):
+                    self.progress.running = None  # likewise, if a call has begun just now
+                    return self._after_end(process, batch, "none of its threads could run")
             report = _decode_report(process.channel.recv_bytes())
         except (EOFError, OSError, msgspec.DecodeError):
-            return self._after_end(process, batch, may_finish_hooks=True)
+            return self._after_end(process, batch)
         if report.is_last:
             self._replace_child()
         return report
 
+    def _grace(self, process: _Child, usual: float) -> float:
+        """Return the seconds after which a worker that does not respond is killed.
+
+        It may hold locks, so it cannot finish its hooks beside the next worker.
+        """
+        return HOOK_GRACE if process.has_unfinished_hooks and clock.monotonic() < self._deadline else usual
+
     def _end_for_memory(self, process: _Child, batch: CallBatch, excess: str, seconds: float) -> Report:
         """The cause may be an earlier call, a hook or the commit. Each call therefore runs again, alone."""
-        text = "a command worker was killed, with any on_commit() hooks that had not ended, because it %s"
-        logger.error(text, excess, extra=log_fields("hooks_lost"))
+        logger.error("a command worker was killed, because it %s", excess, extra=log_fields("worker_killed"))
         self._child = None
-        process.end()
+        process.end("it had too much memory")
         self.progress.running = None
         if batch.marking in (Marking.READ, Marking.ADD):
             return Report(problem=f"the worker {excess}")
@@ -194,16 +237,19 @@ class ProcessWorker(Worker):
         # This is not a `problem`, after which the dispatcher may drop the scheduled calls and forget `runs_alone`.
         return Report([replace(call, runs_alone=True, blocker="") for call in batch.calls])
 
-    def _after_end(self, process: _Child, batch: CallBatch, *, may_finish_hooks: bool) -> Report:
-        """The process cannot continue. Fail the call that it was running, if any. The others are run again."""
+    def _after_end(self, process: _Child, batch: CallBatch, reason_to_kill: str = "") -> Report:
+        """The process cannot continue. Fail the call that it was running, if any. The others are run again.
+
+        Without a `reason_to_kill`, its connection has ended. If the process still runs, it may finish its hooks.
+        """
         running, stack = self.progress.running, process.read_stack()
         has_timed_out = running is not None and running.is_overdue()
-        ending = ""
-        if has_timed_out and may_finish_hooks:
+        ending = "has stopped taking calls"
+        if not reason_to_kill and (has_timed_out or (process.has_unfinished_hooks and not process.has_exited(GRACE))):
             self._replace_child()
         else:
             self._child = None
-            ending = _describe_exit(process.end())
+            ending = _describe_exit(process.end(reason_to_kill))
         self.progress.running = None
 
         call = next((call for call in batch.calls if running is not None and call.key == running.key), None)
@@ -231,15 +277,17 @@ class ProcessWorker(Worker):
         """Let the current process finish its hooks. The next batch starts another."""
         if (process := self._child) is not None:
             process.channel.close()
-            process.kill_at = clock.monotonic() + HOOK_TIME
+            process.replaced_at = clock.monotonic()
             self._replaced.append(process)
             self._child = None
 
 
-def _end_replaced(process: _Child) -> None:
-    if process.end() == -signal.SIGKILL:
-        text = "a command worker was killed before all on_commit() hooks had ended. Move long work into a task"
-        logger.error(text, extra=log_fields("hooks_lost"))
+def _log_lost_hooks(command: str, ending: str) -> None:
+    text = (
+        "on_commit() hooks of the command %r had not ended when their worker %s. They will not be run again, so move "
+        "work that must not be lost into a task"
+    )
+    logger.error(text, command, ending, extra=log_fields("hooks_lost", about=f"a hook of {command}"))
 
 
 def _describe_exit(code: int) -> str:

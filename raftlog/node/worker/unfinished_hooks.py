@@ -1,0 +1,34 @@
+"""A file in which a worker lists the commands whose hooks have not ended (rule: unfinished hooks).
+
+The node reads it to decide whether to wait before killing the worker, and to name what was lost. A message would not
+do, because the node does not listen to a worker that it has replaced.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import tempfile
+from collections.abc import Iterable
+from typing import Final
+
+_MAX_BYTES: Final = 64 << 10
+_END: Final = b"\0"  # what follows is left over from a longer list
+
+
+def create() -> int:
+    """Return the descriptor of an empty file without a name. Raises OSError."""
+    if hasattr(os, "memfd_create"):  # a container may have no writable temporary directory
+        return os.memfd_create("raftlog-hooks")
+    with tempfile.TemporaryFile() as file:
+        return os.dup(file.fileno())
+
+
+def write(descriptor: int, commands: Iterable[str]) -> None:
+    with contextlib.suppress(OSError):  # the hooks must run even if they cannot be listed
+        os.pwrite(descriptor, "\n".join(commands).encode() + _END, 0)
+
+
+def read(descriptor: int) -> list[str]:
+    listed, _, _ = os.pread(descriptor, _MAX_BYTES, 0).partition(_END)
+    return listed.decode(errors="replace").splitlines()
