@@ -240,6 +240,9 @@ class StatementInterceptor:
             info.word == "TRUNCATE" and stored_code.truncate_may_miss_rows(session)
         ):
             schema_changes.run(transaction, call.as_kind(StatementKind.SCHEMA))
+        elif info.word == "TRUNCATE" or info.kind is StatementKind.MAINTENANCE:
+            with transaction.current.catalog_guard.allowing_changes():  # such as new files and statistics
+                call.run_in(session)
         elif large_statements.may_be_large(session.schema, call):
             large_statements.run(transaction, call)
         else:

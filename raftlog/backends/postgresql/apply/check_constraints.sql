@@ -54,10 +54,12 @@ unreliable AS (
     FROM checks
     WHERE NOT convalidated
         OR conbin::text ~ 'SQLVALUEFUNCTION|COERCEVIAIO|COERCETODOMAIN '
+        -- A domain's constraint that may reject NULL, which an outer join can put into an array or a composite value.
+        OR contypid <> 0 AND conbin::text ~ 'NULLTEST|BOOLEANTEST|DISTINCTEXPR|COALESCE|CASEEXPR'
         OR EXISTS (
             SELECT FROM regexp_matches(conbin::text, ':(?:op)?funcid (\d+)', 'g') AS called
             JOIN pg_proc p ON p.oid = called[1]::oid
-            WHERE provolatile <> 'i' OR p.oid >= 16384
+            WHERE provolatile <> 'i' OR p.oid >= 16384 OR contypid <> 0 AND NOT proisstrict
         )
 )
 SELECT

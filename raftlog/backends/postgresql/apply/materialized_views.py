@@ -18,6 +18,7 @@ from typing import Any, Final
 import psycopg
 from psycopg.sql import quote
 
+from raftlog.backends.postgresql.apply.copying import copying_into
 from raftlog.sql.files import load_sql
 
 _SQL: Final = load_sql(__name__)
@@ -27,7 +28,7 @@ _SQL: Final = load_sql(__name__)
 def refilling(cursor: psycopg.Cursor[Any], view: str) -> Iterator[psycopg.Copy]:
     """Replace the rows of a populated view with the ones that the block copies in. `view` is the view's name in SQL."""
     cursor.execute(_SQL["begin_refill"].format(view=view).encode())
-    with cursor.copy("COPY raftlog.refill_rows FROM STDIN") as copy:
+    with copying_into(cursor, "raftlog.refill_rows") as copy:
         yield copy
     body = f"DELETE FROM {view}; INSERT INTO {view} TABLE raftlog.refill_rows; SELECT 1"
     cursor.execute(_SQL["end_refill"].format(body=quote(body, cursor)).encode())

@@ -76,6 +76,11 @@ def insert(table: PostgreSQLTable) -> str:
     return f"{_insert(table, values)} FROM {given}"
 
 
+def insert_from(table: PostgreSQLTable, source: str) -> str:
+    """Insert the rows of a table that has a column of texts, with the same name, for each column of an image."""
+    return f"{_insert(table, table.names(range(len(table.columns)), 'given.'))} FROM {source} AS given"
+
+
 @_cached
 def update_by_address(table: PostgreSQLTable, columns: tuple[int, ...]) -> str:
     """Parameters: arrays() of rows, each of which is an address followed by the new values."""

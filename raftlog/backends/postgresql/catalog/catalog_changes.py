@@ -94,6 +94,7 @@ USES_TEMPORARY: Final = _SQL["uses_temporary"]
 FUNCTIONS: Final = (_SQL["catalog_counts"], _SQL["catalog_state"])
 
 COUNT: Final = "SELECT *, pg_catalog.current_setting('transaction_read_only') = 'on' FROM raftlog.catalog_counts()"
+COUNT_WRITES: Final = "SELECT compared + unreadable + not_replicated FROM raftlog.catalog_counts()"
 STATE: Final = "SELECT * FROM raftlog.catalog_state()"
 
 
@@ -104,6 +105,11 @@ class Counts(NamedTuple):
     unreadable: int  # in catalogs that cannot be compared, because most roles may not read them
     not_replicated: int  # in the catalogs of objects that raftlog does not replicate, such as roles
     is_read_only: bool  # the transaction's access mode
+
+    @property
+    def total(self) -> int:
+        """The same as the result of COUNT_WRITES."""
+        return self.compared + self.unreadable + self.not_replicated
 
 
 class CatalogState(NamedTuple):

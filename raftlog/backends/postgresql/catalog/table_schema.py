@@ -41,11 +41,13 @@ HAS_OWN_TRIGGER: Final = _SQL["has_own_trigger"]
 IS_PROJECT_TABLE: Final = _SQL["is_project_table"]
 IS_REPLICATED: Final = _SQL["is_replicated"]
 HAS_ROWS: Final = _SQL["has_rows"]
+HAS_UNUSUAL_COLUMN: Final = _SQL["has_unusual_column"]
 
 UNKNOWN_VERSION: Final = -1  # see Schema.version
 
 _DEFERRABLE_TRIGGERS: Final = "SELECT tgname FROM pg_trigger WHERE tgdeferrable AND NOT tgisinternal"
 _INITIALLY_IMMEDIATE: Final = "SELECT tgname FROM pg_trigger WHERE tgdeferrable AND NOT tginitdeferred"
+_INITIALLY_DEFERRED: Final = "SELECT conname FROM pg_constraint WHERE condeferred AND contype <> 't'"
 
 
 class _Column(NamedTuple):
@@ -93,6 +95,8 @@ class PostgreSQLTable(TableSchema):
     is_view: bool
     # The columns that may hold names of database objects (regclass, regconfig), whose text depends on the search_path.
     naming_objects: tuple[int, ...]
+    # The columns that can store a value whose text PostgreSQL rejects (unreadable_values.py).
+    may_be_unreadable: tuple[int, ...]
     # The topmost partitioned table above this one, or "" if this is not a partition.
     partition_root: str
 
@@ -152,7 +156,8 @@ class CodeNames(NamedTuple):
     """The names by which a statement can reach stored code that may write."""
 
     functions: frozenset[str]  # volatile ones, of the project or of an extension
-    tables: frozenset[str]  # and views, on which a write may run triggers or rules
+    tables: frozenset[str]  # and views, on which a write may run triggers, rules or code that changes the schema
+    has_functions: bool  # whether the schema could change through any function, even one that is not named
 
 
 @dataclass
@@ -245,7 +250,11 @@ class Schema:
         return self._names(_SQL["other_relations"])
 
     def code_names(self) -> CodeNames:
-        return CodeNames(self._names(_SQL["volatile_functions"]), self._names(_SQL["triggered_relations"]))
+        return CodeNames(
+            functions=self._names(_SQL["volatile_functions"]),
+            tables=self._names(_SQL["triggered_relations"]),
+            has_functions=bool(self._names(_SQL["any_function"])),
+        )
 
     def session_effects(self, names: frozenset[str]) -> SessionEffects:
         """Return what the project's code may leave in the session of a statement with these names."""
@@ -265,6 +274,10 @@ class Schema:
     def has_initially_immediate(self) -> bool:
         """Return whether any constraint or trigger is DEFERRABLE INITIALLY IMMEDIATE."""
         return bool(self._names(_INITIALLY_IMMEDIATE))
+
+    def initially_deferred(self) -> frozenset[str]:
+        """Return the names of the constraints, other than triggers, that are INITIALLY DEFERRED."""
+        return self._names(_INITIALLY_DEFERRED)
 
     def _names(self, sql: str) -> frozenset[str]:
         """Return the names that a query selects. The query runs only once for each version of the schema."""
@@ -320,6 +333,9 @@ class Schema:
         indexed = {number for index in indexes for number in index.numbers}
         trailing = indexed - {index.numbers[0] for index in indexes}
 
+        of_other_types = tuple(at for at, each in enumerate(stored) if not _BUILT_IN_VALUE.match(each.type.name))
+        doubtful = query(self._cursor, _SQL["columns_that_may_be_unreadable"], oid) if of_other_types else []
+
         # Hosts compare a digest of this definition, to check that a table is the same as on the primary.
         definition = [name, [column.name for column in columns], [column.declared for column in columns], list(key)]
         table_schema = PostgreSQLTable(
@@ -342,7 +358,8 @@ class Schema:
             is_stored=tuple(not column.is_generated for column in columns),
             is_opaque=is_opaque,
             is_view=is_view,
-            naming_objects=tuple(at for at, each in enumerate(stored) if not _BUILT_IN_VALUE.match(each.type.name)),
+            naming_objects=of_other_types,
+            may_be_unreadable=tuple(positions[column] for (column,) in doubtful if column in positions),
             partition_root=self.name(*root) if root else "",
         )
         table_schema = self._catalog.by_oid.setdefault(oid, table_schema)

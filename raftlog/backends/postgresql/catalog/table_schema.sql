@@ -147,6 +147,16 @@ JOIN pg_namespace n ON n.oid = p.pronamespace
 WHERE p.provolatile = 'v'
     AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog');
 
+-- name: any_function
+-- One of the functions that can change the schema or call another one that does, if there is any. Those in C that are
+-- not volatile, such as the operators of an extension's type, can do neither.
+SELECT proname
+FROM pg_proc p
+WHERE oid >= 16384
+    AND pronamespace::regnamespace::text <> 'raftlog'
+    AND (provolatile = 'v' OR prolang NOT IN (SELECT oid FROM pg_language WHERE lanname IN ('c', 'internal')))
+LIMIT 1;
+
 -- name: passes_on
 -- Pairs of a relation and another one that a statement on it may reach.
 SELECT inhparent, inhrelid
@@ -162,8 +172,22 @@ FROM pg_rewrite r
 JOIN pg_depend ON (classid, objid, refclassid) = ('pg_rewrite'::regclass, r.oid, 'pg_class'::regclass)
 WHERE r.oid >= 16384
 
+-- name: relations_with_schema_code
+-- The relations whose defaults, constraints or policies call a function that looks as if it changed the schema.
+-- Observing every function would slow down ordinary writes. The commit refuses what this misses (catalog_guard.py).
+SELECT coalesce(adrelid, conrelid, polrelid)
+FROM pg_proc p
+JOIN pg_depend d ON (refclassid, refobjid) = (p.tableoid, p.oid)
+LEFT JOIN pg_attrdef a ON (classid, objid) = (a.tableoid, a.oid)
+LEFT JOIN pg_constraint k ON (classid, objid) = (k.tableoid, k.oid)
+LEFT JOIN pg_policy o ON (classid, objid) = (o.tableoid, o.oid)
+WHERE p.oid >= 16384
+    AND provolatile = 'v'
+    AND prosrc ~* '\m(create|alter|drop|truncate|refresh|grant|revoke|comment|execute)\M'
+
 -- name: triggered_relations
--- Tables and views on which a write may run triggers or rules, also those of a table that the write is passed on to.
+-- Tables and views on which a write may run triggers, rules or such a function, also those of a table that the write
+-- is passed on to.
 WITH RECURSIVE passes_on (source, target) AS (
     {{ passes_on }}
 ),
@@ -175,6 +199,8 @@ triggered (id) AS (
     SELECT tgrelid
     FROM pg_trigger
     WHERE NOT tgisinternal AND tgname NOT LIKE 'raftlog\_%'
+    UNION
+    {{ relations_with_schema_code }}
     UNION
     SELECT source
     FROM passes_on
@@ -365,3 +391,44 @@ LATERAL (
 ) AS defaults (expression)
 WHERE c.relname = ANY(%s::name[])
     AND (a.attidentity <> '' OR {{ expression_may_use_sequence }});
+
+-- name: has_unusual_column
+-- The condition that pg_class c has rows, and a column whose type the next query has to examine.
+c.relkind IN ('r', 'm')
+AND c.relpersistence = 'p'
+AND c.relispopulated
+AND c.relnamespace <> 'pg_catalog'::regnamespace
+AND EXISTS (
+    SELECT FROM pg_attribute
+    WHERE attrelid = c.oid AND (atttypid >= 16384 OR atttypid = ANY ('{regproc,_regproc,regoper,_regoper}'::regtype[]))
+    OFFSET 0
+)
+
+-- name: columns_that_may_be_unreadable
+-- The columns of a table whose values have elements, fields or bounds of a NOT NULL domain, or name a function or an
+-- operator without its arguments. Parameter: the table's OID.
+WITH RECURSIVE parts (name, type, is_inside) AS (
+    SELECT attname, atttypid, false
+    FROM pg_attribute
+    WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped
+    UNION
+    SELECT name, part, is_inside OR t.typtype <> 'd'
+    FROM parts,
+    LATERAL (SELECT * FROM pg_type WHERE oid = parts.type OFFSET 0) AS t,
+    LATERAL (
+        VALUES (t.typbasetype), (t.typelem)
+        UNION ALL
+        SELECT atttypid
+        FROM pg_attribute
+        WHERE attrelid = t.typrelid
+        UNION ALL
+        SELECT rngsubtype
+        FROM pg_range
+        WHERE t.oid IN (rngtypid, rngmultitypid)
+    ) AS found (part)
+    WHERE part <> 0
+)
+SELECT DISTINCT name
+FROM parts
+WHERE is_inside AND (SELECT typnotnull FROM pg_type WHERE oid = parts.type)
+    OR type IN ('regproc'::regtype, 'regoper'::regtype);

@@ -29,6 +29,9 @@ def change_session(current: CurrentTransaction, call: Call) -> None:
     elif info.word == "SET" and "constraints" in info.words and stored_code.may_have_deferred_triggers(current):
         with stored_code.forbid_schema_changes(current):
             call.run_in(session)
+    elif info.word == "DISCARD":  # it may drop temporary objects
+        with current.catalog_guard.allowing_changes():
+            call.run_in(session)
     else:
         call.run_in(session)
 
@@ -69,4 +72,5 @@ def run_code(transaction: Transaction, call: Call) -> None:
         return
     except stored_code.SchemaChanged as changed:
         first_run = changed.first_run
-    schema_changes.replicate_as_sql(transaction, call, first_run)
+    with current.catalog_guard.allowing_changes():
+        schema_changes.replicate_as_sql(transaction, call, first_run)

@@ -51,9 +51,9 @@ _NOT_REPEATABLE: Final = (
 
 def run(transaction: Transaction, call: Call) -> None:
     may_be_temporary = transaction.session.has_temporary or call.info.names_temporary
-    if may_be_temporary and _run_if_only_temporary(transaction.current, call):
-        return
-    replicate_as_sql(transaction, call)
+    with transaction.current.catalog_guard.allowing_changes():
+        if not (may_be_temporary and _run_if_only_temporary(transaction.current, call)):
+            replicate_as_sql(transaction, call)
 
 
 def replicate_as_sql(transaction: Transaction, call: Call, first_run: FirstRun | None = None) -> None:

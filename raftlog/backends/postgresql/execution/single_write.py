@@ -20,6 +20,7 @@ from raftlog.backends.postgresql.execution import large_statements
 from raftlog.backends.postgresql.execution.call import Call, raise_if_not_captured
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS
 from raftlog.backends.postgresql.sql.statements import StatementInfo
+from raftlog.backends.postgresql.transaction import catalog_guard
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.sql.statements import StatementKind
 
@@ -100,7 +101,7 @@ def _is_candidate(call: Call) -> bool:
 
 
 def _runs_no_code(info: StatementInfo, schema: Schema) -> bool:
-    functions, tables = schema.code_names()
+    functions, tables, _ = schema.code_names()
     if not (info.calls.isdisjoint(functions) and info.words.isdisjoint(tables)):
         return False
     return info.words.isdisjoint(schema.views()) and schema.session_effects(info.words) == NO_EFFECTS
@@ -128,16 +129,25 @@ def _send(transaction: Transaction, call: Call) -> bool:
     if _may_exceed_row_limit(session.schema, call):
         beginning.append(large_statements.row_limit(MAX_ROWS))
     beginning.append(f"SELECT raftlog.admit({session.epoch}, {session.schema.version})")
+    checks = []
+    if session.schema.code_names().has_functions:  # nothing else could change the schema
+        beginning.append(catalog_guard.REMEMBER_COUNT)
+        checks.append(catalog_guard.CHECK_REMEMBERED)
 
     call.cursor.use_session(session)
     try:
-        transaction.prepare_with(partial(call.run_between, "; ".join(beginning)))
+        final = transaction.prepare_with(partial(call.run_between, "; ".join(beginning)), checks)
     except psycopg.Error as error:
         raise_if_not_captured(error)
+        catalog_guard.raise_if_refused(error)
         if not _is_due_to_the_message(error):
             raise
         return False
-    return True
+    if checks or final.schema_version == session.schema.version:
+        return True
+    # The statement may have waited for a migration that has added the first function.
+    session.use_schema_version(final.schema_version)
+    return not session.schema.code_names().has_functions
 
 
 def _is_due_to_the_message(error: psycopg.Error) -> bool:

@@ -77,6 +77,7 @@ def run_savepoint_statement(transaction: Transaction, call: Call, savepoint: str
 
     current = transaction.current
     call.run_in(current.session)
+    current.catalog_guard.resume()  # after a schema statement or stored code has failed
     if kind is StatementKind.SAVEPOINT:
         current.pending.add_savepoint(savepoint)
     elif kind is StatementKind.RELEASE:

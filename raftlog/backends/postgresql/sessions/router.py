@@ -23,6 +23,7 @@ from raftlog.apply.transactions.versions import decode_recent
 from raftlog.apply.transactions.write_set import Primary
 from raftlog.backends.postgresql import psycopg_internals
 from raftlog.backends.postgresql.capture.changes import START
+from raftlog.backends.postgresql.catalog.catalog_changes import COUNT_WRITES
 from raftlog.backends.postgresql.catalog.table_schema import UNKNOWN_VERSION
 from raftlog.backends.postgresql.connecting.connection_parameters import parameters_for
 from raftlog.backends.postgresql.connecting.untraced import connect_untraced
@@ -64,6 +65,7 @@ class Begun(NamedTuple):
     base: int
     schema_version: int | None
     can_prepare: bool
+    catalog_writes: int | None = None  # the result of COUNT_WRITES, if it is known
 
 
 def primary_of(session: Session) -> Primary | None:
@@ -88,8 +90,12 @@ def _await_entry_sql(index: int) -> str:
 
 
 def _await_gate_sql(index: int, epoch: int) -> str:
-    """Like _await_entry_sql(), but also require that the gate is open, and end the separate transaction."""
-    return f"{_await_entry_sql(index)}; SELECT raftlog.require_open({epoch}); COMMIT"
+    """Like _await_entry_sql(), but also require that the gate is open, and end the separate transaction.
+
+    The last query counts the catalog writes, which inside the next transaction would fix its snapshot. The server
+    resets that count only between messages.
+    """
+    return f"{_await_entry_sql(index)}; SELECT raftlog.require_open({epoch}); {COUNT_WRITES}; COMMIT"
 
 
 def _not_ready(primary: Primary, error: Exception) -> str:
@@ -318,11 +324,13 @@ class Router:
         self.use(session)
         waiting = session.discard_sequences_sql(primary.epoch) + _await_gate_sql(index, primary.epoch)
         lock = f"LOCK {gate.table_of(primary.epoch)} IN ACCESS SHARE MODE"
-        base, schema_version, can_prepare = session.fetch_row(f"{waiting}; BEGIN {modes}; {START}; {lock}")
+        results = session.run(f"{waiting}; BEGIN {modes}; {START}; {lock}")
+        base, schema_version, can_prepare = results[0][0]
+        (catalog_writes,) = results[-1][0]
         session.epoch = primary.epoch
         session.applied_index = base
         session.can_prepare = can_prepare
-        return Begun(session, primary.epoch, base, schema_version, can_prepare)
+        return Begun(session, primary.epoch, base, schema_version, can_prepare, catalog_writes)
 
     @forks.using_node
     def reuse_for_single_write(self) -> Begun | None:
@@ -537,8 +545,10 @@ class InlineRouter(Router):
 
     @forks.using_node
     def begin(self, modes: str) -> Begun:
-        base, schema_version, _ = self.local.fetch_row(f"{_await_gate_sql(index=0, epoch=0)}; BEGIN {modes}; {START}")
-        return Begun(self.local, epoch=0, base=base, schema_version=schema_version, can_prepare=False)
+        results = self.local.run(f"{_await_gate_sql(index=0, epoch=0)}; BEGIN {modes}; {START}")
+        base, schema_version, _ = results[0][0]
+        (catalog_writes,) = results[-1][0]
+        return Begun(self.local, 0, base, schema_version, can_prepare=False, catalog_writes=catalog_writes)
 
     def check_pin(self) -> None:
         """The local session is the only one."""

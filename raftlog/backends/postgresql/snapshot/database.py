@@ -33,12 +33,16 @@ from django.db import connections
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL, quoted
 from raftlog.apply.transactions.write_set import UpkeepStatement
+from raftlog.backends.postgresql.catalog import unreadable_values
 from raftlog.backends.postgresql.catalog.rewrites import is_rewritten_since_snapshot
+from raftlog.backends.postgresql.catalog.table_schema import HAS_UNUSUAL_COLUMN, Schema
 from raftlog.backends.postgresql.connecting.side import fetch_value, snapshot_session
+from raftlog.backends.postgresql.own_objects.setup import own_schema
 from raftlog.backends.postgresql.snapshot import extension_tables, table_locks
 from raftlog.backends.postgresql.snapshot.pg_dump import run_pg_dump
 from raftlog.backends.postgresql.snapshot.scratch import scratch_database
 from raftlog.backends.postgresql.snapshot.sql_dump import load, write_view_rows
+from raftlog.exceptions.database import NotReplicable
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.log.access import create_private
 from raftlog.raft.log.large_files import flush_file
@@ -69,7 +73,9 @@ _DUMP_OPTIONS: Final = (
 )
 _SIZE: Final = "SELECT pg_database_size(current_database())"
 _DEAD_ROWS: Final = "SELECT pg_stat_get_dead_tuples(to_regclass(%s))"  # estimated from the sample of the latest ANALYZE
-_SQL: Final = load_sql(__name__, old_schema_prefix=OLD_SCHEMA_PREFIX, own_table_names=OWN_TABLES_SQL)
+_SQL: Final = load_sql(
+    __name__, old_schema_prefix=OLD_SCHEMA_PREFIX, own_table_names=OWN_TABLES_SQL, has_unusual_column=HAS_UNUSUAL_COLUMN
+)
 OBJECTS_WITHOUT_SCHEMA: Final = _SQL["objects_without_schema"]
 
 
@@ -104,6 +110,7 @@ def _write_dump(connection: psycopg.Connection[Any], alias: str, path: Path, on_
         require_space("continuing a snapshot", [(path, 0)])
         on_progress(min(path.stat().st_size, size), size)
 
+    _check_restorable(connection)
     with path.open("ab") as file, flushing_in_background(partial(flush_file, path)):
         file.truncate(0)
         arguments = (*_DUMP_OPTIONS, *extension_tables.write_rows(connection, file), f"--snapshot={snapshot}")
@@ -111,6 +118,17 @@ def _write_dump(connection: psycopg.Connection[Any], alias: str, path: Path, on_
         write_view_rows(connection, file)
         extension_tables.write_triggers(connection, file)
     return _count_dumped_rows(connection), f"PostgreSQL {connection.info.parameter_status('server_version')}"
+
+
+def _check_restorable(connection: psycopg.Connection[Any]) -> None:
+    """Raise SnapshotError for a value that no restore could load, as an earlier release or a large statement stores."""
+    with connection.cursor() as cursor:
+        schema = Schema(cursor, own_schema(cursor))
+        for (oid,) in connection.execute(_SQL["relations_with_unusual_columns"]).fetchall():
+            try:
+                unreadable_values.check_table(cursor, schema.table_by_oid(oid))
+            except NotReplicable as refusal:
+                raise SnapshotError(str(refusal)) from refusal
 
 
 def _count_dumped_rows(connection: psycopg.Connection[Any]) -> dict[str, int]:

@@ -28,6 +28,12 @@ WHERE c.relkind = 'r'
     AND c.relname NOT IN ('raftlog_change', 'raftlog_changefeed')
 ORDER BY 1, 2;
 
+-- name: relations_with_unusual_columns
+SELECT oid::bigint
+FROM pg_class c
+WHERE {{ has_unusual_column }}
+ORDER BY oid;
+
 -- name: project_schemas
 SELECT nspname
 FROM pg_namespace

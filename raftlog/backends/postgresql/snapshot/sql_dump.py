@@ -20,13 +20,14 @@ from typing import IO, Any, Final, NamedTuple, cast
 import psycopg
 
 from raftlog.backends.postgresql.apply import check_constraints
+from raftlog.backends.postgresql.apply.copying import copying_into
 from raftlog.backends.postgresql.apply.materialized_views import populated_views, refilling
 from raftlog.backends.postgresql.catalog.computed import SEARCH_EVERY_SCHEMA
 from raftlog.backends.postgresql.own_objects.setup import SET_CANONICAL
 from raftlog.backends.postgresql.snapshot import privileges
 from raftlog.snapshots.progress import Progress
 from raftlog.sql.files import load_sql
-from raftlog.sql.tokens import TokenKind, postgresql_tokens
+from raftlog.sql.tokens import TokenKind, Words, postgresql_tokens
 
 COPY_BYTES: Final = 256 << 10
 PREAMBLE: Final = "PREAMBLE"  # the type of what precedes pg_dump's first object
@@ -104,7 +105,7 @@ def load(
                     _alter_functions(connection, functions, "SET search_path FROM CURRENT")
                     tables = [oid for (oid,) in connection.execute(_SQL["project_tables"])]
                     until_loaded.enter_context(check_constraints.suspended(connection.cursor(), tables))
-                with connection.cursor() as cursor, cursor.copy(sql) as copy:
+                with connection.cursor() as cursor, _copying(cursor, sql.decode()) as copy:
                     copy_rows(copy)
             else:
                 _create(connection, kind, name, sql, project_role)
@@ -113,6 +114,16 @@ def load(
     yield
     _alter_functions(connection, functions, "RESET search_path")
     connection.execute("RESET search_path")
+
+
+def _copying(cursor: psycopg.Cursor[Any], sql: str) -> contextlib.AbstractContextManager[psycopg.Copy]:
+    """Begin the COPY with which `sql` ends."""
+    words = Words(postgresql_tokens(sql))
+    start = words.find(("COPY",))
+    schema, table, source = words.tokens[start + 1], words.tokens[start + 3], words.tokens[-3]  # FROM stdin;
+    if start:
+        cursor.execute(sql[: words.tokens[start].start].encode())
+    return copying_into(cursor, sql[schema.start : table.stop], sql[table.stop : source.start])
 
 
 def _copy_rows(dump: io.BufferedReader[Any], on_block: Callable[[], object], copy: psycopg.Copy) -> None:

@@ -41,7 +41,7 @@ from raftlog.backends.postgresql.capture.triggers import NOT_CAPTURING
 from raftlog.backends.postgresql.gate import gate
 from raftlog.backends.postgresql.gate.prepared import finish_prepared
 from raftlog.backends.postgresql.sql.statements import describe
-from raftlog.backends.postgresql.transaction import interruption, stored_code
+from raftlog.backends.postgresql.transaction import catalog_guard, interruption, stored_code
 from raftlog.backends.postgresql.transaction.current import CurrentTransaction
 from raftlog.backends.postgresql.transaction.write_set import FINAL_STATE, FinalState, build_write_set
 from raftlog.client import effects
@@ -58,8 +58,6 @@ from raftlog.exceptions.database import (
 )
 
 _NO_TIME_LIMIT: Final = "SET LOCAL statement_timeout = 0"  # COMMIT would run the deferred triggers without one
-# These end the transaction's work, and return the FinalState.
-_FINAL_STATEMENTS: Final = (_NO_TIME_LIMIT, deferred.FIRE, FINAL_STATE)
 _HELD_CURSORS: Final = "SELECT statement FROM pg_cursors WHERE is_holdable AND creation_time >= now()"
 
 _HELD_CURSOR_WRITES: Final = (
@@ -125,13 +123,15 @@ class Commit:
         # Whether the transaction's entry has been applied, so that the transaction has committed whatever happens next.
         self.is_applied = False
 
-    def prepare_with(self, send: SendWithEnding) -> None:
+    def prepare_with(self, send: SendWithEnding, checks: Sequence[str]) -> FinalState:
         """Prepare a single write with the same message that begins and runs it (rule: single writes)."""
         self.gid = self._new_gid(can_prepare=True)
         mark_if_changed = f"{_marker_sql(self.gid)} WHERE current_setting('raftlog.capture') <> '{EMPTY}'"
-        results = send([*_FINAL_STATEMENTS, mark_if_changed, *self._prepare_sql(self.gid)])
-        (row,) = self._session.rows_of(results[len(_FINAL_STATEMENTS) - 1])
+        final_statements = _final_statements(checks)
+        results = send([*final_statements, mark_if_changed, *self._prepare_sql(self.gid)])
+        (row,) = self._session.rows_of(results[len(final_statements) - 1])
         self.prepared_state = FinalState(*row)
+        return self.prepared_state
 
     def run(self) -> None:
         """Commit the transaction, or raise an exception."""
@@ -140,7 +140,8 @@ class Commit:
             self._session.run(_NO_TIME_LIMIT)
             stored_code.fire_deferred_triggers(current)
         if not (current.effects.may_write or current.group or self._session.capture.has_changes):
-            self.commit_without_entry()
+            self._session.run(f"{current.catalog_guard.check_sql}; {self._commit_sql()}")
+            self._run_listens()
             return
 
         try:
@@ -201,23 +202,25 @@ class Commit:
             return self.prepared_state
         current = self._current
         capture = self._session.capture
+        final_statements = _final_statements([current.catalog_guard.check_sql])
         needs_more_statements = current.altering is not None or current.effects.may_be_read_only
         if can_prepare and capture.has_writes and capture.is_small and not needs_more_statements:
             self.gid = gid  # first, because the server may prepare the transaction although the call raises
-            return self._fetch_final_state([*_FINAL_STATEMENTS, _marker_sql(gid), *self._prepare_sql(gid)])
+            return self._fetch_final_state([*final_statements, _marker_sql(gid), *self._prepare_sql(gid)])
 
         # Without PREPARE, a trigger that is still pending would fail only when the entry is already in the log.
         if not can_prepare and (self._session.has_temporary or self._session.schema.has_deferrable_triggers()):
             self._session.run(_NO_TIME_LIMIT)
             deferred.fire_all(self._session.cursor, self._session.run)
-        final = self._fetch_final_state(_FINAL_STATEMENTS)
+        final = self._fetch_final_state(final_statements)
         if final.is_read_only and current.effects.may_be_read_only and current.pending.savepoints:
             # The marker needs read-write mode, and each RELEASE restores the mode from before its savepoint.
-            final = self._fetch_final_state([*current.pending.release_all(), *_FINAL_STATEMENTS])
+            final = self._fetch_final_state([*current.pending.release_all(), *final_statements])
         return final
 
     def _fetch_final_state(self, statements: Sequence[str]) -> FinalState:
-        return FinalState(*self._session.fetch_row("; ".join(statements)))
+        _, (row,), *_ = self._session.run("; ".join(statements))  # the first query is the guard's check
+        return FinalState(*row)
 
     def _prepare_without_marker(self, gid: str) -> None:
         if self.prepared_state is None:
@@ -445,6 +448,8 @@ def explain_failure(error: psycopg.Error, current: CurrentTransaction) -> str:
     """Return why raftlog cannot commit a transaction that the stock backend could, or "" for any other error."""
     if error.sqlstate == NOT_CAPTURING:
         return str(error.diag.message_primary)
+    if catalog_guard.is_refusal(error):
+        return catalog_guard.REFUSAL
     if error.diag.source_function == "AtPrepare_Notify":
         return _NOTIFIED
     if error.diag.source_function == "CheckForSessionAndXactLocks":
@@ -457,6 +462,11 @@ def explain_failure(error: psycopg.Error, current: CurrentTransaction) -> str:
         if not current.effects.may_be_read_only:
             return _DEFERRED_AGAIN
     return ""
+
+
+def _final_statements(checks: Sequence[str]) -> list[str]:
+    """Return the statements that end the transaction's work. The last one returns the FinalState."""
+    return [_NO_TIME_LIMIT, deferred.FIRE, *checks, FINAL_STATE]
 
 
 def _marker_sql(gid: str) -> str:

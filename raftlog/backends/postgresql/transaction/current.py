@@ -14,6 +14,7 @@ from raftlog.backends.postgresql.schema.altering import Altering
 from raftlog.backends.postgresql.sessions.router import Begun, Router
 from raftlog.backends.postgresql.sql.session_effects import LISTED, NO_EFFECTS, Effect, SessionEffects, combine
 from raftlog.backends.postgresql.sql.statements import DoInfo, SetInfo, StatementInfo
+from raftlog.backends.postgresql.transaction.catalog_guard import CatalogGuard
 from raftlog.backends.postgresql.transaction.pending import PendingActions
 from raftlog.exceptions.database import PrimaryLost, ReadNotConfirmed
 from raftlog.sql.statements import StatementKind
@@ -62,6 +63,7 @@ class CurrentTransaction:
         self.first_user = b""  # the session user when the transaction began
         self.effects = PossibleEffects()
         self.pending = PendingActions()
+        self.catalog_guard = CatalogGuard(self.session, None)
         # Tracks the tables that the transaction alters. None until the first schema statement.
         self.altering: Altering | None = None
         # The calls that a command worker has run in the transaction, once the worker is about to commit.
@@ -72,6 +74,7 @@ class CurrentTransaction:
         self.begun = begun
         self.session = begun.session
         self.first_user = begun.session.user
+        self.catalog_guard = CatalogGuard(begun.session, begun.catalog_writes)
 
     def read_settings(self) -> dict[str, str]:
         """Return the settings under which other hosts must repeat the next statement."""

@@ -8,7 +8,7 @@ As usual in Django, only one thread uses the connection at a time.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import Any, Final
@@ -29,6 +29,7 @@ from raftlog.backends.postgresql.sessions.session import Session
 from raftlog.backends.postgresql.transaction.commit import Commit, SendWithEnding, explain_failure
 from raftlog.backends.postgresql.transaction.current import CurrentTransaction
 from raftlog.backends.postgresql.transaction.replication import replication_for
+from raftlog.backends.postgresql.transaction.write_set import FinalState
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client import effects
 from raftlog.client.in_command import refuse_end_of_transaction
@@ -309,11 +310,11 @@ class Transaction(BaseTransaction):
 
     # Commit
 
-    def prepare_with(self, send: SendWithEnding) -> None:
-        """Have `send` append the statements that prepare a single write to the write's message."""
+    def prepare_with(self, send: SendWithEnding, checks: Sequence[str]) -> FinalState:
+        """Have `send` append the statements that prepare a single write to the write's message, after `checks`."""
         self.current.effects.may_write = True
         self.current.effects.has_write_statement = True
-        self._start_commit().prepare_with(send)
+        return self._start_commit().prepare_with(send, checks)
 
     def commit(self) -> None:
         """End the transaction, through the log if it changed anything.

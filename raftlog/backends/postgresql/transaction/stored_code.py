@@ -18,7 +18,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
-from psycopg import errors
+from psycopg import IntegrityError, errors
 from psycopg.pq import TransactionStatus
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES
@@ -51,6 +51,10 @@ _NOT_REPLICATED: Final = (
     "the statement was rolled back, because its code has changed a role, database, tablespace, subscription or large "
     "object, which other hosts would miss. Change those on each server through a separate connection, and use a bytea "
     "column instead of a large object"
+)
+_CHECKED_EARLY: Final = (
+    "the transaction was rolled back, because a statement of a deferred trigger has violated the deferred constraint "
+    "{}, which raftlog checks after each such statement. Begin the trigger's function with SET CONSTRAINTS ALL DEFERRED"
 )
 _UNREPEATABLE: Final = (
     "a deferred trigger, or code that COPY runs, has changed the schema, which other hosts cannot repeat. Make that "
@@ -98,15 +102,34 @@ def may_have_deferred_triggers(current: CurrentTransaction) -> bool:
 
 
 def fire_deferred_triggers(current: CurrentTransaction) -> None:
-    with forbid_schema_changes(current):
-        deferred.fire_all(current.session.cursor, current.session.run)
+    """Firing the triggers makes all constraints immediate, so a violation inside a trigger may be premature."""
+    deferred_constraints = current.session.schema.initially_deferred()
+    try:
+        with forbid_schema_changes(current):
+            deferred.fire_all(current.session.cursor, current.session.run)
+    except IntegrityError as error:
+        is_inside_trigger = bool(error.diag.context)
+        if is_inside_trigger and error.diag.constraint_name in deferred_constraints:
+            raise NotReplicable(_CHECKED_EARLY.format(error.diag.constraint_name)) from error
+        raise
 
 
 @contextmanager
 def observe(current: CurrentTransaction) -> Iterator[None]:
     """Wrap a statement that may run stored code, and check its effects. Raises SchemaChanged or NotReplicable."""
+    before = Counts(*current.session.fetch_row(_BEGIN))
+    guard = current.catalog_guard
+    guard.pause_if_unchanged(before.total)
+    try:
+        with _observing(current, before):
+            yield
+    finally:
+        guard.resume()
+
+
+@contextmanager
+def _observing(current: CurrentTransaction, before: Counts) -> Iterator[None]:
     session = current.session
-    before = Counts(*session.fetch_row(_BEGIN))
     try:
         with abort_on_error(session, "raftlog_code"):
             yield
@@ -129,6 +152,7 @@ def observe(current: CurrentTransaction) -> Iterator[None]:
         current.note_read_only_savepoint("raftlog_code")
     else:
         session.run(_RELEASE)
+    current.catalog_guard.resume(after.total)
     for view in refreshed_views:
         _note_refresh(current, view)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 import msgspec
 
@@ -22,11 +22,13 @@ from raftlog.apply.transactions.write_set import (
     WriteSet,
 )
 from raftlog.backends.postgresql.capture.net_changes import NetStepBuilder
-from raftlog.backends.postgresql.catalog.table_schema import Schema
+from raftlog.backends.postgresql.catalog import unreadable_values
+from raftlog.backends.postgresql.catalog.settings import query
+from raftlog.backends.postgresql.catalog.table_schema import HAS_UNUSUAL_COLUMN, PostgreSQLTable, Schema
 from raftlog.backends.postgresql.transaction.current import CurrentTransaction
 from raftlog.sql.files import load_sql
 
-_SQL: Final = load_sql(__name__)
+_SQL: Final = load_sql(__name__, has_unusual_column=HAS_UNUSUAL_COLUMN)
 FINAL_STATE: Final = _SQL["final_state"]
 
 
@@ -53,12 +55,15 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
     changes, table_schemas = current.session.capture.parse(final.counts)
     builder = NetStepBuilder(table_schemas, schema.default_path)
     summary = _Summary(schema, table_schemas)
-    builder.add_all(summary.add_each(changes))
+    builder.add_all(summary.add_each(_check_each(current, changes, table_schemas)))
     if final.sequences:
         positions = msgspec.json.decode(final.sequences, type=list[tuple[str, int, bool]])
         builder.add_all([SequencePositions(positions)])
 
     altered = current.altering.describe(has_snapshot=final.has_snapshot) if current.altering else []
+    if current.altering:  # the rows that a schema statement writes to its own tables are not captured
+        for (oid,) in query(current.session.cursor, _SQL["refilled_relations"]):
+            unreadable_values.check_table(current.session.cursor, schema.table_by_oid(oid))
 
     steps = builder.all_steps()  # this completes the builder's flags, tables and differences
     differences = {name: as_sum(total) for name, total in builder.differences.items()}
@@ -87,6 +92,17 @@ def build_write_set(current: CurrentTransaction, gid: str, final: FinalState) ->
         group=current.group,
         column_names=builder.column_names() + column_names_of(map(schema.find, altered_tables)),
     )
+
+
+def _check_each(
+    current: CurrentTransaction, changes: Iterable[Captured], table_schemas: dict[int, TableSchema]
+) -> Iterator[Captured]:
+    """Pass the changes on, and refuse rows that the other hosts could not load."""
+    for change in changes:
+        if isinstance(change, RowChanges):
+            table = cast(PostgreSQLTable, table_schemas[change.table])
+            unreadable_values.check_images(current.session.cursor, table, change.new)
+        yield change
 
 
 class _Summary:

@@ -98,12 +98,19 @@ BEGIN
 END $$;
 CREATE CONSTRAINT TRIGGER family AFTER INSERT ON step INITIALLY DEFERRED
 FOR EACH ROW WHEN (NEW.id = 1) EXECUTE FUNCTION add_family()"""
-CHECKED_EARLY = pytest.mark.xfail(raises=IntegrityError, strict=True, reason="constraints are immediate while it fires")
 
 
-@pytest.mark.parametrize("first", [pytest.param("NULL", marks=CHECKED_EARLY), "SET CONSTRAINTS ALL DEFERRED"])
-def test_a_deferred_trigger_can_insert_a_child_before_its_parent(hosts, first):
-    hosts[0].run(CHILD_FIRST.format(first=first))
+def test_a_deferred_trigger_that_inserts_a_child_before_its_parent_is_refused_with_the_fix(hosts):
+    hosts[0].run(CHILD_FIRST.format(first="NULL"))
+    with pytest.raises(NotReplicable, match=r"step_parent_fkey.*SET CONSTRAINTS ALL DEFERRED"):
+        hosts[0].run(START)
+    with pytest.raises(IntegrityError):  # this violation is not the trigger's
+        hosts[0].run("INSERT INTO step VALUES (4, 5)")
+    assert steps(hosts) == [0, 0]
+
+
+def test_a_deferred_trigger_that_defers_constraints_can_insert_a_child_before_its_parent(hosts):
+    hosts[0].run(CHILD_FIRST.format(first="SET CONSTRAINTS ALL DEFERRED"))
     hosts[0].run(START)
     assert steps(hosts) == [3, 3]
 

@@ -118,7 +118,7 @@ def test_buffered_rows_have_the_same_text_under_any_settings(host):
 
 def test_buffered_rows_that_are_never_sent_roll_the_transaction_back(host, monkeypatch):
     without_flush = commit.FINAL_STATE.replace("raftlog.flush()", "current_setting('raftlog.capture')")
-    monkeypatch.setattr(commit, "_FINAL_STATEMENTS", (without_flush,))
+    monkeypatch.setattr(commit, "FINAL_STATE", without_flush)
     with pytest.raises(NotReplicable, match="has not captured all of its changes"):
         host.run(FILL.format("'a'", 3))
     assert host.run(WORDS) == []

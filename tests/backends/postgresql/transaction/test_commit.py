@@ -286,14 +286,17 @@ def test_serializable_is_refused_where_it_cannot_be_prepared(cluster):
     assert follower.run(COUNT) == [(0,)]
 
 
-@pytest.mark.parametrize(
-    ("level", "key"),
-    [
-        ("READ COMMITTED", 1),
-        ("SERIALIZABLE", 2),
-        pytest.param("SERIALIZABLE", 1, marks=pytest.mark.xfail(raises=NotReplicable, reason="it cannot be prepared")),
-    ],
-)
+def test_a_serializable_transaction_that_holds_its_sessions_advisory_lock_is_refused(cluster):
+    _, follower, other = cluster.hosts
+    follower.run("SELECT pg_advisory_lock(1)")
+    follower.run("BEGIN ISOLATION LEVEL SERIALIZABLE")
+    follower.run(f"SELECT pg_advisory_xact_lock(1); {ADD}")
+    with pytest.raises(NotReplicable, match="at one of these levels only"):
+        follower.run("COMMIT")
+    assert other.run(COUNT) == [(0,)]
+
+
+@pytest.mark.parametrize(("level", "key"), [("READ COMMITTED", 1), ("SERIALIZABLE", 2)])
 def test_a_session_and_its_transaction_both_hold_an_advisory_lock(cluster, level, key):
     _, follower, other = cluster.hosts
     follower.run("SELECT pg_advisory_lock(1)")
