@@ -40,6 +40,7 @@ IS_UNLOGGED: Final = _SQL["is_unlogged"]
 HAS_OWN_TRIGGER: Final = _SQL["has_own_trigger"]
 IS_PROJECT_TABLE: Final = _SQL["is_project_table"]
 IS_REPLICATED: Final = _SQL["is_replicated"]
+ANY_FUNCTION: Final = _SQL["any_function"]
 HAS_ROWS: Final = _SQL["has_rows"]
 HAS_UNUSUAL_COLUMN: Final = _SQL["has_unusual_column"]
 
@@ -173,6 +174,11 @@ class Catalog:
     names: dict[str, frozenset[str]] = field(default_factory=dict)  # query -> the names that the query returned
     session_effects: dict[str, SessionEffects] | None = None  # by the name of a function or relation
 
+    @property
+    def lacks_functions(self) -> bool:
+        """Whether CodeNames.has_functions is known to be false."""
+        return self.names.get(ANY_FUNCTION) == frozenset()
+
 
 class Schema:
     """The tables as one connection sees them: after entry `version`, the last one that changed the schema."""
@@ -253,7 +259,7 @@ class Schema:
         return CodeNames(
             functions=self._names(_SQL["volatile_functions"]),
             tables=self._names(_SQL["triggered_relations"]),
-            has_functions=bool(self._names(_SQL["any_function"])),
+            has_functions=bool(self._names(ANY_FUNCTION)),
         )
 
     def session_effects(self, names: frozenset[str]) -> SessionEffects:

@@ -44,5 +44,11 @@ def get_recent(database: str, max_age: float) -> CachedCatalog | None:
     return None
 
 
+def version_without_functions(database: str) -> int | None:
+    """Return the latest known version of the schema, if that is known to have no function that could change it."""
+    cached = _catalogs.get(database)
+    return cached.version if cached is not None and cached.catalog.lacks_functions else None
+
+
 def discard(database: str) -> None:
     _catalogs.pop(database, None)

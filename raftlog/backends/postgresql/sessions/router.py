@@ -29,7 +29,7 @@ from raftlog.backends.postgresql.connecting.connection_parameters import paramet
 from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.connecting.watched_connection import WatchedConnection
 from raftlog.backends.postgresql.gate import gate
-from raftlog.backends.postgresql.sessions import failover
+from raftlog.backends.postgresql.sessions import catalog_cache, failover
 from raftlog.backends.postgresql.sessions.session import Session, open_remote
 from raftlog.backends.postgresql.sql.session_effects import Effect, SessionEffects
 from raftlog.client.transaction_log import TransactionLog
@@ -65,7 +65,7 @@ class Begun(NamedTuple):
     base: int
     schema_version: int | None
     can_prepare: bool
-    catalog_writes: int | None = None  # the result of COUNT_WRITES, if it is known
+    catalog_writes: int | None = None  # the result of COUNT_WRITES, unless the schema has no functions
 
 
 def primary_of(session: Session) -> Primary | None:
@@ -89,13 +89,14 @@ def _await_entry_sql(index: int) -> str:
     )
 
 
-def _await_gate_sql(index: int, epoch: int) -> str:
+def _await_gate_sql(index: int, epoch: int, *, counts_writes: bool = True) -> str:
     """Like _await_entry_sql(), but also require that the gate is open, and end the separate transaction.
 
-    The last query counts the catalog writes, which inside the next transaction would fix its snapshot. The server
+    With `counts_writes`, the last query is COUNT_WRITES, which would fix the next transaction's snapshot. The server
     resets that count only between messages.
     """
-    return f"{_await_entry_sql(index)}; SELECT raftlog.require_open({epoch}); {COUNT_WRITES}; COMMIT"
+    count = f"{COUNT_WRITES}; " if counts_writes else ""
+    return f"{_await_entry_sql(index)}; SELECT raftlog.require_open({epoch}); {count}COMMIT"
 
 
 def _not_ready(primary: Primary, error: Exception) -> str:
@@ -317,16 +318,22 @@ class Router:
             raise errors.QueryCanceled(_CANCELLED)
         return is_ready
 
-    def _begin_on(self, primary: Primary, index: int, modes: str) -> Begun:
+    def _begin_on(self, primary: Primary, index: int, modes: str, *, must_count: bool = False) -> Begun:
         session = self._session_for(primary)
         self.last = session
         session.connection.watch = self._watch
         self.use(session)
-        waiting = session.discard_sequences_sql(primary.epoch) + _await_gate_sql(index, primary.epoch)
+        plain_version = catalog_cache.version_without_functions(session.database)
+        counts_writes = must_count or session.has_temporary or plain_version is None
+        waiting = session.discard_sequences_sql(primary.epoch)
+        waiting += _await_gate_sql(index, primary.epoch, counts_writes=counts_writes)
         lock = f"LOCK {gate.table_of(primary.epoch)} IN ACCESS SHARE MODE"
         results = session.run(f"{waiting}; BEGIN {modes}; {START}; {lock}")
         base, schema_version, can_prepare = results[0][0]
-        (catalog_writes,) = results[-1][0]
+        if not counts_writes and schema_version != plain_version:  # the new schema may have functions
+            session.run("ROLLBACK")
+            return self._begin_on(primary, index, modes, must_count=True)
+        catalog_writes = results[-1][0][0] if counts_writes else None
         session.epoch = primary.epoch
         session.applied_index = base
         session.can_prepare = can_prepare

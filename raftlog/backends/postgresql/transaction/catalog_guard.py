@@ -5,6 +5,8 @@ session writes, so the count must stay the same from the transaction's beginning
 statements whose effects raftlog examines. The count includes the session's recent transactions and whatever was rolled
 back, but never falls within a transaction.
 
+Counting takes time, so the guard is *idle* while the database has no function through which the schema could change.
+
 Runs in the connection's thread, inside its transaction.
 """
 
@@ -19,20 +21,22 @@ from psycopg import errors
 from psycopg.pq import TransactionStatus
 
 from raftlog.backends.postgresql.catalog.catalog_changes import COUNT_WRITES
-from raftlog.backends.postgresql.sessions.session import Session
+from raftlog.backends.postgresql.catalog.table_schema import ANY_FUNCTION
+from raftlog.backends.postgresql.sessions.router import Begun
+from raftlog.client.rejections import retry_error
 from raftlog.exceptions.database import NotReplicable
 from raftlog.sql.files import load_sql
 
 _UNKNOWN_SETTING: Final = "raftlog.unobserved_schema_change"
-_SQL: Final = load_sql(__name__, count_writes=COUNT_WRITES, unknown_setting=_UNKNOWN_SETTING)
+_SQL: Final = load_sql(__name__, count_writes=COUNT_WRITES, any_function=ANY_FUNCTION, unknown_setting=_UNKNOWN_SETTING)
 # A single write has these before and after its statement.
 REMEMBER_COUNT: Final = _SQL["remember_count"]
 CHECK_REMEMBERED: Final = _SQL["check"].format(expected=_SQL["remembered_count"])
 
 REFUSAL: Final = (
     "the transaction cannot commit, because it has changed the schema in a way that other hosts would miss: in a "
-    "function that was called indirectly, such as by an operator, a cursor or a function that is not VOLATILE, or by "
-    "writing to a system catalog. Make that change in a statement of its own, or call its function by name"
+    "function that was called indirectly, such as by an operator, a cursor or a function that is not VOLATILE. "
+    "Make that change in a statement of its own, or call its function by name"
 )
 
 
@@ -47,17 +51,35 @@ def raise_if_refused(error: psycopg.Error) -> None:
 
 
 class CatalogGuard:
-    """The guard of one transaction. `count` is the result of COUNT_WRITES at its beginning."""
+    """The guard of one transaction."""
 
-    def __init__(self, session: Session, count: int | None) -> None:
-        self._session = session
-        self._expected = count  # None is an unknown count, with which the check fails
+    def __init__(self, begun: Begun) -> None:
+        self._session = begun.session
+        self._first_version = begun.schema_version
+        self._expected = begun.catalog_writes  # None is an unknown count, with which the check fails
+        self._is_idle = begun.catalog_writes is None
         self._is_paused = False
 
     @property
-    def check_sql(self) -> str:
-        """The query that fails after an unobserved change."""
-        return _SQL["check"].format(expected="NULL" if self._expected is None else self._expected)
+    def checks(self) -> list[str]:
+        """The queries that fail after an unobserved change. Call check_still_idle() after them."""
+        if self._is_idle:
+            return []
+        return [_SQL["check"].format(expected="NULL" if self._expected is None else self._expected)]
+
+    @property
+    def checks_without_writes(self) -> list[str]:
+        """Like `checks`, for a transaction whose statements have only read. These need no further call."""
+        return self.checks or [_SQL["check_without_count"].format(version=self._first_version)]
+
+    def check_still_idle(self, schema_version: int | None) -> None:
+        """Raise a conflict if the transaction may have used a first function that another one has added meanwhile."""
+        if not self._is_idle or schema_version == self._first_version:
+            return
+        session = self._session
+        is_prepared = session.status is TransactionStatus.IDLE  # the count then leaves the transaction out
+        if (is_prepared or session.fetch_value(COUNT_WRITES)) and session.fetch_value(_SQL["may_have_functions"]):
+            raise retry_error("a migration may have added the database's first function while the transaction ran")
 
     @contextmanager
     def allowing_changes(self) -> Iterator[None]:
@@ -66,7 +88,8 @@ class CatalogGuard:
             yield
             return
         try:
-            self._session.run(self.check_sql)
+            for check in self.checks:
+                self._session.run(check)
         except psycopg.Error as error:
             raise_if_refused(error)
             raise
@@ -81,10 +104,13 @@ class CatalogGuard:
 
         After an unobserved change, the guard stays in force, so that the commit fails.
         """
-        if count == self._expected:
+        if self._is_idle or count == self._expected:
             self._pause()
 
     def _pause(self) -> None:
+        if self._is_idle:  # the statement may create a function, so counting begins here
+            self.check_still_idle(self._session.fetch_value("SELECT raftlog.schema_version()"))
+            self._is_idle = False
         self._expected = None
         self._is_paused = True
 

@@ -140,7 +140,7 @@ class Commit:
             self._session.run(_NO_TIME_LIMIT)
             stored_code.fire_deferred_triggers(current)
         if not (current.effects.may_write or current.group or self._session.capture.has_changes):
-            self._session.run(f"{current.catalog_guard.check_sql}; {self._commit_sql()}")
+            self._session.run("; ".join([*current.catalog_guard.checks_without_writes, self._commit_sql()]))
             self._run_listens()
             return
 
@@ -162,6 +162,8 @@ class Commit:
         gid = self.gid or self._new_gid(can_prepare=can_prepare)
         final = self._final_state(gid, can_prepare=can_prepare)
         capture.verify(final.top)
+        if not is_single_write:  # its message has its own checks
+            current.catalog_guard.check_still_idle(final.schema_version)
 
         has_marker = is_single_write and final.top != EMPTY
         if capture.has_writes or current.group or has_marker:
@@ -202,7 +204,7 @@ class Commit:
             return self.prepared_state
         current = self._current
         capture = self._session.capture
-        final_statements = _final_statements([current.catalog_guard.check_sql])
+        final_statements = _final_statements(current.catalog_guard.checks)
         needs_more_statements = current.altering is not None or current.effects.may_be_read_only
         if can_prepare and capture.has_writes and capture.is_small and not needs_more_statements:
             self.gid = gid  # first, because the server may prepare the transaction although the call raises
@@ -219,7 +221,7 @@ class Commit:
         return final
 
     def _fetch_final_state(self, statements: Sequence[str]) -> FinalState:
-        _, (row,), *_ = self._session.run("; ".join(statements))  # the first query is the guard's check
+        (row,) = self._session.run("; ".join(statements))[len(self._current.catalog_guard.checks)]
         return FinalState(*row)
 
     def _prepare_without_marker(self, gid: str) -> None:

@@ -63,7 +63,7 @@ class CurrentTransaction:
         self.first_user = b""  # the session user when the transaction began
         self.effects = PossibleEffects()
         self.pending = PendingActions()
-        self.catalog_guard = CatalogGuard(self.session, None)
+        self.catalog_guard = CatalogGuard(self.begun)
         # Tracks the tables that the transaction alters. None until the first schema statement.
         self.altering: Altering | None = None
         # The calls that a command worker has run in the transaction, once the worker is about to commit.
@@ -74,7 +74,7 @@ class CurrentTransaction:
         self.begun = begun
         self.session = begun.session
         self.first_user = begun.session.user
-        self.catalog_guard = CatalogGuard(begun.session, begun.catalog_writes)
+        self.catalog_guard = CatalogGuard(begun)
 
     def read_settings(self) -> dict[str, str]:
         """Return the settings under which other hosts must repeat the next statement."""

@@ -6,7 +6,7 @@ import pytest
 from django.db import DatabaseError, transaction
 
 from raftlog.exceptions import CommandFailed
-from raftlog.exceptions.database import NotReplicable
+from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from tests.apply.warehouse import commands
 from tests.commands.conftest import leader
 
@@ -120,6 +120,27 @@ def test_the_guard_continues_after_a_statement_has_failed(hosts, failing):
     with pytest.raises(NotReplicable, match=REFUSAL):
         fail_and_run(HIDDEN)
     assert made(hosts) == [0, 0]
+
+
+@pytest.mark.parametrize("after", ["SELECT 1", "INSERT INTO first VALUES (1)", "CREATE TABLE other ()"])
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ"])
+def test_the_first_function_cannot_change_the_schema_in_an_older_transaction(hosts, level, after):
+    one, other = hosts
+    one.run("CREATE TABLE first (n int)")
+    one.run("INSERT INTO first VALUES (0)")  # from now on, the schema is known to have no functions
+    one.run(f"BEGIN ISOLATION LEVEL {level}; TABLE first")
+    other.run(CREATE)
+    with pytest.raises((NotReplicable, TransactionConflict)):
+        one.run(f"{HIDDEN}; {after}; COMMIT")
+    one.run("ROLLBACK")
+    assert made(hosts) == [0, 0]
+
+
+def test_a_transaction_that_only_locks_a_table_commits(hosts):
+    hosts[0].run("CREATE TABLE first (n int)")
+    hosts[0].run("INSERT INTO first VALUES (0)")
+    with transaction.atomic(hosts[0].alias):
+        hosts[0].run("LOCK first")  # which gives the transaction an ID, as a write does
 
 
 def test_a_query_outside_a_transaction_is_repeated_on_every_host(hosts):
