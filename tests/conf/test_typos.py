@@ -1,6 +1,7 @@
 """A setting means what was typed, or is refused by name."""
 
 import pytest
+from django.utils.functional import SimpleLazyObject, lazy
 
 from raftlog import conf
 from raftlog.conf import environment
@@ -20,7 +21,7 @@ def problems(raw=None):
     return " ".join(map(str, conf.find_problems(raw)))
 
 
-@pytest.mark.parametrize("text", ["", " \r"])
+@pytest.mark.parametrize("text", ["", " \r", ","])
 @pytest.mark.parametrize("key", ["MEMBERS", "NODE_ID", "DATA_DIR", "SECRET_KEYS", "BACKUP_ENCRYPTION_KEYS"])
 def test_an_empty_variable_is_refused_if_its_default_does_harm(monkeypatch, key, text):
     monkeypatch.setenv(f"RAFTLOG_{key}", text)
@@ -38,6 +39,8 @@ def test_any_other_empty_variable_counts_as_unset(monkeypatch):
         ("RAFTLOG_PEERS", LISTED, "Did you mean RAFTLOG_MEMBERS?"),
         ("RAFTLOG_HOSTS", "ws://10.0.0.1:1, ws://10.0.0.2:1", "Did you mean RAFTLOG_MEMBERS?"),
         ("RAFTLOG_CLUSTER_MEMBERS", f'"{LISTED}"', "Did you mean RAFTLOG_MEMBERS?"),
+        ("RAFTLOG_NODES", "a=10.0.0.1:1,b=10.0.0.2:1", "Did you mean RAFTLOG_MEMBERS?"),
+        ("RAFTLOG_DATA_DIRECTORY", "/srv/raft", "Did you mean RAFTLOG_DATA_DIR?"),
         ("RAFT_MEMBERS", LISTED, "Did you mean RAFTLOG_MEMBERS?"),
         ("MEMBERS", LISTED, "Did you mean RAFTLOG_MEMBERS?"),
         ("raftlog_members", LISTED, "Did you mean RAFTLOG_MEMBERS?"),
@@ -78,7 +81,19 @@ def test_the_names_of_other_programs_are_left_alone(settings, monkeypatch):
     for name, text in others.items():
         monkeypatch.setenv(name, text)
     settings.MAX_TEAM_MEMBERS = 5
+    settings.CHAT_PEERS = {"eu": "wss://chat.example.com/socket"}
+    settings.MINECRAFT_SERVERS = ["ws://one.example.com/play", "ws://two.example.com/play"]
     assert problems() == ""
+
+
+def test_a_lazy_setting_of_the_project_is_not_evaluated(settings):
+    """It may query the database, which reads these settings again."""
+    evaluated = []
+    text = lazy(lambda: evaluated.append("text") or "", str)()
+    settings.STAFF_MEMBERS = SimpleLazyObject(lambda: evaluated.append("object") or [])
+    settings.MEMBERS_URL, settings.MEMBERSHIP_TIERS, settings.DRAFT_STATES = text, {"gold": text}, [("new", text)]
+    assert problems() == ""
+    assert evaluated == []
 
 
 def test_a_test_run_may_replace_the_dictionary(settings, monkeypatch):
@@ -92,6 +107,7 @@ def test_a_test_run_may_replace_the_dictionary(settings, monkeypatch):
     ("raw", "words"),
     [
         ({"DATA_DIR": '"/srv/raft"'}, "RAFTLOG['DATA_DIR'] has quotes"),
+        ({"DATA_DIR": '"/srv/raft" # the log'}, "which no shell has expanded"),
         ({"DATA_DIR": "/srv/raft\n"}, "RAFTLOG['DATA_DIR'] has white space"),
         ({"DATA_DIR": "~/raft"}, "'~/raft', which no shell has expanded"),
         ({"DATA_DIR": "$HOME/raft"}, "'$HOME/raft', which no shell has expanded"),
