@@ -2,7 +2,8 @@
 
 A handler may save a row, which needs the very node that is logging, or write to a collector that hangs. While a process
 is a node or a command worker, each handler therefore gets raftlog's records through a bounded queue, on a thread of its
-own. The project's own records reach the handler directly, as they do in any other process.
+own. The project's own records reach the handler directly, as they do in any other process, unless that could
+deadlock (see HandlerQueue._could_deadlock()).
 """
 
 from __future__ import annotations
@@ -16,6 +17,8 @@ from contextlib import contextmanager, suppress
 from logging.handlers import QueueHandler, QueueListener
 from typing import Any, Final
 
+from django.db import connections
+
 from raftlog.utils import clock, forks, loggers
 from raftlog.utils.log_fields import log_fields
 
@@ -23,6 +26,8 @@ MAX_RECORDS: Final = 10_000  # that wait for one handler
 FLUSH_TIMEOUT: Final = 2.0  # seconds for which a stopping node waits for all handlers together
 # The top-level loggers of raftlog, and of the libraries that run on a node's threads.
 QUEUED_LOGGERS: Final = frozenset({loggers.ROOT, "asyncio", "autobahn", "concurrent", "daphne", "psycopg", "twisted"})
+
+_this_thread: Final = threading.local()  # `is_handler` is set on the thread of a queue
 
 
 class _DroppingQueueHandler(QueueHandler):
@@ -44,6 +49,7 @@ class _DroppingQueueHandler(QueueHandler):
                 return self.queue.put_nowait(record)
             with suppress(queue.Empty):
                 self.queue.get_nowait()
+                self.queue.task_done()
                 self.dropped += 1
 
 
@@ -57,10 +63,20 @@ class HandlerQueue(QueueListener):
         self._reported = 0  # how many of the dropped records the handler has been told about
 
     def filter(self, record: logging.LogRecord) -> bool:
-        if not _is_queued(record.name):
+        if not (_is_queued(record.name) or self._could_deadlock()):
             return True
         self._input.emit(record)
         return False
+
+    def _could_deadlock(self) -> bool:
+        """Return whether the handler is busy, and the calling thread is in a transaction, as a command is.
+
+        A handler that saves a row holds its own lock while it waits for the write lock, which that transaction may
+        hold. What a handler logs itself is not queued, because its guard against recursion would not see that.
+        """
+        if not self._input.queue.unfinished_tasks or hasattr(_this_thread, "is_handler"):
+            return False
+        return any(each.in_atomic_block for each in connections.all(initialized_only=True))
 
     def mark(self) -> threading.Event:
         """Return an event that is set once the handler has got all records that are queued now."""
@@ -72,6 +88,7 @@ class HandlerQueue(QueueListener):
         self._input.enqueue(None)
 
     def handle(self, record: logging.LogRecord | threading.Event) -> None:
+        _this_thread.is_handler = True
         if isinstance(record, threading.Event):
             record.set()
             return

@@ -6,6 +6,7 @@ import os
 import threading
 
 import pytest
+from django.db import connection
 
 from raftlog.utils import log_queues
 from raftlog.utils.log_queues import handlers_in_background
@@ -72,6 +73,23 @@ def test_the_projects_own_records_and_those_after_the_node_are_handled_at_once(a
     logger.error("later")
     assert collector.threads == [threading.current_thread()] * 2
     assert collector.filters == []
+
+
+def test_a_transaction_does_not_wait_for_a_busy_handler(add_collector, monkeypatch):
+    """The handler may be waiting for that transaction's write lock."""
+    monkeypatch.setattr(connection, "in_atomic_block", True)
+    collector = add_collector()
+    with handlers_in_background():
+        logging.getLogger("shop").error("idle")
+        assert collector.threads == [threading.current_thread()]
+        collector.is_up.clear()
+        collector.has_begun.clear()
+        logger.error("a command failed")
+        assert collector.has_begun.wait(60)
+        logging.getLogger("shop").error("busy")
+        collector.is_up.set()
+    assert collector.messages == ["idle", "a command failed", "busy"]
+    assert collector.threads[2] is not threading.current_thread()
 
 
 def test_a_handler_that_is_added_later_has_a_queue_too(add_collector):
