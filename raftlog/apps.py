@@ -43,6 +43,10 @@ class RaftlogConfig(AppConfig):
         conf.hide_from_error_reports()
         propose.set_proposer_factory(_local_proposer, is_real=True)
         forks.imports_first.add("raftlog.node.local_proposer")
+        if conf.is_beside_default():
+            from raftlog.client.beside_default import setup
+
+            setup.install()
         discovery.autodiscover()
         let_checks_read_locally()
         if not IS_WINDOWS:

@@ -2,32 +2,25 @@
 
 from __future__ import annotations
 
-import re
-from typing import Any, Final
+from typing import Any
 
 from django.db.backends.utils import CursorWrapper
 
 from raftlog.client.actor import load_user
-
-_WRITE: Final = re.compile(
-    r"\s*(?>(?:/\*.*?\*/\s*)*)"
-    r"(?:(?:INSERT|UPDATE|DELETE|REPLACE|MERGE|TRUNCATE|CALL)\b|WITH\b.*\b(?:INSERT|UPDATE|DELETE|MERGE)\b)",
-    re.IGNORECASE | re.DOTALL,
-)
+from raftlog.sql.writes import may_write
 
 
 class UserLoadingCursor(CursorWrapper):
     """Wraps Django's cursor, and loads the user before a statement that writes, as the view itself could have done."""
 
     def execute(self, sql: Any, params: Any = None) -> Any:
-        _load_user_for(sql)
+        self._load_user_for(sql)
         return self.cursor.execute(sql, params)
 
     def executemany(self, sql: Any, param_list: Any) -> Any:
-        _load_user_for(sql)
+        self._load_user_for(sql)
         return self.cursor.executemany(sql, param_list)
 
-
-def _load_user_for(sql: Any) -> None:
-    if not isinstance(sql, str) or _WRITE.match(sql):  # psycopg also accepts bytes and composed statements
-        load_user()
+    def _load_user_for(self, sql: Any) -> None:
+        if may_write(sql, self.db):
+            load_user()

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import weakref
 from collections.abc import Iterator
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS
 from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
 
 from raftlog.apply.port import BackendPort, TransactionPort
@@ -39,6 +41,14 @@ _OVERRIDDEN_CLASSES = (
 class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
     """Mixin for the stock wrapper: one thread's connection to this host's replicated database."""
 
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, **kwargs)
+        self._is_beside_default = self.alias not in (DEFAULT_DB_ALIAS, NO_DB_ALIAS)
+        if self._is_beside_default:
+            from raftlog.client.beside_default.writes import guard_writes  # only such a project loads the package
+
+            self.execute_wrappers.append(guard_writes)
+
     def __init_subclass__(cls) -> None:
         """If a subclass replaces a class such as `ops_class`, combine its class with raftlog's (derived.py)."""
         super().__init_subclass__()
@@ -67,6 +77,10 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
                 f"The backend {self.settings_dict['ENGINE']} opens connections itself, so its writes would not be "
                 "replicated. Its get_connection_params() and get_new_connection() must call super()."
             )
+        if self._is_beside_default:
+            from raftlog.client.beside_default.writes import refuse_unseen_write
+
+            self.local_transaction.before_send = partial(refuse_unseen_write, weakref.proxy(self))
         self._begin_work()
 
     # Connecting must not wait for a leader. The receivers of connection_created are the project's, so they do.

@@ -57,6 +57,8 @@ class BaseTransaction(ABC):
         self.max_bytes = max_bytes
         # Whether set_autocommit(False) is in effect, so that a statement begins a transaction (on SQLite, not a read).
         self.manual = False
+        # Called before changes are proposed. It refuses them by raising an error.
+        self.before_send: Callable[[], None] = lambda: None
         self.state = State.IDLE
         # The bytes by which statements that every host replays have enlarged the database, if the backend can tell.
         self.growth = 0
@@ -181,6 +183,7 @@ class BaseTransaction(ABC):
 
     def _send(self, write_set: WriteSet) -> ApplyResult:
         """Propose the write set as one entry or, if it is large, in fragments (rule: fragments)."""
+        self.before_send()
         if write_set.group is None:
             write_set.actor = current_actor()
         body = fragments.encode_rest(write_set)

@@ -27,15 +27,11 @@ from raftlog.client.handling import is_retried
 from raftlog.client.new_instances import forget_keys
 from raftlog.client.waits import count_retry
 from raftlog.exceptions.database import TransactionConflict
-from raftlog.sql.text import text_of
-from raftlog.sql.tokens import Words, postgresql_tokens, sqlite_tokens
+from raftlog.sql.writes import may_write
 from raftlog.utils import clock
 
 FIRST_PAUSE: Final = 0.002  # seconds; doubled with each attempt, times a random factor below one
 LAST_PAUSE: Final = 0.25
-
-# Statements that change no rows.
-_HARMLESS: Final = ("SELECT", "SAVEPOINT", "RELEASE", "ROLLBACK", "BEGIN", "COMMIT")
 
 Parameters = ParamSpec("Parameters")
 Result = TypeVar("Result")
@@ -193,16 +189,10 @@ def _watch(execute: Callable[..., Any], sql: Any, params: Any, many: bool, conte
     connection, work = context["connection"], effects.current()
     is_replicated = isinstance(connection, BackendPort)
     is_relevant = not is_replicated or effects.to_retry()
-    if work is not None and is_relevant and may_write(text_of(sql, connection.connection), connection.vendor):
+    if work is not None and is_relevant and may_write(sql, connection):
         effects.restart_if_conflicted()
         for each in connections.all(initialized_only=True) if work.can_retry else ():
             if isinstance(each, BackendPort):
                 each.rule_out_conflicts()
         effects.note_final_effect()
     return execute(sql, params, many, context)
-
-
-def may_write(sql: str, vendor: str) -> bool:
-    """Return whether a statement may change rows."""
-    words = Words(sqlite_tokens(sql) if vendor == "sqlite" else postgresql_tokens(sql))
-    return words[words.main_keyword()] not in _HARMLESS or words.has(("(",), ("INSERT", "UPDATE", "DELETE", "MERGE"))

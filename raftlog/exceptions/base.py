@@ -120,7 +120,7 @@ class IdempotencyKeyReused(PermanentError):
 
 
 class InsideTransaction(PermanentError):
-    """The call is not allowed inside a command or an open transaction on the replicated database."""
+    """The call or write is not allowed inside a command, or inside the transaction that is open."""
 
 
 class InvalidArguments(PermanentError, TypeError):

@@ -47,7 +47,7 @@ from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, OPEN_SESS
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.raft.server.commands.calls import Call
 from raftlog.raft.server.ports import APPLIED, FAILED, UNKNOWN, Outcome
-from raftlog.sql.text import text_of
+from raftlog.sql.writes import may_write
 from raftlog.testing.frozen_clock import FrozenClock
 from raftlog.testing.isolation import refuse_real_databases
 from raftlog.testing.worker_thread import WorkerThread
@@ -366,9 +366,6 @@ def make_failure(kind: type[Exception]) -> Exception:
     return kind(text, proposal_id="") if issubclass(kind, OutcomeUnknown) else kind(text)
 
 
-_WRITES = ("INSERT", "UPDATE", "DELETE", "REPLACE", "WITH")
-
-
 class CommitWatch:
     """Watches the calling thread's connection to `alias` for commits, and makes them fail when a test asks for it.
 
@@ -439,6 +436,6 @@ class CommitWatch:
         raise failure
 
     def _note(self, execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
-        if text_of(sql, context["connection"].connection).lstrip()[:7].upper().startswith(_WRITES):
+        if may_write(sql, context["connection"]):
             self._has_written = True
         return execute(sql, params, many, context)

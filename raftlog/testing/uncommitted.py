@@ -10,9 +10,9 @@ import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from raftlog.commands.other_databases import is_read
 from raftlog.django_internals.transactions import blocks_of_project
 from raftlog.sql.text import text_of
+from raftlog.sql.writes import may_write
 
 _WRITTEN_TABLE: Final = re.compile(
     r"""\s* (?: INSERT \s+ (?:OR\s+\w+\s+)? INTO | UPDATE (?!\s+(?:OR|ONLY)\b) | DELETE \s+ FROM (?!\s+ONLY\b) )
@@ -44,8 +44,8 @@ class UncommittedWrites:
 
     def __call__(self, execute: Callable[..., Any], sql: Any, *arguments: Any) -> Any:
         self._forget_ended_block()
-        if self._block is not None and not is_read(text := text_of(sql, self._connection.connection)):
-            match = _WRITTEN_TABLE.match(text)
+        if self._block is not None and may_write(sql, self._connection):
+            match = _WRITTEN_TABLE.match(text_of(sql, self._connection.connection))
             self._tables.add(match[1] if match else None)
         return execute(sql, *arguments)
 

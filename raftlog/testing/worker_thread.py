@@ -14,10 +14,11 @@ from contextlib import ExitStack, contextmanager
 from contextvars import Context
 from typing import Any, TypeVar
 
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.signals import connection_created
 
-from raftlog.django_internals.transactions import blocks_of_test_case
+from raftlog.client.beside_default.writes import borrowed_blocks
+from raftlog.django_internals.transactions import blocks_of_test_case, open_blocks
 from raftlog.testing.query_cache import transaction_caches
 from raftlog.testing.uncommitted import UncommittedWrites
 
@@ -47,11 +48,14 @@ class WorkerThread:
         """Call the function in a new thread, and return its result or raise its exception."""
         lent = [connection for connection in connections.all(initialized_only=True) if _must_be_lent(connection)]
         query_caches = transaction_caches()
+        default = connections[DEFAULT_DB_ALIAS]
+        callers_blocks = len(open_blocks(default)) if default in lent else 0
         result: Future[T] = Future()
 
         def main() -> None:
             try:
                 decimal.setcontext(self._decimal_context.copy())
+                borrowed_blocks.set(callers_blocks)
                 for connection in lent:
                     connections[connection.alias] = connection
                     transaction_caches()[connection.alias] = query_caches.get(connection.alias, [])

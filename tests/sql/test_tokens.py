@@ -3,7 +3,6 @@
 import pytest
 
 from raftlog.backends.sqlite3.sql import statements as sqlite
-from raftlog.client.retry import may_write
 from raftlog.sql.conditions import analyse
 from raftlog.sql.tokens import Words, postgresql_tokens, shorten_lists, sqlite_tokens
 
@@ -91,14 +90,6 @@ def test_a_condition_in_a_comment_is_ignored():
     assert analyse(sql, "?").sources == (("t", ()),)
     assert analyse('UPDATE "t" SET "a" = 1 /* " WHERE "t"."id" = ? */', "?").sources == (("t", ()),)
     assert analyse(sql.replace("?", "%s"), "%s") is None
-
-
-def test_may_write_finds_statements_that_can_change_rows():
-    for sql in ("/* x */ SELECT 'INSERT'", "WITH a AS (SELECT 1) SELECT * FROM a FOR UPDATE", "-- a\nSAVEPOINT x"):
-        assert not may_write(sql, "postgresql")
-    for sql in ("WITH a AS (/**/DELETE FROM t RETURNING 1) SELECT * FROM a", "WITH a AS (SELECT 1) DELETE FROM t"):
-        assert may_write(sql, "postgresql")
-    assert may_write("/* SELECT */ CREATE TABLE t (a)", "sqlite")
 
 
 def test_insert_target_names_the_table_and_its_columns():

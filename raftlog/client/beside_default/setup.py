@@ -1,0 +1,21 @@
+"""Puts this package's rules into force for the whole process."""
+
+from __future__ import annotations
+
+from functools import cache
+
+from django.apps import apps
+
+from raftlog.client.beside_default import hooks, writes
+from raftlog.django_internals import atomic_blocks
+from raftlog.django_internals.admin_actions import surround_actions
+from raftlog.django_internals.default_transactions import handle_hooks_without_alias
+
+
+@cache
+def install() -> None:
+    atomic_blocks.watch_blocks()
+    atomic_blocks.before_block_of_orm.append(writes.before_block_of_orm)
+    handle_hooks_without_alias(hooks.on_commit_without_alias)
+    if apps.is_installed("django.contrib.admin"):
+        surround_actions(writes.admin_action)

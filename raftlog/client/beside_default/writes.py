@@ -1,0 +1,111 @@
+"""Refuses a replicated write that would commit by itself inside a transaction on `default`.
+
+The project expects such a write to be rolled back with that transaction, as a failed transfer's first half would be.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, nullcontext
+from contextvars import ContextVar
+from typing import Any, Final
+
+from django.db import DEFAULT_DB_ALIAS, connections
+
+from raftlog.client.beside_default.rollbacks import write_of_request
+from raftlog.client.propose import limits
+from raftlog.django_internals.atomic_blocks import Origin, origin_of, request_block
+from raftlog.django_internals.transactions import blocks_of_project, commits_manually, open_blocks
+from raftlog.exceptions import InsideTransaction
+from raftlog.sql.writes import may_write
+
+# Django's own bookkeeping, which the project cannot put into a block, and which need not be rolled back. Each item is
+# the beginning of a function's full name.
+_BOOKKEEPING: Final = (
+    "django.contrib.admin.models.LogEntryManager.",
+    "django.contrib.auth.base_user.AbstractBaseUser.check_password",  # it upgrades the hash
+    "django.contrib.auth.models.update_last_login",
+    "django.contrib.contenttypes.models.ContentTypeManager.",
+    "django.contrib.sessions.backends.db.",
+    "django.core.cache.backends.db.",
+)
+
+# How many of the outermost blocks on `default` are another thread's. A test's worker thread borrows the connection.
+borrowed_blocks: Final = ContextVar("raftlog_borrowed_blocks", default=0)
+# While an action of the admin runs, what is to end with it.
+_action: Final[ContextVar[ExitStack | None]] = ContextVar("raftlog_admin_action", default=None)
+
+
+def guard_writes(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
+    """The execute wrapper of a raftlog ENGINE's connection. Raises InsideTransaction."""
+    connection = context["connection"]
+    if not (_is_beside_transaction(connection) and may_write(sql, connection)):
+        return execute(sql, params, many, context)
+    if _would_commit_by_itself(connection):
+        _begin_or_refuse(connection)
+    is_part_of_request = _origins(connection) - {Origin.ORM} == {Origin.REQUEST}
+    with write_of_request(connection) if is_part_of_request else nullcontext():
+        return execute(sql, params, many, context)
+
+
+def refuse_unseen_write(connection: Any) -> None:
+    """Call this before a commit. It stops the writes that guard_writes() does not see: a function's, and COPY."""
+    if connection.autocommit and _is_beside_transaction(connection) and not _is_bookkeeping():
+        raise _refusal(connection.alias)
+
+
+@contextmanager
+def admin_action() -> Iterator[None]:
+    """Give an action a replicated transaction from its first write on. Until then, it may propose commands."""
+    with ExitStack() as stack:
+        stack.callback(_action.reset, _action.set(stack))
+        yield
+
+
+def before_block_of_orm(alias: str) -> None:
+    """An action's transaction must enclose the ORM's block, so it cannot wait for that block's first statement."""
+    stack, connection = _action.get(), connections[alias]
+    if stack is not None and _is_beside_transaction(connection) and _would_commit_by_itself(connection):
+        stack.enter_context(request_block(alias))
+
+
+def _is_beside_transaction(connection: Any) -> bool:
+    default = connections[DEFAULT_DB_ALIAS]
+    if connection.alias == DEFAULT_DB_ALIAS or not (default.in_atomic_block or commits_manually(default)):
+        return False
+    own_blocks = open_blocks(default)[borrowed_blocks.get() :]
+    is_open = commits_manually(default) or not set(own_blocks).isdisjoint(blocks_of_project(default))
+    return is_open and connection.alias == limits().alias  # a second alias is meant to commit by itself
+
+
+def _origins(connection: Any) -> set[Origin]:
+    return {origin_of(block) for block in blocks_of_project(connection)}
+
+
+def _would_commit_by_itself(connection: Any) -> bool:
+    return _origins(connection) <= {Origin.ORM} and not commits_manually(connection)
+
+
+def _begin_or_refuse(connection: Any) -> None:
+    if _is_bookkeeping():
+        return
+    if (stack := _action.get()) is None:
+        raise _refusal(connection.alias)
+    stack.enter_context(request_block(connection.alias))
+
+
+def _is_bookkeeping() -> bool:
+    frame = inspect.currentframe()
+    while frame is not None:
+        if f"{frame.f_globals.get('__name__')}.{frame.f_code.co_qualname}".startswith(_BOOKKEEPING):
+            return True
+        frame = frame.f_back
+    return False
+
+
+def _refusal(alias: str) -> InsideTransaction:
+    return InsideTransaction(
+        f"this write to {alias!r} would commit by itself, and so remain if the open transaction on 'default' is rolled "
+        f"back. Put it in atomic(using={alias!r}), make it a command, or set ATOMIC_REQUESTS on {alias!r} too"
+    )

@@ -1,0 +1,25 @@
+"""Runs code around each action of the admin, for which Django has no hook."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import wraps
+from typing import Any
+
+from raftlog.utils.upstream import require
+
+
+def surround_actions(manager: Callable[[], AbstractContextManager[None]]) -> None:
+    """Call this once, and only if the admin is installed."""
+    from django.contrib.admin import ModelAdmin
+
+    require(ModelAdmin, "response_action")
+    respond = ModelAdmin.response_action
+
+    @wraps(respond)
+    def respond_inside_manager(*args: Any, **kwargs: Any) -> Any:
+        with manager():
+            return respond(*args, **kwargs)
+
+    ModelAdmin.response_action = respond_inside_manager  # type: ignore[method-assign]

@@ -1,0 +1,93 @@
+"""Tells who has opened an atomic() block, and calls functions when one ends. Django has no hook for either.
+
+Only a project that replicates another alias than `default` needs this, so nothing is replaced until watch_blocks().
+"""
+
+from __future__ import annotations
+
+import enum
+import sys
+from collections.abc import Callable, Hashable
+from functools import cache, wraps
+from typing import Any, Final
+
+from django.db import transaction
+
+from raftlog.utils.upstream import require
+
+require(transaction.Atomic, "using")
+
+
+class Origin(enum.Enum):
+    PROJECT = enum.auto()  # including its packages
+    ORM = enum.auto()  # around the statements of one call, such as delete() or get_or_create()
+    REQUEST = enum.auto()  # around a view or an admin action, which do not know about the block
+
+
+_ORIGINS: Final = {
+    "django.db.models.": Origin.ORM,
+    "django.contrib.contenttypes.fields": Origin.ORM,
+    "django.core.handlers.": Origin.REQUEST,
+}
+_ORIGIN: Final = "raftlog_origin"  # an attribute of a block
+_CALLBACKS: Final = "raftlog_exit_callbacks"  # an attribute of a connection: depth -> key -> function
+
+# Each function is called with the alias just before the ORM opens a block of its own.
+before_block_of_orm: Final[list[Callable[[str], None]]] = []
+
+
+def origin_of(block: transaction.Atomic) -> Origin:
+    origin: Origin = getattr(block, _ORIGIN, Origin.PROJECT)
+    return origin
+
+
+def request_block(alias: str) -> transaction.Atomic:
+    block = transaction.atomic(using=alias)
+    setattr(block, _ORIGIN, Origin.REQUEST)
+    return block
+
+
+def call_at_exit(connection: Any, depth: int, key: Hashable, callback: Callable[[bool], None]) -> None:
+    """Call `callback` just before the connection's block at `depth` ends, unless it has one under that key already.
+
+    The outermost block has depth 0. The callback is told whether an exception ends the block. If it raises one itself,
+    the block is rolled back.
+    """
+    vars(connection).setdefault(_CALLBACKS, {}).setdefault(depth, {}).setdefault(key, callback)
+
+
+def has_callback(connection: Any, depth: int, key: Hashable) -> bool:
+    return key in vars(connection).get(_CALLBACKS, {}).get(depth, ())
+
+
+@cache
+def watch_blocks() -> None:
+    initialize, leave = transaction.Atomic.__init__, transaction.Atomic.__exit__
+
+    @wraps(initialize)
+    def initialize_with_origin(block: Any, *args: Any, **kwargs: Any) -> None:
+        initialize(block, *args, **kwargs)
+        setattr(block, _ORIGIN, _origin_in(sys._getframe(2).f_globals.get("__name__", "")))  # the caller of atomic()
+        if origin_of(block) is Origin.ORM:
+            for listener in before_block_of_orm:
+                listener(block.using)
+
+    @wraps(leave)
+    def leave_after_callbacks(block: Any, kind: Any, error: Any, traceback: Any) -> None:
+        connection = transaction.get_connection(block.using)
+        callbacks = vars(connection).get(_CALLBACKS, {}).pop(len(connection.atomic_blocks) - 1, {})
+        try:
+            for callback in callbacks.values():
+                callback(kind is not None)
+        except BaseException:
+            leave(block, *sys.exc_info())
+            raise
+        leave(block, kind, error, traceback)
+
+    transaction.Atomic.__init__ = initialize_with_origin  # type: ignore[method-assign,assignment]
+    transaction.Atomic.__exit__ = leave_after_callbacks  # type: ignore[method-assign]
+
+
+@cache
+def _origin_in(module: str) -> Origin:
+    return next((origin for prefix, origin in _ORIGINS.items() if module.startswith(prefix)), Origin.PROJECT)

@@ -1,0 +1,21 @@
+from django.contrib import admin
+
+from tests.differential.views.bank.commands import open_account
+from tests.differential.views.bank.models import Account
+
+
+@admin.register(Account)
+class AccountAdmin(admin.ModelAdmin):
+    actions = ("credit", "credit_and_fail", "open_another")
+
+    def credit(self, request, queryset):
+        for account in queryset:
+            account.balance += 1
+            account.save()
+
+    def credit_and_fail(self, request, queryset):
+        self.credit(request, queryset)
+        raise ZeroDivisionError
+
+    def open_another(self, request, queryset):
+        open_account.propose(99)

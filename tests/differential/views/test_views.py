@@ -1,0 +1,48 @@
+"""A few seeds on each engine, and Django's own code. `.ci/long new-seeds` runs more seeds."""
+
+import pytest
+
+from tests.differential.views.run import compare, migrated_host
+from tests.seeds import seeds
+
+pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]
+
+RUN_HABIT = "from tests.differential.views.habits import run; run({!r})"
+HABITS = [
+    "a_refusal_names_the_cures",
+    "an_async_write_is_refused",
+    "a_write_is_refused_while_autocommit_is_off",
+    "explicit_blocks_and_calls_commit_by_themselves",
+    "the_admin_deletes_selected_rows",
+    "an_action_commits_all_of_its_writes_or_none",
+    "an_action_may_propose",
+    "a_hook_in_the_admin_waits_for_the_replicated_commit",
+    "a_hook_is_dropped_with_either_block",
+    "login_and_logout_change_replicated_sessions",
+    "the_database_cache_stores_and_expires",
+    "a_connection_getter_that_was_imported_by_name_is_redirected",
+]
+POSTGRESQL_HABITS = ["a_block_in_a_command_has_a_transaction_on_postgresql", "hidden_writes_are_refused_on_postgresql"]
+
+
+@pytest.fixture(scope="module", params=["sqlite3", "postgresql"])
+def host(request, tmp_path_factory):
+    with migrated_host(request.param, tmp_path_factory.mktemp("views")) as migrated:
+        yield migrated
+
+
+def test_a_view_does_what_it_does_on_one_database_or_is_refused(host):
+    outcomes, differences = compare(host, seeds(25))
+    assert not differences, "\n".join(differences)
+    assert outcomes.keys() == {"succeeded", "failed", "refused"}
+
+
+@pytest.mark.parametrize("name", HABITS)
+def test_habits(host, name):
+    host.shell(RUN_HABIT.format(name))
+
+
+@pytest.mark.parametrize("name", POSTGRESQL_HABITS)
+@pytest.mark.parametrize("host", ["postgresql"], indirect=True)
+def test_habits_on_postgresql(host, name):
+    host.shell(RUN_HABIT.format(name))
