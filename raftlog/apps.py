@@ -43,10 +43,6 @@ class RaftlogConfig(AppConfig):
         conf.hide_from_error_reports()
         propose.set_proposer_factory(_local_proposer, is_real=True)
         forks.imports_first.add("raftlog.node.local_proposer")
-        if conf.is_beside_default():
-            from raftlog.client.beside_default import setup
-
-            setup.install()
         discovery.autodiscover()
         let_checks_read_locally()
         if not IS_WINDOWS:
@@ -57,6 +53,10 @@ class RaftlogConfig(AppConfig):
         pre_migrate.connect(track_data_migrations, sender=self)
         pre_migrate.connect(former_models.begin, sender=self)
         post_migrate.connect(former_models.end, sender=self)
+        if conf.is_beside_default():
+            from raftlog.client.beside_default import setup
+
+            setup.install()
 
 
 def _prepare_runserver() -> None:

@@ -9,10 +9,10 @@ The router is stateless and therefore thread-safe.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any, Final
+from typing import Any, cast
 
 from django.apps import apps
-from django.db import DEFAULT_DB_ALIAS, NotSupportedError, models, router
+from django.db import NotSupportedError, models
 from django.db.migrations.state import StateApps
 
 from raftlog.backends import former_models
@@ -22,11 +22,6 @@ from raftlog.conf.locations import is_installed
 from raftlog.models import ReplicatedModel
 
 __all__ = ["ReplicatedRouter"]
-
-_MOVING_ROWS: Final = (
-    "If it copies rows between the databases, use a script instead, because their old table or column could be dropped "
-    "before the copy runs."
-)
 
 
 class ReplicatedRouter:
@@ -40,10 +35,15 @@ class ReplicatedRouter:
     app_labels: Collection[str] = ()
 
     def is_replicated(self, model: type[models.Model]) -> bool:
-        """Return whether the model belongs in the replicated database. A many-to-many table follows its owner."""
+        """Return whether the model belongs in the replicated database.
+
+        A many-to-many table follows its owner, and a proxy follows its concrete model.
+        """
         owner = getattr(model._meta, "auto_created", False)  # DatabaseCache's imitation of a model lacks the attribute
         if isinstance(owner, type):
             return self.is_replicated(owner)
+        if model._meta.proxy:
+            return self.is_replicated(cast("type[models.Model]", model._meta.concrete_model))
         if _is_historical(model):
             return self._was_replicated(model)
         return issubclass(model, ReplicatedModel) or model._meta.app_label in ("raftlog", *self.app_labels)
@@ -52,9 +52,6 @@ class ReplicatedRouter:
         return load_settings().database if self.is_replicated(model) else None
 
     def db_for_write(self, model: type[models.Model], **hints: Any) -> str | None:
-        """Raises NotSupportedError in a RunPython operation that would write the same rows once for each database."""
-        if _is_historical(model):
-            self._refuse_second_write(model)
         return load_settings().database if self.is_replicated(model) else None
 
     def allow_relation(self, first: models.Model, second: models.Model, **hints: Any) -> bool | None:
@@ -84,21 +81,6 @@ class ReplicatedRouter:
         running = data_migrations.running.get()  # both databases have the table
         return running is not None and running.alias == load_settings().database
 
-    def _refuse_second_write(self, model: type[models.Model]) -> None:
-        running, replicated = data_migrations.running.get(), load_settings().database
-        if running is None or replicated == DEFAULT_DB_ALIAS:
-            return
-        is_replicated = self.is_replicated(model)
-        if is_replicated == (running.alias == replicated):
-            return
-        other = replicated if is_replicated else DEFAULT_DB_ALIAS
-        if router.allow_migrate(other, running.migration.app_label, **running.hints):
-            raise NotSupportedError(
-                f"A RunPython operation of {running.migration} runs for both {running.alias!r} and {other!r}, so it "
-                f"would write to {model._meta.label} twice. Give it hints={{'replicated': {is_replicated}}}. "
-                f"{_MOVING_ROWS}"
-            )
-
     def _refuse_skipped_copy(self, db: str, app_label: str) -> None:
         """An app looks wholly replicated once its last local model is deleted, but RunPython may need those rows."""
         running, former = data_migrations.running.get(), former_models.running.get()
@@ -110,7 +92,7 @@ class ReplicatedRouter:
             raise NotSupportedError(
                 f"A RunPython operation of {running.migration} would not run for {db!r}, which still has "
                 f"{', '.join(labels)}. Give it hints={{'replicated': True}} if it uses only replicated models, or "
-                f"False if only local ones. {_MOVING_ROWS}"
+                "False if only local ones."
             )
 
     def _belongs(self, app_label: str, model_name: str | None, stated: bool | None) -> bool | None:
@@ -127,7 +109,8 @@ class ReplicatedRouter:
             return former
         if not known and is_installed(app.path):  # you cannot add hints to a package's migrations
             return False
-        sides = {self.is_replicated(model) for model in known.values()}
+        with_tables = [model for model in known.values() if not model._meta.proxy]
+        sides = {self.is_replicated(model) for model in with_tables or known.values()}
         return sides.pop() if len(sides) == 1 else None
 
     def _former_belongs(self, label: str) -> bool | None:

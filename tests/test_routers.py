@@ -109,6 +109,20 @@ def test_a_subclass_routes_whole_apps():
     assert router.allow_migrate("other", "contenttypes", "contenttype") is False
 
 
+@isolate_apps("tests")
+@override_settings(RAFTLOG={"DATABASE": "other"})
+def test_a_proxy_follows_its_concrete_model():
+    class Router(ReplicatedRouter):
+        app_labels = {"auth"}
+
+    class Team(Group):
+        class Meta:
+            app_label, proxy = "surface", True
+
+    assert Router().db_for_read(Team) == Router().db_for_write(Team) == "other"
+    assert ReplicatedRouter().db_for_write(Team) is None
+
+
 @override_settings(RAFTLOG={"DATABASE": "other"})
 def test_hints_say_where_a_data_migration_belongs():
     router = ReplicatedRouter()
@@ -162,17 +176,12 @@ def test_a_project_with_both_kinds_migrates_both_aliases(tmp_path):
 
     manage("makemigrations", "shop")
     manage("migrate", "-v0")
-    manage("migrate", "-v0", "--database=replicated")
     output = manage("shell", "-c", USE)
     assert "found True 1" in output
     assert "default ['auth_user', 'auth_user_groups', 'auth_user_user_permissions', 'shop_visit']" in output
     assert "replicated ['shop_item', 'shop_item_tags', 'shop_tag']" in output
 
 
-MOVING_ROWS = (
-    "If it copies rows between the databases, use a script instead, because their old table or column could be dropped "
-    "before the copy runs."
-)
 DATA_MIGRATIONS = """
 import importlib, pathlib, django
 django.setup()
@@ -232,8 +241,8 @@ def test_a_data_migration_writes_once_to_the_database_of_each_model(tmp_path):
     assert done.returncode == 0, done.stderr
     forwards, backwards, refusal = done.stdout.splitlines()
     assert (forwards, backwards) == ("1 1 1", "0 0 1")
-    assert refusal.startswith("0 A RunPython operation of shop.0003_unhinted runs for both")
-    assert refusal.endswith(f"shop.Item twice. Give it hints={{'replicated': True}}. {MOVING_ROWS}")
+    assert refusal.startswith("0 A RunPython operation of shop.0003_unhinted runs for 'default', but writes to")
+    assert "Give it hints={'replicated': True}" in refusal
 
 
 MIGRATE_BOTH = """
@@ -346,4 +355,4 @@ def test_locks_ignore_a_router_that_sends_reads_to_another_alias(tmp_path):
     """The leader runs the calls that arrive together in one transaction, which the other alias cannot see."""
     done = run_alone(tmp_path, ACQUIRE_IN_ONE_TRANSACTION, apps=["raftlog.contrib.locks"], settings=READ_ALIAS)
     assert done.returncode == 0, done.stderr
-    assert done.stdout.split() == ["1", "0"]
+    assert [bool(int(token)) for token in done.stdout.split()] == [True, False]

@@ -1,7 +1,7 @@
-"""Tells ReplicatedRouter what `migrate` knows about the models that have since been deleted or renamed.
+"""Tells ReplicatedRouter what `migrate` knows about the models that have since been deleted, renamed or moved.
 
 A migration does not record that a model derived from ReplicatedModel. If the model has been migrated before, its table
-shows where it belongs. Otherwise its new name or its relations do, because no relation crosses aliases.
+shows where it belongs. Otherwise its new label or its relations do, because no relation crosses aliases.
 """
 
 from __future__ import annotations
@@ -16,7 +16,15 @@ from django.apps import apps as current_apps
 from django.apps.registry import Apps
 from django.conf import settings
 from django.db import connections
-from django.db.migrations import AddField, AlterField, CreateModel, RenameModel, SeparateDatabaseAndState
+from django.db.migrations import (
+    AddField,
+    AlterField,
+    AlterModelTable,
+    CreateModel,
+    DeleteModel,
+    RenameModel,
+    SeparateDatabaseAndState,
+)
 from django.db.migrations.operations.base import Operation
 from django.db.models import Field, Model
 
@@ -54,12 +62,33 @@ class FormerModels:
         from django.db.migrations.loader import MigrationLoader  # only `migrate` needs it
 
         migrations = sorted(MigrationLoader(None).disk_migrations.items())
-        return [(app, each) for (app, _), migration in migrations for each in _state_operations(migration.operations)]
+        return [(app, each) for (app, _), migration in migrations for each in _with_parts(migration.operations)]
 
     def _renames(self) -> Iterator[Link]:
         for app, operation in self._operations:
             if isinstance(operation, RenameModel):
                 yield _label(app, operation.old_name), _label(app, operation.new_name)
+        yield from self._moves
+
+    @cached_property
+    def _moves(self) -> list[Link]:
+        """A model moves by being deleted from one app's state and created in another's, with its name or its table."""
+        tables: dict[str, str | None] = {}
+        deleted, created = [], []
+        for app, operation in self._operations:
+            if isinstance(operation, CreateModel):
+                tables[_label(app, operation.name)] = operation.options.get("db_table")
+            elif isinstance(operation, AlterModelTable):
+                tables[_label(app, operation.name)] = operation.table
+            elif isinstance(operation, SeparateDatabaseAndState):
+                in_state = operation.state_operations
+                deleted += [_label(app, each.name) for each in in_state if isinstance(each, DeleteModel)]
+                created += [_label(app, each.name) for each in in_state if isinstance(each, CreateModel)]
+
+        def traits(label: str) -> set[str]:
+            return {label.partition(".")[2], tables.get(label) or label.replace(".", "_")}
+
+        return [(old, new) for old in deleted for new in created if traits(old) & traits(new)]
 
     def _relations(self) -> Iterator[Link]:
         for app, operation in self._operations:
@@ -81,9 +110,11 @@ def end(**kwargs: Any) -> None:
     running.set(None)
 
 
-def _state_operations(operations: Iterable[Operation]) -> Iterator[Operation]:
+def _with_parts(operations: Iterable[Operation]) -> Iterator[Operation]:
     for operation in operations:
-        yield from operation.state_operations if isinstance(operation, SeparateDatabaseAndState) else [operation]
+        yield operation
+        if isinstance(operation, SeparateDatabaseAndState):
+            yield from (*operation.database_operations, *operation.state_operations)
 
 
 def _fields_of(operation: Operation) -> list[tuple[str, Field[Any, Any]]]:

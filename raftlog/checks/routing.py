@@ -5,6 +5,7 @@ Django takes the answer of the first router that has one, and uses `default` if 
 
 from __future__ import annotations
 
+import difflib
 from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
@@ -29,6 +30,7 @@ def check_routers(settings: Settings) -> Iterator[CheckMessage]:
     alias = settings.database
     if len(connections.settings) < 2 or alias not in connections.settings:
         return
+    yield from _check_app_labels()
     cache_entry = DatabaseCache("", {}).cache_model_class  # it is routed like a model, but belongs to no app
     labels = defaultdict(list)
     for model in [*apps.get_models(include_auto_created=True), cache_entry]:
@@ -40,6 +42,24 @@ def check_routers(settings: Settings) -> Iterator[CheckMessage]:
         message = f"{listed} must be in DATABASES[{alias!r}], but would {problem}."
         hint = "Put 'raftlog.routers.ReplicatedRouter', or your subclass of it, first in DATABASE_ROUTERS."
         yield error("E033", message, hint)
+
+
+def _check_app_labels() -> Iterator[CheckMessage]:
+    """A label that resembles no app is allowed, because some settings of a project may not install that app."""
+    labels = {"django_cache": "django_cache"} | {
+        spelling.lower(): app.label for app in apps.get_app_configs() for spelling in (app.name, app.label)
+    }
+    for each in router.routers:
+        listed = getattr(each, "app_labels", ()) if hasattr(each, "is_replicated") else ()
+        if isinstance(listed, str):
+            yield error("E033", f"app_labels is the string {listed!r}.", f"Use a set, such as {{{listed!r}}}.")
+            continue
+        for label in sorted(set(listed).difference(labels.values())):
+            spelling = label.strip().lower().partition(".apps.")[0]
+            closest = difflib.get_close_matches(spelling, labels, n=1, cutoff=0.8)
+            if closest or not label.isidentifier():
+                hint = f"Use {labels[closest[0]]!r}." if closest else "Use the last part of the app's name."
+                yield error("E033", f"app_labels lists {label!r}, which is not the label of an installed app.", hint)
 
 
 def _is_declared_replicated(model: type[models.Model]) -> bool:

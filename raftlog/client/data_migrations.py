@@ -1,22 +1,28 @@
-"""Tells ReplicatedRouter and schedule() which RunPython operation is running, and on which database.
+"""Tracks which RunPython operation is running, and on which database, and confines its writes to that one.
 
-Django does not pass that to a router. It is needed for a model that has since been deleted, and to keep an operation
-that runs once for each database from changing the same rows twice.
+Django does not pass that to a router, which needs it for a model that has since been deleted. A migration is recorded
+in one database, so its write to the other would be repeated for each new database, long after its time.
 """
 
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, NamedTuple
 
+from django.db import NotSupportedError, connections
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations import Migration, RunPython, SeparateDatabaseAndState
 from django.db.migrations.operations.base import Operation
 
-from raftlog.django_internals.migrations import wrap_operation
+from raftlog.conf import is_beside_default, load_settings
+from raftlog.conf.aliases import is_second_alias
+from raftlog.django_internals.handlers import wrapping_queries
+from raftlog.django_internals.migrations import call_before, renames_content_type, wrap_operation
+from raftlog.sql.writes import may_write
 
 
 class DataMigration(NamedTuple):
@@ -28,19 +34,40 @@ class DataMigration(NamedTuple):
 running: ContextVar[DataMigration | None] = ContextVar("raftlog_data_migration", default=None)
 
 
-def track_data_migrations(*, plan: list[tuple[Migration, bool]] | None = None, **kwargs: Any) -> None:
+def track_data_migrations(*, using: str, plan: list[tuple[Migration, bool]] | None = None, **kwargs: Any) -> None:
     """Receiver of pre_migrate. The plan contains the same objects that `migrate` is about to run."""
     for migration, _ in plan or ():
-        migration.operations = [_tracked(each, migration) for each in migration.operations]
+        call_before(migration, partial(_track, migration, using))  # by then, other receivers have added operations
 
 
-def _tracked(operation: Operation, migration: Migration) -> Operation:
+def refuse_write_to(alias: str) -> None:
+    """Raise NotSupportedError if a data migration of the other database is running."""
+    current = running.get()
+    if current is not None and is_beside_default() and _is_replicated(alias) != _is_replicated(current.alias):
+        raise NotSupportedError(
+            f"A RunPython operation of {current.migration} runs for {current.alias!r}, but writes to {alias!r}. Give "
+            f"it hints={{'replicated': {_is_replicated(alias)}}}, or split it if it writes to both databases."
+        )
+
+
+def _is_replicated(alias: str) -> bool:
+    replicated = load_settings().database
+    return alias == replicated or is_second_alias(alias, replicated)
+
+
+def _track(migration: Migration, alias: str) -> None:
+    migration.operations = [_tracked(each, migration, alias) for each in migration.operations]
+
+
+def _tracked(operation: Operation, migration: Migration, alias: str) -> Operation:
     """Change only a copy, because the operation belongs to the migration's class."""
     if isinstance(operation, SeparateDatabaseAndState):
         operation = copy.copy(operation)
-        operation.database_operations = [_tracked(each, migration) for each in operation.database_operations]
+        operation.database_operations = [_tracked(each, migration, alias) for each in operation.database_operations]
     elif isinstance(operation, RunPython):
         operation = copy.copy(operation)
+        if renames_content_type(operation) and is_beside_default():  # it finds the right database by itself
+            operation.hints = {"replicated": _is_replicated(alias)}
         wrap_operation(operation, partial(_run, migration, dict(operation.hints)))
     return operation
 
@@ -55,6 +82,16 @@ def _run(
 ) -> None:
     token = running.set(DataMigration(migration, hints, editor.connection.alias))
     try:
-        method(app_label, editor, *states)
+        with ExitStack() as stack:
+            for connection in connections.all() if is_beside_default() else ():
+                if connection is not editor.connection:
+                    stack.enter_context(wrapping_queries(connection, _guard_writes, is_outermost=True))
+            method(app_label, editor, *states)
     finally:
         running.reset(token)
+
+
+def _guard_writes(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
+    if may_write(sql, context["connection"]):
+        refuse_write_to(context["connection"].alias)
+    return execute(sql, params, many, context)

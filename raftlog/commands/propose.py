@@ -14,7 +14,7 @@ from django.db import connections
 
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.port import BackendPort
-from raftlog.client import effects
+from raftlog.client import data_migrations, effects
 from raftlog.client.actor import needs_user
 from raftlog.client.in_command import in_command
 from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, inline_proposer, limits
@@ -164,6 +164,7 @@ def refuse_inside_transaction(alias: str, name: str, alternative: str = "") -> N
             f"{name}: a command cannot propose another command, which could only run after it. Call the other command "
             "directly, or propose it in transaction.on_commit()"
         )
+    data_migrations.refuse_write_to(alias)
     connection = connections[alias]
     if isinstance(connection, BackendPort) and connection.holds_write_lock():
         raise InsideTransaction(

@@ -34,10 +34,10 @@ def stop_logging_queries(connection: Any) -> None:
 
 
 @contextmanager
-def wrapping_queries(connection: Any, wrapper: Callable[..., Any]) -> Iterator[None]:
+def wrapping_queries(connection: Any, wrapper: Callable[..., Any], *, is_outermost: bool = False) -> Iterator[None]:
     """Like execute_wrapper(), which ends by removing the last wrapper, even one that a signal handler has added."""
     wrappers = connection.execute_wrappers
-    wrappers.append(wrapper)
+    wrappers.insert(0 if is_outermost else len(wrappers), wrapper)
     try:
         yield
     finally:

@@ -38,6 +38,22 @@ def _run_and_call(
     return state
 
 
+def call_before(migration: Migration, function: Callable[[], None]) -> None:
+    """Call the function before the migration's operations, in either direction. Use this after call_after()."""
+    for name in ("apply", "unapply"):
+        setattr(migration, name, partial(_call_and_run, function, getattr(migration, name)))
+
+
+def _call_and_run(function: Callable[[], None], method: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    function()
+    return method(*args, **kwargs)
+
+
+def renames_content_type(operation: RunPython) -> bool:
+    """Return whether contenttypes has added the operation behind a RenameModel."""
+    return type(operation).__module__ == "django.contrib.contenttypes.management"
+
+
 def run_deferred_sql(editor: BaseDatabaseSchemaEditor) -> None:
     """Run now what the editor would run when it is closed, such as the index of a new foreign key."""
     for sql in editor.deferred_sql:

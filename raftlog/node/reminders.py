@@ -16,12 +16,8 @@ from raftlog.operations.status.unmoved_models import describe_unmoved, unmoved_m
 
 def after_migrate(*, using: str, verbosity: int, plan: object = None, **kwargs: Any) -> None:
     """Receiver of post_migrate, which `flush` sends too, but without a plan."""
-    if not verbosity or plan is None or (alias := _replicated_alias()) is None:
-        return
-    stream = kwargs.get("stdout") or sys.stdout
-    if alias != using:
-        _notify(stream, describe_unapplied(alias, unapplied_migrations(alias)))
-    _notify(stream, describe_unmoved(alias, unmoved_models(alias)))
+    if verbosity and plan is not None and using == _replicated_alias():
+        _notify(kwargs.get("stdout") or sys.stdout, describe_unmoved(using, unmoved_models(using)))
 
 
 def before_serving() -> None:

@@ -42,12 +42,14 @@ def problems(settings, monkeypatch):
             class Meta:
                 app_label = "shop"
 
+    shop = SimpleNamespace(name="shop", label="shop", get_models=lambda: [Flag])
+
     def find(routers, alias="replicated"):
         settings.RAFTLOG, settings.DATABASE_ROUTERS = {"DATABASE": alias}, routers
         with monkeypatch.context() as patched:
             databases = {name: {"ENGINE": ""} for name in ("default", "replicated", "replica")}
             patched.setattr(routing.connections, "settings", databases)
-            patched.setitem(routing.apps.app_configs, "shop", SimpleNamespace(get_models=lambda: [Flag]))
+            patched.setitem(routing.apps.app_configs, "shop", shop)
             patched.setattr(routing.apps, "get_models", lambda **_: [ScheduledCall, Flag, Flag.related.through, User])
             messages = routing.check_routers(databases=["default"])  # as `migrate` calls it
         assert all(message.id == "raftlog.E033" and message.is_serious() for message in messages)
@@ -94,3 +96,20 @@ def test_a_replicated_default_needs_no_router_and_may_have_read_replicas(problem
     assert problems([], "default") == []
     assert problems([OwnRouter("replica", "default")], "default") == []
     assert problems([OwnRouter(write="replica")], "default") == [f"{ALL}: be written to 'replica'."]
+
+
+@pytest.mark.parametrize(
+    ("labels", "hint"),
+    [
+        ({"django.contrib.auth"}, "Use 'auth'."),
+        ({"django.contrib.auth.apps.AuthConfig"}, "Use 'auth'."),
+        ({"Auth "}, "Use 'auth'."),
+        ({"contenttype"}, "Use 'contenttypes'."),
+        ({"vendor.billing"}, "Use the last part of the app's name."),
+        ("auth", "Use a set, such as {'auth'}."),
+        ({"auth", "django_cache", "not_installed_here"}, None),
+    ],
+)
+def test_a_listed_app_is_matched_or_reported(settings, labels, hint):
+    settings.DATABASE_ROUTERS = [type("Router", (ReplicatedRouter,), {"app_labels": labels})()]
+    assert [message.hint for message in routing._check_app_labels()] == [hint] * bool(hint)

@@ -92,9 +92,14 @@ def test_secrets_are_only_in_a_private_file_which_leaves_out_this_machine(deploy
 
 
 def test_the_containers_migrate_as_the_guide_to_locks_does(deploy):
-    for alias, name in (("default", "deploy"), ("replicated", "deploy-both")):
-        commands = [each.replace("python ", "") for each in containers._migrate_commands(alias, 3600)]
-        assert commands == recipe("docs/howto/locks.md", name).replace("python ", "").splitlines()
+    expected = recipe("docs/howto/locks.md", "deploy").replace("python ", "").strip()
+    assert containers._migrate_if_needed(3600).replace("python ", "") == expected
+
+
+def test_a_web_pod_migrates_only_default(deploy):
+    migrate, check = containers._learner_commands("replicated", 3600)
+    assert migrate.count(" migrate ") == migrate.count("--database=default") == 2
+    assert "migrate --check --database=replicated ||" in check
 
 
 def test_the_options_and_the_proxys_header_reach_the_pods(deploy, settings):

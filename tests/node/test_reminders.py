@@ -1,4 +1,4 @@
-"""A forgotten `migrate --database=replicated` is named, and so is the missing dependency of a data migration."""
+"""An unapplied migration of the replicated database is named, and so is the missing dependency of a data migration."""
 
 import pytest
 
@@ -34,8 +34,9 @@ def printed(function, *arguments):
         function(*arguments)
     return " ".join(output.getvalue().split())
 
+call_command("migrate", database="default", verbosity=0)
 for _ in range(2):
-    outputs = [printed(call_command, *each.split()) for each in ("migrate", "raft status", "raft check-host")]
+    outputs = [printed(call_command, *each.split()) for each in ("raft status", "raft check-host")]
     outputs.append(printed(reminders.before_serving))
     print(["raftlog.0001_initial" in each and "migrate --database=replicated" in each for each in outputs])
     call_command("migrate", database="replicated", verbosity=0)
@@ -44,7 +45,7 @@ for _ in range(2):
 
 def test_each_place_names_the_migrations_and_the_command_until_it_has_run(tmp_path):
     done = run_alone(tmp_path, PLACES, apps=[], settings=BESIDE)
-    assert done.stdout.splitlines() == [str([True] * 4), str([False] * 4)], done.stderr
+    assert done.stdout.splitlines() == [str([True] * 3), str([False] * 3)], done.stderr
 
 
 @pytest.mark.parametrize("dependencies", [[], [("raftlog", "0001_initial")]])
@@ -72,7 +73,6 @@ from raftlog.routers import ReplicatedRouter
 
 def migrate():
     with contextlib.redirect_stdout(io.StringIO()) as output:
-        call_command("migrate", database="replicated")
         call_command("migrate")
     print(output.getvalue().count("no longer read: sessions.Session."))
 
@@ -90,4 +90,4 @@ for alias in ("default", "replicated"):
 
 def test_migrate_names_a_replicated_model_whose_table_or_rows_are_still_in_default(tmp_path):
     done = run_alone(tmp_path, BECOMES_REPLICATED, apps=["django.contrib.sessions"], settings=BESIDE)
-    assert done.stdout.split() == ["0", "2", "0", "2", "2"], done.stderr
+    assert done.stdout.split() == ["0", "1", "0", "1", "1"], done.stderr

@@ -89,7 +89,7 @@ def begin(cluster):
     cluster.begin(f"--database={cluster.alias}")
     if cluster.alias != "default":
         for host in cluster:
-            host.manage("migrate")
+            host.manage("migrate", "--database=default")
 
 
 def arguments(line):

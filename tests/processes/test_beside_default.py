@@ -96,7 +96,7 @@ def cluster(request, tmp_path_factory):
         (made.project / "date").chmod(0o755)
         made.start()
         made.wait_for_leader(TIMEOUT)
-        assert run_on_all_hosts(made, recipe(LOCKS, "deploy-both")) == [0] * 3, logs(made)
+        assert run_on_all_hosts(made, recipe(LOCKS, "deploy")) == [0] * 3, logs(made)
         yield made
 
 
@@ -142,7 +142,7 @@ def test_a_program_runs_on_the_leader_of_an_election(cluster):
 
 def test_all_hosts_share_the_database_cache(cluster):
     cache = "from django.core.cache import cache"
-    cluster["a"].manage(*arguments(recipe(RECIPES, "cache")), "--database=replicated")
+    cluster["a"].manage(*arguments(recipe(RECIPES, "cache")))
     assert evaluate(cluster["a"], cache, "cache.add('price', 3)")
     assert evaluate(cluster["b"], cache, "cache.get('price')") == 3
 
@@ -168,7 +168,7 @@ def test_an_app_that_was_installed_earlier_moves_to_the_replicated_database(clus
     host.manage("migrate", "sequences", "zero", "--database=replicated")
     router.write_text(recipe(ROUTING, "router").replace('"sequences", ', ""))
     host.manage("migrate", "--database=replicated")
-    host.manage("migrate", "sequences", "zero", "--fake")
+    host.manage("migrate", "sequences", "zero", "--fake", "--database=default")
     host.manage("migrate")
     next_value = ("from sequences import get_next_value", "get_next_value()")
     assert evaluate(host, *next_value) == 1
@@ -184,7 +184,6 @@ def test_an_app_that_was_installed_earlier_moves_to_the_replicated_database(clus
 
 def test_an_upgrade_migrates_both_databases_of_each_host(cluster):
     steps = recipe(OPERATIONS, "upgrade", marker="on each host")
-    steps = steps.replace("$ manage.py migrate\n", recipe(OPERATIONS, "migrate-both", marker="on each host"))
     for host in cluster:
         for line in steps.splitlines():
             match line.removeprefix("$ "):

@@ -33,9 +33,7 @@ def test_a_model_moves_with_its_rows(tmp_path, vendor, has_table):
         host, models = cluster["a"], cluster.project / "shop/models.py"
         cluster.start()
         cluster.wait_for_leader(TIMEOUT)
-        if not has_table:
-            host.manage("migrate", "--database=replicated")
-        host.manage("migrate")
+        host.manage("migrate", *["--database=default"] * has_table)
         before = evaluate(host, IMPORTS + "Product.objects.create().tags.add(Tag.objects.create(pk=7))", ROWS)
 
         models.write_text(models.read_text().replace("(models.Model)", "(ReplicatedModel)"))

@@ -97,9 +97,9 @@ class UsualProject(Tutorial):
         self.start(node_id)
         wait_until(lambda: "listening on" in self.output(node_id), f"{node_id} runs")
 
-    def follow_recipe(self, name: str, replacements: dict[str, str] | None = None, marker: str = "recipe") -> str:
+    def follow_recipe(self, name: str, replacements: dict[str, str] | None = None) -> str:
         """Run a console block of the pages on operations, each line on the host in its prompt. Returns the output."""
-        text, output = recipe("docs/operations", name, marker), ""
+        text, output = recipe("docs/operations", name), ""
         for example, value in (replacements or {}).items():
             assert example in text
             text = text.replace(example, value)

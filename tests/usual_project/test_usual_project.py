@@ -94,7 +94,7 @@ def develop(project):
     assert "site-packages" in shell(project, "a", "import raftlog; print(raftlog.__file__)")
     project.manage("a", "makemigrations", "wallet")
     project.follow_until("raft playground")  # this includes the tutorial's first steps under runserver, and its test
-    project.follow_recipe("migrate-both", marker="on each host")
+    project.manage("a", "migrate")
     with project.running("runserver", "manage.py", "runserver", "--noreload", str(project.ports["a"])):
         wait_until(lambda: project.request("a", "/admin/login/")[0], "runserver listens")
         assert book(project, "a", 1) == (200, "1")
@@ -139,7 +139,7 @@ def run_tasks(project):
 
 def migrate_data(project):
     (project.project / "wallet/migrations/0002_cents.py").write_text(TO_CENTS)
-    project.follow_recipe("migrate-both", marker="on each host")
+    project.manage("a", "migrate")
     assert_balance(project, "abc", 500)
 
 

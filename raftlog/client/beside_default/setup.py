@@ -5,10 +5,12 @@ from __future__ import annotations
 from functools import cache
 
 from django.apps import apps
+from django.db.models.signals import pre_migrate
 
-from raftlog.client.beside_default import hooks, writes
+from raftlog.client.beside_default import early_drops, hooks, management, writes
 from raftlog.django_internals import atomic_blocks
 from raftlog.django_internals.admin_actions import surround_actions
+from raftlog.django_internals.database_option import handle_unnamed_database
 from raftlog.django_internals.default_transactions import handle_hooks_without_alias
 
 
@@ -17,5 +19,7 @@ def install() -> None:
     atomic_blocks.watch_blocks()
     atomic_blocks.before_block_of_orm.append(writes.before_block_of_orm)
     handle_hooks_without_alias(hooks.on_commit_without_alias)
+    handle_unnamed_database(management.HANDLERS)
+    pre_migrate.connect(early_drops.guard_drops, sender=apps.get_app_config("raftlog"))
     if apps.is_installed("django.contrib.admin"):
         surround_actions(writes.admin_action)

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from django.db import DEFAULT_DB_ALIAS, connections
 
+from raftlog.client import data_migrations
 from raftlog.client.beside_default.rollbacks import write_of_request
 from raftlog.client.propose import limits
 from raftlog.django_internals.atomic_blocks import Origin, origin_of, request_block
@@ -51,6 +52,7 @@ def guard_writes(execute: Callable[..., Any], sql: Any, params: Any, many: bool,
 
 def refuse_unseen_write(connection: Any) -> None:
     """Call this before a commit. It stops the writes that guard_writes() does not see: a function's, and COPY."""
+    data_migrations.refuse_write_to(connection.alias)
     if connection.autocommit and _is_beside_transaction(connection) and not _is_bookkeeping():
         raise _refusal(connection.alias)
 

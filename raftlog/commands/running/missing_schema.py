@@ -6,10 +6,13 @@ Django's exceptions do not name that database. The functions may be called from 
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections
+from django.apps import apps
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, router
+from django.db.models import Model
 
 from raftlog.conf import load_settings
 from raftlog.conf.aliases import is_second_alias
@@ -33,16 +36,34 @@ def explain(name: str, error: DatabaseError) -> Exception:
     """Return the exception to report for the command `name`, whose query has failed for lack of a table or column."""
     replicated = load_settings().database
     alias = getattr(error, _ALIAS, None)
-    if alias is None or is_second_alias(alias, replicated):
+    if alias is not None and not is_second_alias(alias, replicated):
+        text = f"the command {name!r} uses a table or column that is missing from {alias!r}, which is not replicated"
+        if alias == DEFAULT_DB_ALIAS:
+            text += f" (`connection` is that of 'default', so use connections[{replicated!r}] for a replicated table)"
+    elif model := _local_model_in(error, replicated):
+        text = (
+            f"the command {name!r} queries {model._meta.label} on {replicated!r}, but that model is not replicated. "
+            "A join or subquery cannot cross databases, so fetch the keys first, with list()"
+        )
+    else:
         return NotMigrated(
             f"the command {name!r} uses a table or column that is missing from the replicated database: {error}"
         )
-    text = f"the command {name!r} uses a table or column that is missing from {alias!r}, which is not replicated"
-    if alias == DEFAULT_DB_ALIAS:
-        text += f" (`connection` is that of 'default', so use connections[{replicated!r}] for a replicated table)"
     explained = type(error)(f"{text}: {error}").with_traceback(error.__traceback__)
     explained.__cause__ = error
     return explained
+
+
+def _local_model_in(error: DatabaseError, replicated: str) -> type[Model] | None:
+    """Return the model whose table the error names, if `migrate` would never create that in the replicated database."""
+    words = re.findall(r"[\w$-]+", str(error).partition("\n")[0])  # PostgreSQL quotes the query in later lines
+    named = (model for model in apps.get_models(include_auto_created=True) if model._meta.db_table in words)
+    return next((model for model in named if not _is_in(model, replicated)), None)
+
+
+def _is_in(model: type[Model], replicated: str) -> bool:
+    alias = router.db_for_write(model)
+    return alias == replicated or is_second_alias(alias, replicated)
 
 
 def _mark_error(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:

@@ -122,7 +122,7 @@ def _plan(settings: Settings, choices: ContainerChoices, *, domain_suffix: str =
         "volume_size": choices.volume_size,
         "uses_tls": True,
         "manage": shlex.join(manage_command()),
-        "migrate_commands": _migrate_commands(settings.database, choices.migration_ttl),
+        "migrate_commands": [_migrate_if_needed(choices.migration_ttl)],
         "entry_commands": _entry_commands(choices.volume_path),
         # A worker touches a file to show that it is alive, which must not wait for a disk.
         "web_command": shlex.join(["python", *gunicorn, "--worker-tmp-dir=/dev/shm"]),
@@ -147,25 +147,25 @@ def _entry_commands(volume_path: str) -> list[str]:
     ]
 
 
-def _migrate_commands(replicated_alias: str, ttl: int) -> list[str]:
+def _migrate_if_needed(ttl: int, *options: str) -> str:
     """The lock needs a long `ttl`, because a migration blocks its renewal. It is therefore taken only for real work."""
     lock = f"{shlex.join(manage_command())} raft lock deploy --ttl {ttl}"
-    return [
-        f"{_migrate(alias, '--check')} || {lock} -- {_migrate(alias, '--noinput')}"
-        for alias in dict.fromkeys([DEFAULT_DB_ALIAS, replicated_alias])
-    ]
+    return f"{_migrate('--check', *options)} || {lock} -- {_migrate('--noinput', *options)}"
 
 
-def _migrate(alias: str, option: str) -> str:
-    database = [] if alias == DEFAULT_DB_ALIAS else [f"--database={alias}"]
-    return shlex.join([*manage_command(), "migrate", option, *database])
+def _migrate(*options: str) -> str:
+    return shlex.join([*manage_command(), "migrate", *options])
 
 
 def _learner_commands(alias: str, ttl: int) -> list[str]:
     """A web pod does not serve a release before the voters have migrated the replicated database for it."""
-    *unreplicated, _ = _migrate_commands(alias, ttl)
     refusal = "{ echo 'Roll this release out to the voters first.' >&2; exit 1; }"
-    return [*unreplicated, f"{_migrate(alias, '--check')} || {refusal}"]
+    if alias == DEFAULT_DB_ALIAS:
+        return [f"{_migrate('--check')} || {refusal}"]
+    return [
+        _migrate_if_needed(ttl, f"--database={DEFAULT_DB_ALIAS}"),
+        f"{_migrate('--check', f'--database={alias}')} || {refusal}",
+    ]
 
 
 def _refuse_unsupported(settings: Settings) -> None:

@@ -214,8 +214,8 @@ CONDITIONS: Final[dict[str, Condition]] = {
     # Other warnings about nodes that are up
     "unreadable_table": Condition(
         "cannot read raftlog's own tables: {detail}",
-        "After an upgrade, run `manage.py migrate`, with `--database` if the replicated database is not `default`. If "
-        "the tables were changed or damaged on this host, stop the node and run `manage.py raft repair --database`.",
+        "After an upgrade, run `manage.py migrate`. If the tables were changed or damaged on this host, stop the node "
+        "and run `manage.py raft repair --database`.",
         is_up=True,
         exit_code=JOB_FAILING,
     ),

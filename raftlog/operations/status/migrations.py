@@ -1,7 +1,6 @@
 """Finds the migrations that the replicated database lacks.
 
-`migrate` handles one database at a time, and reports success for `default` although it has skipped the replicated
-models. These functions read this host's copy, and so need no node.
+These functions read this host's copy, and so need no node.
 """
 
 from __future__ import annotations

@@ -10,9 +10,9 @@ With this entry point, one of many containers applies new migrations, while the 
 
   python manage.py migrate --check || python manage.py raft lock deploy --ttl 3600 -- python manage.py migrate
 
-If the replicated alias is not `default`, give each `migrate` its --database. If the lock tables are missing, they are
-created first (`migrate raftlog_locks`). Migrations delay renewals, so --ttl must be more than twice as long as the
-longest single migration. If the holder crashes, free the lock with `raft locks --release deploy`.
+If the lock tables are missing, they are created first (`migrate raftlog_locks`). Migrations delay renewals, so --ttl
+must be more than twice as long as the longest single migration. If the holder crashes, free the lock with
+`raft locks --release deploy`.
 
 examples:
   manage.py raft lock nightly --timeout 0 -- python manage.py report     skip the report if another host is running it

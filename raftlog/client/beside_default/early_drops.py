@@ -1,0 +1,111 @@
+"""Keeps a migration from dropping a table or column that a data migration of the other database has yet to copy.
+
+Nothing shows what a RunPython operation reads, so each one that precedes the drop counts.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Any
+
+from django.apps.registry import Apps
+from django.core.management.base import CommandError
+from django.db import DEFAULT_DB_ALIAS, connections, migrations, router
+from django.db.migrations import Migration
+from django.db.migrations.operations.base import Operation
+
+from raftlog.conf import load_settings
+from raftlog.django_internals.migrations import call_before
+
+
+class EarlyDrop(CommandError):
+    """The migration has not begun, and has to wait for the other database."""
+
+
+def guard_drops(*, using: str, apps: Apps, plan: list[tuple[Migration, bool]] | None = None, **kwargs: Any) -> None:
+    """Receiver of pre_migrate. An app that `apps` lacks is new to this database, and so has nothing to lose."""
+    pair = {DEFAULT_DB_ALIAS, load_settings().database}
+    if using not in pair or len(pair) < 2:
+        return
+    [other] = pair - {using}
+    migrated_apps = {model._meta.app_label for model in apps.get_models()}
+    for migration, is_backwards in plan or ():
+        if migration.app_label in migrated_apps:
+            call_before(migration, partial(_refuse_early_drop, migration, is_backwards, using, other))
+
+
+def _refuse_early_drop(migration: Migration, is_backwards: bool, alias: str, other: str) -> None:
+    operations = list(_database_operations(migration.operations))[:: -1 if is_backwards else 1]
+    drops = [
+        position
+        for position, each in enumerate(operations)
+        if _drops(each, migration.app_label, is_backwards, alias) and not _is_temporary(each, operations[:position])
+    ]
+    if not drops:
+        return
+    earlier = {each: _database_operations(each.operations) for each in _predecessors(migration, is_backwards)}
+    earlier[migration] = iter(operations[: drops[-1]])
+    for candidate, steps in earlier.items():
+        may_copy = any(_may_copy(each, candidate.app_label, is_backwards, other) for each in steps)
+        if may_copy and _is_applied(candidate, other) == is_backwards:
+            raise EarlyDrop(
+                f"{migration} drops a table or column of {alias!r}, but a RunPython operation of {candidate} has yet "
+                f"to run for {other!r}, and may copy it. Migrate with --database={other} first. If that waits too, "
+                "move the drop to a migration of its own."
+            )
+
+
+def _predecessors(migration: Migration, is_backwards: bool) -> list[Migration]:
+    """Return the migrations that must run before this one, in its direction."""
+    from django.db.migrations.loader import MigrationLoader  # only `migrate` needs it
+
+    key = (migration.app_label, migration.name)
+    graph = MigrationLoader(None).graph
+    if key not in graph.nodes:  # it was squashed, and the database has only some of the replaced migrations
+        graph = MigrationLoader(None, replace_migrations=False).graph
+    keys = graph.backwards_plan(key) if is_backwards else graph.forwards_plan(key)
+    return [graph.nodes[each] for each in keys if each != key]
+
+
+def _is_applied(migration: Migration, alias: str) -> bool:
+    from django.db.migrations.recorder import MigrationRecorder
+
+    applied = MigrationRecorder(connections[alias]).applied_migrations()
+    return all(tuple(key) in applied for key in migration.replaces or [(migration.app_label, migration.name)])
+
+
+def _database_operations(operations: Iterable[Operation]) -> Iterator[Operation]:
+    for operation in operations:
+        if isinstance(operation, migrations.SeparateDatabaseAndState):
+            yield from _database_operations(operation.database_operations)
+        else:
+            yield operation
+
+
+def _drops(operation: Operation, app_label: str, is_backwards: bool, alias: str) -> bool:
+    if isinstance(operation, migrations.RunSQL):
+        sql = operation.reverse_sql if is_backwards else operation.sql
+        has_drop = re.search(r"\bDROP\b", str(sql), re.IGNORECASE) is not None
+        return has_drop and router.allow_migrate(alias, app_label, **operation.hints)
+    if isinstance(operation, migrations.CreateModel if is_backwards else migrations.DeleteModel):
+        return router.allow_migrate(alias, app_label, model_name=operation.name_lower)
+    if isinstance(operation, migrations.AddField if is_backwards else migrations.RemoveField):
+        return router.allow_migrate(alias, app_label, model_name=operation.model_name_lower)
+    return False
+
+
+def _is_temporary(drop: Operation, earlier: list[Operation]) -> bool:
+    """Return whether the migration drops a table that it has made itself."""
+    models = migrations.CreateModel | migrations.DeleteModel
+    return isinstance(drop, models) and any(
+        isinstance(each, models) and each.name_lower == drop.name_lower for each in earlier
+    )
+
+
+def _may_copy(operation: Operation, app_label: str, is_backwards: bool, alias: str) -> bool:
+    if not isinstance(operation, migrations.RunPython):
+        return False
+    code = operation.reverse_code if is_backwards else operation.code
+    return code not in (None, operation.noop) and router.allow_migrate(alias, app_label, **operation.hints)
