@@ -10,7 +10,7 @@ from typing import Any, Final
 import psycopg
 
 from raftlog.backends.postgresql.catalog.scope import Scope
-from raftlog.backends.postgresql.catalog.settings import BY_INDEX, call
+from raftlog.backends.postgresql.catalog.settings import BY_INDEX, call, query
 from raftlog.backends.postgresql.catalog.table_schema import IS_UNLOGGED
 from raftlog.sql.files import load_sql
 
@@ -33,4 +33,9 @@ def refusal(cursor: psycopg.Cursor[Any], scope: Scope) -> str:
     """Call this after a statement. Returns why it must be rolled back, or ""."""
     for name, problem in call(cursor, "raftlog.unreplicable_objects(%s::oid[])", scope.relations):
         return f"{name} {_PROBLEMS[problem]}"
+    for (name,) in query(cursor, _SQL["disordered_heirs"]) if scope.is_whole else ():  # no smaller one has an heir
+        return (
+            f"{name} would have its inherited columns in another order than a restore gives them. Create it again with "
+            "those columns first, or use partitions or a foreign key instead of INHERITS"
+        )
     return ""

@@ -51,3 +51,22 @@ BEGIN
             AND coalesce(dependent.schema, dependent.identity) !~ 'pg_temp';
     END IF;
 END $body$;
+
+-- name: disordered_heirs
+-- The tables that have just inherited a column out of order. pg_dump would put inherited columns first, in the order of
+-- the parents, so the rows of a restored table would no longer match their images. A partition keeps its own order.
+SELECT heir::regclass::text
+FROM (
+    SELECT
+        own.attrelid AS heir,
+        own.attnum,
+        own.attinhcount > 0 AND age(own.xmin) <= 0 AS is_new,
+        min(ARRAY[i.inhseqno, inherited.attnum]) FILTER (WHERE inherited.attnum > 0) AS origin
+    FROM pg_inherits i
+    JOIN pg_class c ON c.oid = i.inhrelid AND c.relkind = 'r' AND NOT c.relispartition AND c.relpersistence <> 't'
+    JOIN pg_attribute own ON own.attrelid = i.inhrelid AND own.attnum > 0 AND NOT own.attisdropped
+    LEFT JOIN pg_attribute inherited ON (inherited.attrelid, inherited.attname) = (i.inhparent, own.attname)
+    GROUP BY 1, 2, 3
+) AS columns
+GROUP BY heir
+HAVING bool_or(is_new) AND array_agg(attnum ORDER BY attnum) <> array_agg(attnum ORDER BY origin, attnum);

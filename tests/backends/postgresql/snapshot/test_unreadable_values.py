@@ -44,11 +44,11 @@ def test_a_null_in_a_column_is_restored_with_its_constraint(source, tmp_path, co
         CREATE TABLE "50%.Off" (
             id int GENERATED ALWAYS AS IDENTITY, "to (FROM" email, twice int GENERATED ALWAYS AS (id * 2) STORED
         );
-        CREATE TABLE heir (note text[]) INHERITS (person);
         ALTER TABLE person ADD later int;
+        CREATE TABLE heir (note text[]) INHERITS (person);
         INSERT INTO "50%.Off" ("to (FROM") VALUES ({MISSING});
         INSERT INTO "50%.Off" ("to (FROM") VALUES (E'a\\tb');
-        INSERT INTO heir VALUES ({MISSING}, '{{x}}', 5);
+        INSERT INTO heir VALUES ({MISSING}, 5, '{{x}}');
         CREATE MATERIALIZED VIEW mailing AS TABLE "50%.Off"
     """)
     restore(tmp_path)
