@@ -151,6 +151,7 @@ assert keys("default", "shop_visit") == keys("replicated", "shop_flag") == []
 
 
 COPY = "RunPython(copy('Visit', 'Flag'), hints={'replicated': True})"
+NO_COPY = "RunPython(lambda apps, editor: None, hints={'replicated': True})"
 DROP_IN_SQL = "RunSQL('DROP TABLE shop_visit', hints={'replicated': False}, state_operations=[DeleteModel('Visit')])"
 
 
@@ -169,6 +170,25 @@ manage("migrate")
 assert (keys("replicated", "shop_flag"), having("shop_visit")) == ([7], [])
 """
     run(program, INITIAL, *release, models=MODELS.replace("class Visit", "class Other"))
+
+
+def test_a_kept_test_database_does_not_wait_for_a_copy(run):
+    program = """
+from django.test import utils
+for each in connections.all():
+    each.settings_dict["TEST"]["NAME"] = each.settings_dict["NAME"] + "-test"
+utils.setup_test_environment()
+utils.setup_databases(verbosity=0, interactive=False, keepdb=True)
+"""
+    run(program, INITIAL)
+    release = [NO_COPY, "DeleteModel('Visit')"]
+    run(program, INITIAL, *release, models=MODELS.replace("Visit(models.Model)", "Other"))
+
+
+def test_dropping_an_index_does_not_wait_for_a_copy(run):
+    run("manage('migrate')", INITIAL)
+    drop = "RunSQL('DROP INDEX IF EXISTS old', hints={'replicated': False})"
+    run("manage('migrate --database=default')", INITIAL, NO_COPY, drop)
 
 
 def test_a_rollback_drops_a_table_only_after_its_copy(run):

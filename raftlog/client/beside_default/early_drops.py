@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from django.apps.registry import Apps
 from django.core.management.base import CommandError
@@ -18,6 +18,10 @@ from django.db.migrations.operations.base import Operation
 
 from raftlog.conf import load_settings
 from raftlog.django_internals.migrations import call_before
+from raftlog.django_internals.testing import is_testing
+
+# These other uses of the keyword remove no data.
+_DROP_OF_DATA: Final = re.compile(r"\bDROP\b(?!\s+(?:CONSTRAINT|DEFAULT|INDEX|NOT\s+NULL|TRIGGER)\b)", re.IGNORECASE)
 
 
 class EarlyDrop(CommandError):
@@ -26,6 +30,8 @@ class EarlyDrop(CommandError):
 
 def guard_drops(*, using: str, apps: Apps, plan: list[tuple[Migration, bool]] | None = None, **kwargs: Any) -> None:
     """Receiver of pre_migrate. An app that `apps` lacks is new to this database, and so has nothing to lose."""
+    if is_testing():  # test databases are set up in turn, so the other alias may still be the real database
+        return
     pair = {DEFAULT_DB_ALIAS, load_settings().database}
     if using not in pair or len(pair) < 2:
         return
@@ -87,7 +93,7 @@ def _database_operations(operations: Iterable[Operation]) -> Iterator[Operation]
 def _drops(operation: Operation, app_label: str, is_backwards: bool, alias: str) -> bool:
     if isinstance(operation, migrations.RunSQL):
         sql = operation.reverse_sql if is_backwards else operation.sql
-        has_drop = re.search(r"\bDROP\b", str(sql), re.IGNORECASE) is not None
+        has_drop = _DROP_OF_DATA.search(str(sql)) is not None
         return has_drop and router.allow_migrate(alias, app_label, **operation.hints)
     if isinstance(operation, migrations.CreateModel if is_backwards else migrations.DeleteModel):
         return router.allow_migrate(alias, app_label, model_name=operation.name_lower)
