@@ -131,6 +131,16 @@ assert (keys("default", "shop_visit"), keys("replicated", "shop_flag")) == ([], 
     run(program, INITIAL, files={"shop/fixtures/both.json": fixture})
 
 
+def test_dumpdata_refuses_scheduled_calls_and_ignores_a_proxy(run):
+    program = """
+manage("migrate")
+with pytest.raises(CommandError, match="would skip raftlog.ScheduledCall"):
+    manage("dumpdata raftlog.ScheduledCall")
+manage("dumpdata --exclude=shop.Flag")
+"""
+    run(program, INITIAL, models=f"{MODELS}\nclass Beta(Flag):\n    class Meta:\n        proxy = True")
+
+
 @pytest.mark.parametrize(
     ("write", "is_replicated"),
     [

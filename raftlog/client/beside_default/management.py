@@ -52,8 +52,9 @@ def createcachetable(invocation: Invocation) -> None:
 def dumpdata(invocation: Invocation) -> Any:
     """The refusal comes first, because the command begins by emptying its output file."""
     selected = _models_of(invocation.labels or apps.app_configs) - _models_of(invocation.options["exclude"])
-    # raftlog's own rows are hidden from the command anyway.
-    skipped = [model for model in selected if _is_skipped(model) and model._meta.app_label != "raftlog"]
+    if not invocation.labels:  # every project has raftlog's own tables, so they count only if they are named
+        selected -= _models_of(["raftlog"])
+    skipped = [model for model in selected if _is_skipped(model) and not model._meta.proxy]  # a proxy is never dumped
     if skipped:
         raise _refusal("dumpdata", min(model._meta.label for model in skipped))
     return invocation.run_on(DEFAULT_DB_ALIAS)
