@@ -26,6 +26,8 @@ from raftlog.sql.writes import may_write
 _BOOKKEEPING: Final = (
     "django.contrib.admin.models.LogEntryManager.",
     "django.contrib.auth.base_user.AbstractBaseUser.check_password",  # it upgrades the hash
+    "django.contrib.auth.forms.AdminPasswordChangeForm.save",
+    "django.contrib.auth.forms.SetPasswordForm.save",
     "django.contrib.auth.models.update_last_login",
     "django.contrib.contenttypes.models.ContentTypeManager.",
     "django.contrib.sessions.backends.db.",
