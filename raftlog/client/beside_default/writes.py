@@ -61,9 +61,14 @@ def refuse_unseen_write(connection: Any) -> None:
 
 @contextmanager
 def admin_action() -> Iterator[None]:
-    """Give an action a replicated transaction from its first write on. Until then, it may propose commands."""
+    """Give an action a replicated transaction from its first write on. Until then, it may propose commands.
+
+    That needs a transaction on `default` around the whole action. A block that the action opens there by itself could
+    commit, and the replicated transaction could then still be rolled back.
+    """
     with ExitStack() as stack:
-        stack.callback(_action.reset, _action.set(stack))
+        if _is_beside_transaction(connections[limits().alias]):
+            stack.callback(_action.reset, _action.set(stack))
         yield
 
 

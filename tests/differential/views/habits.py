@@ -94,6 +94,14 @@ def an_action_commits_all_of_its_writes_or_none():
     assert balances() == {1: 101, 2: 101}
 
 
+def a_plain_block_is_refused_in_an_action_without_atomic_requests():
+    connections.settings["default"]["ATOMIC_REQUESTS"] = False
+    with pytest.raises(InsideTransaction):
+        act("credit_in_block")
+    act("credit")
+    assert balances() == {1: 101, 2: 101}
+
+
 def an_action_may_propose():
     act("open_another")
     assert 99 in balances()

@@ -1,4 +1,5 @@
 from django.contrib import admin
+from django.db import transaction
 
 from tests.differential.views.bank.commands import open_account
 from tests.differential.views.bank.models import Account
@@ -6,7 +7,7 @@ from tests.differential.views.bank.models import Account
 
 @admin.register(Account)
 class AccountAdmin(admin.ModelAdmin):
-    actions = ("credit", "credit_and_fail", "open_another")
+    actions = ("credit", "credit_and_fail", "credit_in_block", "open_another")
 
     def credit(self, request, queryset):
         for account in queryset:
@@ -16,6 +17,10 @@ class AccountAdmin(admin.ModelAdmin):
     def credit_and_fail(self, request, queryset):
         self.credit(request, queryset)
         raise ZeroDivisionError
+
+    def credit_in_block(self, request, queryset):
+        with transaction.atomic():
+            self.credit(request, queryset)
 
     def open_another(self, request, queryset):
         open_account.propose(99)
