@@ -16,8 +16,14 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from raftlog.client import data_migrations
 from raftlog.client.beside_default.rollbacks import write_of_request
 from raftlog.client.propose import limits
-from raftlog.django_internals.atomic_blocks import Origin, origin_of, request_block
-from raftlog.django_internals.transactions import blocks_of_project, commits_manually, open_blocks
+from raftlog.django_internals.atomic_blocks import Origin, call_at_exit, origin_of, request_block
+from raftlog.django_internals.transactions import (
+    blocks_of_project,
+    blocks_of_test_case,
+    commits_manually,
+    needs_rollback,
+    open_blocks,
+)
 from raftlog.exceptions import InsideTransaction
 from raftlog.sql.writes import may_write
 
@@ -100,8 +106,23 @@ def _begin_or_refuse(connection: Any) -> None:
     if _is_bookkeeping():
         return
     if (stack := _action.get()) is None:
+        _keep_test_case_usable(connection)
         raise _refusal(connection.alias)
     stack.enter_context(request_block(connection.alias))
+
+
+def _keep_test_case_usable(connection: Any) -> None:
+    """The ORM marks a TestCase's transaction for rollback after any error, but a refused write has changed nothing."""
+    if not blocks_of_test_case(connection) or needs_rollback(connection):
+        return
+
+    def clear_mark(has_failed: bool) -> None:
+        if not blocks_of_project(connection):
+            connection.set_rollback(False)
+
+    default = connections[DEFAULT_DB_ALIAS]
+    if blocks_of_project(default):
+        call_at_exit(default, len(open_blocks(default)) - 1, _keep_test_case_usable, clear_mark)
 
 
 def _is_bookkeeping() -> bool:

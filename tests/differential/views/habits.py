@@ -11,7 +11,7 @@ from django.contrib.sessions.models import Session
 from django.core.cache import cache
 from django.db import connections, transaction
 from django.db.models.signals import post_save
-from django.test import Client
+from django.test import Client, TestCase
 
 from raftlog.exceptions import InsideTransaction
 from tests.differential.views.bank import commands
@@ -50,6 +50,18 @@ def a_refusal_names_the_cures():
     with pytest.raises(InsideTransaction, match=r"atomic\(using='replicated'\).*a command.*ATOMIC_REQUESTS"):
         in_view(lambda: Account.objects.update(balance=0))
     assert balances() == {1: 100, 2: 100}
+
+
+def a_test_case_can_query_after_a_refusal():
+    class Case(TestCase):
+        databases = "__all__"
+
+    Case.setUpClass()
+    for write in (Account.objects.create, Account.objects.all().delete):
+        with pytest.raises(InsideTransaction), transaction.atomic():
+            write()
+        assert balances() == {1: 100, 2: 100}
+    Case.tearDownClass()
 
 
 def an_async_write_is_refused():

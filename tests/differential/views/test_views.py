@@ -10,6 +10,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.timeout(600)]
 RUN_HABIT = "from tests.differential.views.habits import run; run({!r})"
 HABITS = [
     "a_refusal_names_the_cures",
+    "a_test_case_can_query_after_a_refusal",
     "an_async_write_is_refused",
     "a_write_is_refused_while_autocommit_is_off",
     "explicit_blocks_and_calls_commit_by_themselves",
