@@ -68,8 +68,13 @@ INTERNAL_EXCEPTIONS = {
     "exceptions.proposals.NodeUnavailable",
     "exceptions.proposals.NotLeader",
 }
-# Not raftlog's internals but Django's: a lock ends with the transaction of a TestCase.
-LOCK_SCOPE = {"django_internals.transactions", "django_internals.transactions.blocks_of_test_case"}
+# A lock ends with the transaction of a TestCase, and outlasts that of an admin action.
+LOCK_SCOPE = {
+    "client.beside_default.writes",
+    "client.beside_default.writes.defer_past_action",
+    "django_internals.transactions",
+    "django_internals.transactions.blocks_of_test_case",
+}
 # The app keeps its tables out of query caches, and its subcommands start their programs as `raft run` does.
 CORE_SERVICES = {"conf", "conf.query_caches", "management", "management.supervisor", "management.wrapped"}
 

@@ -44,6 +44,8 @@ _BOOKKEEPING: Final = (
 borrowed_blocks: Final = ContextVar("raftlog_borrowed_blocks", default=0)
 # While an action of the admin runs, what is to end with it.
 _action: Final[ContextVar[ExitStack | None]] = ContextVar("raftlog_admin_action", default=None)
+# What is to run once that has ended.
+_after_action: Final[ContextVar[ExitStack | None]] = ContextVar("raftlog_after_admin_action", default=None)
 
 
 def guard_writes(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
@@ -72,10 +74,20 @@ def admin_action() -> Iterator[None]:
     That needs a transaction on `default` around the whole action. A block that the action opens there by itself could
     commit, and the replicated transaction could then still be rolled back.
     """
-    with ExitStack() as stack:
+    with ExitStack() as afterwards, ExitStack() as stack:
         if _is_beside_transaction(connections[limits().alias]):
             stack.callback(_action.reset, _action.set(stack))
+            stack.callback(_after_action.reset, _after_action.set(afterwards))
         yield
+
+
+def defer_past_action(function: Callable[[], None]) -> bool:
+    """If an action's transaction is open, call the function after its commit or rollback, and return True."""
+    afterwards = _after_action.get()
+    if afterwards is None or Origin.REQUEST not in _origins(connections[limits().alias]):
+        return False
+    afterwards.callback(function)
+    return True
 
 
 def before_block_of_orm(alias: str) -> None:

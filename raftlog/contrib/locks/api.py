@@ -6,11 +6,13 @@ import asyncio
 import os
 import threading
 from contextlib import ExitStack, suppress
+from functools import partial
 from typing import Final, NamedTuple
 
 from django.db import router
 
 import raftlog
+from raftlog.client.beside_default.writes import defer_past_action
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.acquire import RETRYABLE, Attempt, Wanted
 from raftlog.contrib.locks.lease import Lease
@@ -81,7 +83,8 @@ class LockContextManager:
         finally:
             _held.discard(holder)
             with until_released:
-                if lease.is_mine:  # in a forked child the lock is the parent's
+                # In a forked child the lock is the parent's. An admin action's writes commit after this block.
+                if lease.is_mine and not defer_past_action(partial(release, lease)):
                     await _release(steps, lease)
 
     def _caller(self) -> _Holder:

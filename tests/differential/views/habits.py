@@ -114,6 +114,12 @@ def a_plain_block_is_refused_in_an_action_without_atomic_requests():
     assert balances() == {1: 101, 2: 101}
 
 
+def an_action_holds_its_lock_until_its_writes_commit():
+    act("credit_under_lock")
+    act("credit_under_lock")
+    assert balances() == {1: 102, 2: 102}
+
+
 def an_action_may_propose():
     act("open_another")
     assert 99 in balances()

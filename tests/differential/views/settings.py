@@ -10,6 +10,7 @@ VENDOR = os.environ["TEST_VENDOR"]
 INSTALLED_APPS = [
     *(f"django.contrib.{name}" for name in ("admin", "auth", "contenttypes", "messages", "sessions")),
     "raftlog",
+    "raftlog.contrib.locks",
     "tests.differential.views.bank",
 ]
 MIDDLEWARE = [

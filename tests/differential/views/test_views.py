@@ -17,6 +17,7 @@ HABITS = [
     "the_admin_deletes_selected_rows",
     "an_action_commits_all_of_its_writes_or_none",
     "a_plain_block_is_refused_in_an_action_without_atomic_requests",
+    "an_action_holds_its_lock_until_its_writes_commit",
     "an_action_may_propose",
     "a_hook_in_the_admin_waits_for_the_replicated_commit",
     "a_hook_is_dropped_with_either_block",

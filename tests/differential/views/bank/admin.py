@@ -1,13 +1,14 @@
 from django.contrib import admin
 from django.db import transaction
 
+from raftlog.contrib.locks import lock
 from tests.differential.views.bank.commands import open_account
 from tests.differential.views.bank.models import Account
 
 
 @admin.register(Account)
 class AccountAdmin(admin.ModelAdmin):
-    actions = ("credit", "credit_and_fail", "credit_in_block", "open_another")
+    actions = ("credit", "credit_and_fail", "credit_in_block", "credit_under_lock", "open_another")
 
     def credit(self, request, queryset):
         for account in queryset:
@@ -21,6 +22,11 @@ class AccountAdmin(admin.ModelAdmin):
     def credit_in_block(self, request, queryset):
         with transaction.atomic():
             self.credit(request, queryset)
+
+    def credit_under_lock(self, request, queryset):
+        with lock("credit", timeout=0) as lease:
+            self.credit(request, queryset)
+        transaction.on_commit(lease.check, using="replicated")
 
     def open_another(self, request, queryset):
         open_account.propose(99)
