@@ -19,7 +19,7 @@ from raftlog.raft.server.ports import APPLIED
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import Item, Order
 from tests.backends import postgresql
-from tests.backends.sqlite3.capture.test_cascades import REVIVE, TREE
+from tests.backends.sqlite3.capture.schemas import REVIVE, TREE
 from tests.commands.caller import Caller, group_sizes
 from tests.marks import POSTGRESQL
 

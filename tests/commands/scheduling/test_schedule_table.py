@@ -21,7 +21,7 @@ from raftlog.models import ScheduledCall
 from tests.apply.warehouse.commands import add_item, run_sql, take
 from tests.apply.warehouse.models import Item
 from tests.backends import postgresql
-from tests.backends.sqlite3.capture.test_cascades import REVIVE, TREE
+from tests.backends.sqlite3.capture.schemas import REVIVE, TREE
 from tests.marks import LONG_POSTGRESQL
 from tests.waiting import wait_until
 

@@ -8,24 +8,13 @@ from django.db import IntegrityError, transaction
 
 from raftlog.exceptions import NotReplicable
 from tests.backends.conftest import ALIAS
-from tests.backends.sqlite3.capture.test_triggers import needs_switch
+from tests.backends.sqlite3.capture.schemas import REVIVE, TREE, needs_switch
 from tests.backends.things import cluster
 
 __all__ = ["cluster"]
 
-TREE = """
-CREATE TABLE tree (
-    id integer PRIMARY KEY, code text UNIQUE, total integer,
-    parent REFERENCES tree (id) ON UPDATE CASCADE, twin REFERENCES tree (code) ON UPDATE SET NULL
-);
-CREATE TABLE leaf (tree_id UNIQUE REFERENCES tree (id) ON UPDATE CASCADE ON DELETE CASCADE);
-INSERT INTO tree VALUES (1, 'a', 0, 1, 'a'), (2, 'b', 0, 1, 'a'), (3, 'c', 0, NULL, NULL);
-INSERT INTO leaf VALUES (3);
-"""
 COUNT = "CREATE TRIGGER own AFTER UPDATE ON leaf BEGIN UPDATE tree SET total = total + 1 WHERE id = NEW.tree_id; END;"
 RING = "ALTER TABLE tree ADD leaf_id REFERENCES leaf (tree_id) ON UPDATE CASCADE; UPDATE tree SET leaf_id = 3;"
-# The new row is reported before the deletion that has freed its key.
-REVIVE = "CREATE TRIGGER own AFTER DELETE ON leaf BEGIN INSERT INTO tree (id) VALUES (OLD.tree_id); END;"
 
 
 @pytest.mark.parametrize("part_bytes", [1, 1 << 20], ids=["in a file", "in memory"])

@@ -7,12 +7,9 @@ from django.db import IntegrityError, transaction
 
 from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
-from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.exceptions.database import NotReplicable
 from tests.backends.conftest import ALIAS, contents
-
-CAN_SWITCH = can_switch_triggers_off()
-needs_switch = pytest.mark.skipif(not CAN_SWITCH, reason="triggers can be switched off since Python 3.12")
+from tests.backends.sqlite3.capture.schemas import CAN_SWITCH, needs_switch
 
 TRIGGERS = (
     "CREATE TABLE history (id integer PRIMARY KEY AUTOINCREMENT, what text)",
