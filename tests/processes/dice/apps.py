@@ -16,4 +16,5 @@ class DiceConfig(AppConfig):
 
 def tell(node_id, index, tables, **_):
     """The signal, where a test can see it: in what the node prints."""
-    print("SIGNAL " + json.dumps({"node_id": node_id, "index": index, "tables": tables}), flush=True)
+    line = f"SIGNAL {json.dumps({'node_id': node_id, 'index': index, 'tables': tables})}\n"
+    print(line, end="", flush=True)  # in one write, because the thread of a log handler shares the file
