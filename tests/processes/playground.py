@@ -29,7 +29,7 @@ class Playground:
         self.process = subprocess.Popen(
             ending_with_caller(*command),
             cwd=project,
-            env=environment | {"COLUMNS": "200"},
+            env=environment | {"COLUMNS": "400"},  # readline hides the beginning of a longer prompt
             stdin=child,
             stdout=child,
             stderr=child,

@@ -120,7 +120,7 @@ def test_atomic_requests_roll_the_history_back_when_the_replicated_commit_fails(
 
 def test_other_pages_and_commands_work_on_a_host_whose_node_is_down(tutorial):
     shell(tutorial, "a", WITHOUT_NODE)
-    assert "No migrations to apply" in tutorial.manage("a", "migrate")
+    assert "No migrations to apply" in tutorial.manage("a", "migrate", "--database=default")
 
 
 def test_makemigrations_does_not_warn_before_the_first_node_has_created_its_database(tutorial, monkeypatch):
