@@ -66,7 +66,8 @@ class ExactlyOnce(Workload):
     def launch(self, name: str, slot: int) -> Launch:
         node, seed = list(self.cluster)[slot % len(self.cluster)], self._rng.randrange(2**31)
         work = OnceWork(self._shares[slot], str(self._journals[slot]), seed, not self.options.mutation, think=THINK)
-        environment = {"RAFTLOG_OPTIONS": json.dumps(self._options_of_clients(node)), "RAFTLOG_DATA_DIR": ""}
+        options = self._options_of_clients(node)
+        environment = {"RAFTLOG_OPTIONS": json.dumps(options), "RAFTLOG_DATA_DIR": options["DATA_DIR"]}
         return Launch(node, "tests.torture.exactly_once_client", work, environment)
 
     def poll(self) -> None:
