@@ -7,14 +7,15 @@ from contextlib import AbstractContextManager
 from functools import wraps
 from typing import Any
 
+from django.contrib.admin import ModelAdmin
+
 from raftlog.utils.upstream import require
+
+require(ModelAdmin, "response_action")
 
 
 def surround_actions(manager: Callable[[], AbstractContextManager[None]]) -> None:
-    """Call this once, and only if the admin is installed."""
-    from django.contrib.admin import ModelAdmin
-
-    require(ModelAdmin, "response_action")
+    """Call this once."""
     respond = ModelAdmin.response_action
 
     @wraps(respond)

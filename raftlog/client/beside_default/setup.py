@@ -9,7 +9,6 @@ from django.db.models.signals import pre_migrate
 
 from raftlog.client.beside_default import early_drops, hooks, management, writes
 from raftlog.django_internals import atomic_blocks
-from raftlog.django_internals.admin_actions import surround_actions
 from raftlog.django_internals.database_option import handle_unnamed_database
 from raftlog.django_internals.default_transactions import handle_hooks_without_alias
 
@@ -22,4 +21,6 @@ def install() -> None:
     handle_unnamed_database(management.HANDLERS)
     pre_migrate.connect(early_drops.guard_drops, sender=apps.get_app_config("raftlog"))
     if apps.is_installed("django.contrib.admin"):
+        from raftlog.django_internals.admin_actions import surround_actions
+
         surround_actions(writes.admin_action)
