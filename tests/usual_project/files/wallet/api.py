@@ -1,3 +1,4 @@
+from django.db import transaction
 from django.http import HttpResponse
 from ninja import NinjaAPI
 from ninja.errors import HttpError
@@ -25,5 +26,6 @@ def balance(request, owner: str):
 def page(request):
     """A page for the debug toolbar, with a command, an ordinary write and a query."""
     book.propose("visitors", 1)
-    Wallet.objects.filter(owner="visitors").update(balance=0)
+    with transaction.atomic(using="replicated"):
+        Wallet.objects.filter(owner="visitors").update(balance=0)
     return HttpResponse(f"<html><body>{Wallet.objects.count()} wallets</body></html>")
