@@ -1,4 +1,4 @@
-"""The system check that the project's routers send every replicated model to the replicated database.
+"""The system checks that the routers send every replicated model to the replicated database, and that it fits there.
 
 Django takes the answer of the first router that has one, and uses `default` if none has.
 """
@@ -42,6 +42,33 @@ def check_routers(settings: Settings) -> Iterator[CheckMessage]:
         message = f"{listed} must be in DATABASES[{alias!r}], but would {problem}."
         hint = "Put 'raftlog.routers.ReplicatedRouter', or your subclass of it, first in DATABASE_ROUTERS."
         yield error("E033", message, hint)
+
+
+@check()
+def check_decimals(settings: Settings) -> Iterator[CheckMessage]:
+    """E036: a replicated SQLite database would lose the exact decimals that `default` has."""
+    alias = settings.database
+    if alias not in connections.settings or connections[alias].vendor != "sqlite":
+        return
+    default = connections[DEFAULT_DB_ALIAS]
+    if default.vendor in ("sqlite", "unknown"):  # the latter if DATABASES["default"] is empty
+        return
+    labels = sorted(
+        str(field)
+        for model in apps.get_models()
+        for field in model._meta.local_fields
+        if field.get_internal_type() == "DecimalField" and router.db_for_write(model) == alias
+    )
+    if labels:
+        message = (
+            f"{', '.join(labels)}: DATABASES[{alias!r}] is SQLite, which has no exact decimals as "
+            f"{default.display_name} has. It keeps 15 digits, and finds 0.70 + 0.10 to be less than 0.80."
+        )
+        hint = (
+            "Replicate on PostgreSQL. Or add a BigIntegerField for whole cents, fill it in a data migration, and then "
+            "remove the decimal field. If approximate values will do, silence raftlog.E036."
+        )
+        yield error("E036", message, hint)
 
 
 def _check_app_labels() -> Iterator[CheckMessage]:
