@@ -8,15 +8,16 @@ The router is stateless and therefore thread-safe.
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import Any, cast
 
 from django.apps import apps
-from django.db import NotSupportedError, models
+from django.db import NotSupportedError, models, router
 from django.db.migrations.state import StateApps
 
 from raftlog.backends import former_models
 from raftlog.client import data_migrations
+from raftlog.client.beside_default.relations import keys_between, may_cross
 from raftlog.conf import load_settings
 from raftlog.conf.locations import is_installed
 from raftlog.models import ReplicatedModel
@@ -49,15 +50,19 @@ class ReplicatedRouter:
         return issubclass(model, ReplicatedModel) or model._meta.app_label in ("raftlog", *self.app_labels)
 
     def db_for_read(self, model: type[models.Model], **hints: Any) -> str | None:
-        return load_settings().database if self.is_replicated(model) else None
+        return self._route(model, hints, router.db_for_read)
 
     def db_for_write(self, model: type[models.Model], **hints: Any) -> str | None:
-        return load_settings().database if self.is_replicated(model) else None
+        return self._route(model, hints, router.db_for_write)
 
     def allow_relation(self, first: models.Model, second: models.Model, **hints: Any) -> bool | None:
-        # type() would give the class of a lazy object, such as request.user.
-        sides = {self.is_replicated(first._meta.model), self.is_replicated(second._meta.model)}
-        return sides == {True} if True in sides else None
+        """Allow a relation across the databases only between models that have a key without a constraint."""
+        one, other = first._meta.model, second._meta.model  # type() would give the class of a lazy request.user
+        sides = {self.is_replicated(one), self.is_replicated(other)}
+        if len(sides) == 1:
+            return True if True in sides else None
+        # The constraints of an old migration are not created across the databases.
+        return any(may_cross(key) or _is_historical(key.model) for key in keys_between(one, other))
 
     def allow_migrate(self, db: str, app_label: str, model_name: str | None = None, **hints: Any) -> bool | None:
         """Route an operation without a model (RunPython, RunSQL) like its app's models.
@@ -72,6 +77,15 @@ class ReplicatedRouter:
         if wanted and not in_alias and model_name is None and "replicated" not in hints:
             self._refuse_skipped_copy(db, app_label)
         return in_alias if wanted else (False if in_alias else None)
+
+    def _route(self, model: type[models.Model], hints: dict[str, Any], ask_routers: Callable[..., str]) -> str | None:
+        if self.is_replicated(model):
+            return load_settings().database
+        instance = hints.pop("instance", None)
+        if instance is not None and self.is_replicated(instance._meta.model):
+            # If no router answered, Django would look for `address.owner` in the database of the address.
+            return ask_routers(model, **hints)
+        return None
 
     def _was_replicated(self, model: type[models.Model]) -> bool:
         """A migration's historical model has lost its abstract base classes, so it goes where its table was created."""
@@ -105,24 +119,18 @@ class ReplicatedRouter:
         known = {model._meta.model_name: model for model in app.get_models()}
         if model_name and model_name.lower() in known:
             return self.is_replicated(known[model_name.lower()])
-        if model_name and (former := self._former_belongs(f"{app_label}.{model_name.lower()}")) is not None:
-            return former
-        if not known and is_installed(app.path):  # you cannot add hints to a package's migrations
-            return False
         with_tables = [model for model in known.values() if not model._meta.proxy]
-        sides = {self.is_replicated(model) for model in with_tables or known.values()}
+        witnesses = with_tables or list(known.values())
+        if model_name and (former := former_models.running.get()):
+            label = f"{app_label}.{model_name.lower()}"
+            had_table = former.had_table(label)
+            if had_table is not None:
+                return had_table == (former.alias == load_settings().database)
+            witnesses = former.closest_models(label, witnesses)
+        if not witnesses and is_installed(app.path):  # you cannot add hints to a package's migrations
+            return False
+        sides = {self.is_replicated(model) for model in witnesses}
         return sides.pop() if len(sides) == 1 else None
-
-    def _former_belongs(self, label: str) -> bool | None:
-        """Return whether a deleted or renamed model was replicated, or None if nothing shows that."""
-        former, replicated = former_models.running.get(), load_settings().database
-        if former is None:
-            return None
-        had_table = former.had_table(label)
-        if had_table is not None:
-            return had_table == (former.alias == replicated)
-        closest = former.closest_model(label)
-        return None if closest is None else self.is_replicated(closest)
 
 
 def _is_historical(model: type[models.Model]) -> bool:

@@ -1,7 +1,7 @@
 """Tells ReplicatedRouter what `migrate` knows about the models that have since been deleted, renamed or moved.
 
 A migration does not record that a model derived from ReplicatedModel. If the model has been migrated before, its table
-shows where it belongs. Otherwise its new label or its relations do, because no relation crosses aliases.
+shows where it belongs. Otherwise its new label does, or its relations suggest it.
 """
 
 from __future__ import annotations
@@ -52,10 +52,18 @@ class FormerModels:
         """Return the labels of the app's former models whose tables this database had."""
         return [label for label, had in self._had_table.items() if had and label.startswith(f"{app_label}.")]
 
-    def closest_model(self, label: str) -> type[Model] | None:
-        """Return the current model that this one was renamed to, or else one that it was related to, or None."""
-        names = [*_connected(label, self._renames()), *_connected(label, [*self._renames(), *self._relations()])]
-        return next((self._current[name] for name in names if name in self._current), None)
+    def closest_models(self, label: str, of_app: list[type[Model]]) -> list[type[Model]]:
+        """Return the current models whose database this one shares, if they agree. `of_app` are those of its app."""
+        if renamed := self._first_current(label, self._renames()):
+            return [renamed]
+        related = self._first_current(label, [*self._renames(), *self._relations()])
+        if related is None:
+            return of_app
+        # Its app may have moved since, and have left the users behind that this model referred to.
+        return [related] if related in of_app else [related, *of_app]
+
+    def _first_current(self, label: str, links: Iterable[Link]) -> type[Model] | None:
+        return next((self._current[name] for name in _connected(label, links) if name in self._current), None)
 
     @cached_property
     def _operations(self) -> list[tuple[str, Operation]]:
@@ -91,10 +99,16 @@ class FormerModels:
         return [(old, new) for old in deleted for new in created if traits(old) & traits(new)]
 
     def _relations(self) -> Iterator[Link]:
-        for app, operation in self._operations:
-            for model_name, field in _fields_of(operation):
-                if field.remote_field is not None and str(field.remote_field.model) != "self":
-                    yield _label(app, model_name), _label(app, field.remote_field.model)
+        """A key that ends up without a constraint may cross the databases, and so shows nothing."""
+        latest = {
+            (_label(app, model_name), name.lower()): (app, field)
+            for app, operation in self._operations
+            for model_name, name, field in _fields_of(operation)
+        }
+        for (label, _), (app, field) in latest.items():
+            relation = field.remote_field
+            if relation is not None and getattr(field, "db_constraint", True) and str(relation.model) != "self":
+                yield label, _label(app, relation.model)
 
 
 running: ContextVar[FormerModels | None] = ContextVar("raftlog_former_models", default=None)
@@ -117,12 +131,12 @@ def _with_parts(operations: Iterable[Operation]) -> Iterator[Operation]:
             yield from (*operation.database_operations, *operation.state_operations)
 
 
-def _fields_of(operation: Operation) -> list[tuple[str, Field[Any, Any]]]:
-    """Return the fields that an operation defines, each with the name of its model."""
+def _fields_of(operation: Operation) -> list[tuple[str, str, Field[Any, Any]]]:
+    """Return the fields that an operation defines, each after the name of its model and its own."""
     if isinstance(operation, CreateModel):
-        return [(operation.name, field) for _, field in operation.fields]
+        return [(operation.name, name, field) for name, field in operation.fields]
     if isinstance(operation, AddField | AlterField):
-        return [(operation.model_name, operation.field)]
+        return [(operation.model_name, operation.name, operation.field)]
     return []
 
 

@@ -21,7 +21,7 @@ from django.core.checks import CheckMessage
 from django.core.exceptions import ImproperlyConfigured
 from django.core.files.storage import FileSystemStorage
 from django.core.management import get_commands
-from django.db import connections, models, router
+from django.db import connections, models
 from django.db.utils import load_backend
 
 from raftlog import conf
@@ -44,10 +44,12 @@ from raftlog.utils.staleness import local_reads
 if TYPE_CHECKING:
     from raftlog.backends.sqlite3 import checks as sqlite_checks
     from raftlog.checks import migrations as migration_checks
+    from raftlog.checks import relations as relation_checks
     from raftlog.snapshots import unreplicated
 else:  # every process registers the checks, but a web server runs none
     sqlite_checks = LazyModule("raftlog.backends.sqlite3.checks")
     migration_checks = LazyModule("raftlog.checks.migrations")
+    relation_checks = LazyModule("raftlog.checks.relations")
     unreplicated = LazyModule("raftlog.snapshots.unreplicated")
 
 TAG: Final = "raftlog"
@@ -297,26 +299,9 @@ def check_options(settings: Settings) -> Iterator[CheckMessage]:
 
 @check()
 def check_references(settings: Settings) -> Iterator[CheckMessage]:
-    """E018: relations between the replicated alias and another one, which no database can enforce."""
-
-    def is_replicated(model: type[models.Model]) -> bool:
-        alias = router.db_for_write(model)
-        return alias == settings.database or is_second_alias(alias, settings.database)
-
-    if len(connections.settings) < 2:
-        return
-    across = sorted(
-        f"{model._meta.label}.{field.name}"
-        for model in apps.get_models(include_auto_created=True)
-        for field in model._meta.get_fields()
-        if isinstance(field, (models.ForeignKey, models.ManyToManyField))
-        and field.model is model
-        and isinstance(target := field.remote_field.model, type)
-        and is_replicated(model) != is_replicated(target)
-    )
-    if across:
-        message = f"{', '.join(across)}: one side is in DATABASES[{settings.database!r}], the other is not."
-        yield error("E018", message, "Put both models in the same database, or store the key in a plain field.")
+    """E018: relations between the replicated alias and another one that need a constraint, a cascade or a join."""
+    if len(connections.settings) > 1:
+        yield from (error(*found) for found in relation_checks.find_crossing(settings.database))
 
 
 @check()

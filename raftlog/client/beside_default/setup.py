@@ -7,8 +7,8 @@ from functools import cache
 from django.apps import apps
 from django.db.models.signals import pre_migrate
 
-from raftlog.client.beside_default import early_drops, hooks, management, writes
-from raftlog.django_internals import atomic_blocks
+from raftlog.client.beside_default import early_drops, hooks, management, relations, tables, writes
+from raftlog.django_internals import atomic_blocks, formsets, joins, related_tables
 from raftlog.django_internals.database_option import handle_unnamed_database
 from raftlog.django_internals.default_transactions import handle_hooks_without_alias
 
@@ -20,7 +20,16 @@ def install() -> None:
     handle_hooks_without_alias(hooks.on_commit_without_alias)
     handle_unnamed_database(management.HANDLERS)
     pre_migrate.connect(early_drops.guard_drops, sender=apps.get_app_config("raftlog"))
+    joins.check_joins(relations.check_join)
+    joins.check_subqueries(relations.check_subquery)
+    joins.limit_implicit_joins(relations.are_apart)
+    formsets.route_primary_keys(relations.are_apart)
+    related_tables.confine_to_own_tables(tables.is_elsewhere)
     if apps.is_installed("django.contrib.admin"):
+        from raftlog.client.beside_default.change_forms import change_form
+        from raftlog.django_internals import admin_relations
         from raftlog.django_internals.admin_actions import surround_actions
 
         surround_actions(writes.admin_action)
+        admin_relations.avoid_joins(relations.are_apart)
+        admin_relations.surround_change_forms(change_form)
