@@ -19,7 +19,7 @@ from raftlog.utils.upstream import require
 
 require(Join, "as_sql", "join_field")
 require(Query, "as_sql", "alias_map", "alias_refcount", "combined_queries")
-require(SQLCompiler, "get_combinator_sql")
+require(SQLCompiler, "find_ordering_name", "get_combinator_sql")
 require(compiler_module, "select_related_descend")
 
 
@@ -71,6 +71,23 @@ def limit_implicit_joins(are_apart: Callable[[type[Model], type[Model]], bool]) 
         return restricted or not are_apart(field.model, field.related_model)
 
     compiler_module.select_related_descend = descends_in_one_database  # type: ignore[attr-defined]
+
+
+def order_by_primary_keys(are_apart: Callable[[type[Model], type[Model]], bool]) -> None:
+    """Keep a primary key that refers to a model that is apart from taking on its Meta.ordering. Call this once.
+
+    Formsets, `dumpdata` and the test runner order by the name of that field where they mean `pk`.
+    """
+    find = SQLCompiler.find_ordering_name
+
+    @wraps(find)
+    def find_key(compiler: Any, name: str, opts: Any, *args: Any, **kwargs: Any) -> Any:
+        key = opts.pk
+        if key.is_relation and name.removeprefix("-") == key.name and are_apart(key.model, key.related_model):
+            name = name.replace(key.name, key.attname)
+        return find(compiler, name, opts, *args, **kwargs)
+
+    SQLCompiler.find_ordering_name = find_key  # type: ignore[method-assign,assignment]
 
 
 def _base_models(query: Any) -> Iterator[type[Model]]:

@@ -83,6 +83,8 @@ bob.address_set.add(Form({"name": "b", "owner": ada.pk}).save())
 with pytest.raises(ValidationError, match="owner"):
     Address(owner_id=99).full_clean()
 assert allocate.propose("bob") == "bob 0"
+manage("dumpdata", "shop", "--database=default")
+assert "shop.label" in connections["default"].creation.serialize_db_to_string()
 
 key = bob.pk
 bob.delete()

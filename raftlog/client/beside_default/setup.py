@@ -23,6 +23,7 @@ def install() -> None:
     joins.check_joins(relations.check_join)
     joins.check_subqueries(relations.check_subquery)
     joins.limit_implicit_joins(relations.are_apart)
+    joins.order_by_primary_keys(relations.are_apart)
     formsets.route_primary_keys(relations.are_apart)
     related_tables.confine_to_own_tables(tables.is_elsewhere)
     if apps.is_installed("django.contrib.admin"):
