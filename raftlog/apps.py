@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import AbstractContextManager
+from functools import cache
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from django.apps import AppConfig
 from django.db import connections
@@ -47,7 +49,6 @@ class RaftlogConfig(AppConfig):
         let_checks_read_locally()
         if not IS_WINDOWS:
             call_before_serving(_prepare_runserver)
-            post_migrate.connect(_remind_after_migrate, sender=self)
             in_flight.track_requests()
         pre_migrate.connect(record_with_migrations, sender=self)
         pre_migrate.connect(track_data_migrations, sender=self)
@@ -56,6 +57,8 @@ class RaftlogConfig(AppConfig):
         if conf.is_beside_default():
             from raftlog.client.beside_default import setup
 
+            if not IS_WINDOWS:
+                _watch_old_tables()  # first, so that it surrounds the run of `migrate` for each database
             setup.install()
 
 
@@ -67,10 +70,19 @@ def _prepare_runserver() -> None:
     runserver.run_scheduled_calls()
 
 
-def _remind_after_migrate(**kwargs: Any) -> None:
-    from raftlog.node import reminders
+@cache
+def _watch_old_tables() -> None:
+    from raftlog.django_internals.management import wrap_checks, wrap_migrate
+    from raftlog.operations.moving import guard
 
-    reminders.after_migrate(**kwargs)
+    wrap_checks(guard.suspended)
+    wrap_migrate(_around_migrate)
+
+
+def _around_migrate() -> AbstractContextManager[None]:
+    from raftlog.operations.moving.migrating import around_migrate
+
+    return around_migrate()
 
 
 def _local_proposer() -> Proposer:

@@ -21,6 +21,7 @@ from raftlog.client.beside_default.relations import keys_between, may_cross
 from raftlog.conf import load_settings
 from raftlog.conf.locations import is_installed
 from raftlog.models import ReplicatedModel
+from raftlog.operations.moving.guard import refuse_unmoved
 
 __all__ = ["ReplicatedRouter"]
 
@@ -80,7 +81,9 @@ class ReplicatedRouter:
 
     def _route(self, model: type[models.Model], hints: dict[str, Any], ask_routers: Callable[..., str]) -> str | None:
         if self.is_replicated(model):
-            return load_settings().database
+            alias = load_settings().database
+            refuse_unmoved(model, alias)
+            return alias
         instance = hints.pop("instance", None)
         if instance is not None and self.is_replicated(instance._meta.model):
             # If no router answered, Django would look for `address.owner` in the database of the address.

@@ -7,7 +7,7 @@ columns.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Any, Final
 
 from django.apps import apps
@@ -19,6 +19,7 @@ from django.db.migrations.state import ModelState
 from django.db.models import Field
 
 from raftlog.conf.locations import is_installed
+from raftlog.django_internals.migrations import database_operations
 from raftlog.operations.status.migrations import (
     BROKEN_MIGRATIONS,
     UNREADABLE,
@@ -76,7 +77,7 @@ def _messages(loader: MigrationLoader, alias: str, label: str, applied: Applied 
         if app == label and router.allow_migrate(alias, app, model_name=name)
     }
     for migration in unapplied:
-        for operation in _database_operations(migration.operations):
+        for operation in database_operations(migration.operations):
             if column := _required_column(operation, label, old):
                 yield (
                     "W010",
@@ -106,14 +107,6 @@ def _unapplied(loader: MigrationLoader, label: str, applied: Applied | None) -> 
         migration = loader.graph.nodes[key]
         if key not in applied and not (migration.replaces and applied.issuperset(map(tuple, migration.replaces))):
             yield migration
-
-
-def _database_operations(given: Iterable[Operation]) -> Iterator[Operation]:
-    for operation in given:
-        if isinstance(operation, operations.SeparateDatabaseAndState):
-            yield from _database_operations(operation.database_operations)
-        else:
-            yield operation
 
 
 def _required_column(operation: Operation, label: str, old: OldModels) -> str:

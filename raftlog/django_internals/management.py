@@ -6,7 +6,7 @@ import functools
 import os
 import sys
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, TextIO
 
 from django.core.management.base import BaseCommand, OutputWrapper
@@ -14,7 +14,7 @@ from django.db.migrations.loader import MigrationLoader
 
 from raftlog.utils.upstream import require, require_use
 
-require(BaseCommand, "check", "check_migrations")
+require(BaseCommand, "check", "check_migrations", "execute")
 require(MigrationLoader, "check_consistent_history")
 require(OutputWrapper, "_out")
 
@@ -36,6 +36,23 @@ def wrap_checks(block: MakeBlock) -> None:
 
 def wrap_history_check(block: MakeBlock) -> None:
     _wrap(MigrationLoader, "check_consistent_history", block)
+
+
+def wrap_migrate(block: MakeBlock) -> None:
+    """Run `migrate`, and any command that derives from it, inside `block()`, without importing that command."""
+    execute = BaseCommand.execute
+
+    @functools.wraps(execute)
+    def execute_in_block(command: BaseCommand, /, *args: Any, **options: Any) -> Any:
+        with block() if "migrate" in _names_of(command) else nullcontext():
+            return execute(command, *args, **options)
+
+    BaseCommand.execute = execute_in_block  # type: ignore[method-assign,assignment]
+
+
+def _names_of(command: BaseCommand) -> set[str]:
+    """Return the name of the command, and those of the commands that it derives from."""
+    return {base.__module__.rpartition(".")[2] for base in type(command).__mro__}
 
 
 def _wrap(owner: type, name: str, block: MakeBlock) -> None:
@@ -72,7 +89,7 @@ def call_before_serving(function: Callable[[], None]) -> None:
 
 def _is_about_to_serve(command: BaseCommand) -> bool:
     """`runserver_plus` also checks the migrations in the reloader's parent, whose code is never reloaded."""
-    names = {base.__module__.rpartition(".")[2] for base in type(command).__mro__}
+    names = _names_of(command)
     if "runserver_plus" in names:
         return os.environ.get("WERKZEUG_RUN_MAIN") == "true" or "--noreload" in sys.argv
     return any(name.startswith("runserver") for name in names)

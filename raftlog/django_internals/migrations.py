@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any
 
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
-from django.db.migrations import Migration, RunPython
+from django.db.migrations import Migration, RunPython, SeparateDatabaseAndState
+from django.db.migrations.operations.base import Operation
 from django.db.migrations.state import ProjectState
 
 from raftlog.utils.upstream import require
@@ -47,6 +48,15 @@ def call_before(migration: Migration, function: Callable[[], None]) -> None:
 def _call_and_run(function: Callable[[], None], method: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
     function()
     return method(*args, **kwargs)
+
+
+def database_operations(operations: Iterable[Operation]) -> Iterator[Operation]:
+    """Yield the operations that reach the database, including those inside a SeparateDatabaseAndState."""
+    for operation in operations:
+        if isinstance(operation, SeparateDatabaseAndState):
+            yield from database_operations(operation.database_operations)
+        else:
+            yield operation
 
 
 def renames_content_type(operation: RunPython) -> bool:

@@ -67,7 +67,6 @@ import contextlib, io, django
 from django.core.management import call_command
 django.setup()
 from django.contrib.sessions.models import Session
-from django.db import connections
 from django.utils import timezone
 from raftlog.routers import ReplicatedRouter
 
@@ -79,15 +78,12 @@ def migrate():
 migrate()
 ReplicatedRouter.app_labels = ["sessions"]
 migrate()
-with connections["replicated"].schema_editor() as editor:
-    editor.create_model(Session)
-migrate()
 for alias in ("default", "replicated"):
     Session.objects.using(alias).create(pk=alias, expire_date=timezone.now())
     migrate()
 """
 
 
-def test_migrate_names_a_replicated_model_whose_table_or_rows_are_still_in_default(tmp_path):
+def test_migrate_names_a_replicated_model_whose_rows_are_still_in_default(tmp_path):
     done = run_alone(tmp_path, BECOMES_REPLICATED, apps=["django.contrib.sessions"], settings=BESIDE)
-    assert done.stdout.split() == ["0", "1", "0", "1", "1"], done.stderr
+    assert done.stdout.split() == ["0", "0", "1", "1"], done.stderr

@@ -1,13 +1,10 @@
 """Beside `default`, `migrate` names a model that has become replicated, and the guide's recipe moves its rows."""
 
-import contextlib
-import sqlite3
-
 import pytest
 
 from tests.hosts import TIMEOUT
 from tests.marks import VENDORS
-from tests.processes.recipe_project import ROUTING, evaluate, recipe_project
+from tests.processes.recipe_project import ROUTING, arguments, evaluate, recipe_project
 from tests.recipes import recipe
 
 pytestmark = pytest.mark.long("scenarios")
@@ -39,9 +36,10 @@ def test_a_model_moves_with_its_rows(tmp_path, vendor, has_table):
         models.write_text(models.read_text().replace("(models.Model)", "(ReplicatedModel)"))
         for options in ([], ["--database=replicated"]):
             assert "no longer read: shop.Product, shop.Product_tags, shop.Tag." in host.manage("migrate", *options)
-        host.shell(recipe(ROUTING, "move"))
-        with contextlib.closing(sqlite3.connect(host.directory / "local.sqlite3")) as default:
-            default.executescript("DROP TABLE shop_product_tags; DROP TABLE shop_product; DROP TABLE shop_tag")
+        with pytest.raises(AssertionError, match="raft move"):
+            evaluate(cluster["b"], IMPORTS, ROWS)
+        for line in recipe(ROUTING, "move").splitlines():
+            host.manage(*arguments(line), "--noinput")
 
         assert "no longer read" not in host.manage("migrate")
         assert evaluate(cluster["b"], IMPORTS, ROWS) == before != []

@@ -6,7 +6,6 @@ Nothing shows what a RunPython operation reads, so each one that precedes the dr
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -17,7 +16,7 @@ from django.db.migrations import Migration
 from django.db.migrations.operations.base import Operation
 
 from raftlog.conf import load_settings
-from raftlog.django_internals.migrations import call_before
+from raftlog.django_internals.migrations import call_before, database_operations
 from raftlog.django_internals.testing import is_testing
 
 # These other uses of the keyword remove no data.
@@ -43,7 +42,7 @@ def guard_drops(*, using: str, apps: Apps, plan: list[tuple[Migration, bool]] | 
 
 
 def _refuse_early_drop(migration: Migration, is_backwards: bool, alias: str, other: str) -> None:
-    operations = list(_database_operations(migration.operations))[:: -1 if is_backwards else 1]
+    operations = list(database_operations(migration.operations))[:: -1 if is_backwards else 1]
     drops = [
         position
         for position, each in enumerate(operations)
@@ -51,7 +50,7 @@ def _refuse_early_drop(migration: Migration, is_backwards: bool, alias: str, oth
     ]
     if not drops:
         return
-    earlier = {each: _database_operations(each.operations) for each in _predecessors(migration, is_backwards)}
+    earlier = {each: database_operations(each.operations) for each in _predecessors(migration, is_backwards)}
     earlier[migration] = iter(operations[: drops[-1]])
     for candidate, steps in earlier.items():
         may_copy = any(_may_copy(each, candidate.app_label, is_backwards, other) for each in steps)
@@ -80,14 +79,6 @@ def _is_applied(migration: Migration, alias: str) -> bool:
 
     applied = MigrationRecorder(connections[alias]).applied_migrations()
     return all(tuple(key) in applied for key in migration.replaces or [(migration.app_label, migration.name)])
-
-
-def _database_operations(operations: Iterable[Operation]) -> Iterator[Operation]:
-    for operation in operations:
-        if isinstance(operation, migrations.SeparateDatabaseAndState):
-            yield from _database_operations(operation.database_operations)
-        else:
-            yield operation
 
 
 def _drops(operation: Operation, app_label: str, is_backwards: bool, alias: str) -> bool:

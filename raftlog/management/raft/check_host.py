@@ -45,6 +45,7 @@ from raftlog.node.start_checks import check_start
 from raftlog.operations.ask import fetch_status, is_listening
 from raftlog.operations.certificates import server_tls
 from raftlog.operations.host_checks import FAILED, OK, PART_HOST_CHECKS, WARNING, MissingLines, Row
+from raftlog.operations.moving import guard
 from raftlog.operations.recovery.local_state import find_local_state
 from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
 from raftlog.operations.status.report import NodeStatus
@@ -84,6 +85,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     return int(failed)
 
 
+@guard.suspended()
 def settings_rows() -> list[Row]:
     messages = checks.run_checks(tags=[TAG])
     # An error of any other system check stops `raft run` too.

@@ -1,0 +1,31 @@
+"""Reads and writes rows without model instances."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from django.db import connections
+from django.db.models import Field, QuerySet
+from django.db.models.sql import InsertQuery
+from django.db.models.sql.compiler import SQLCompiler
+
+from raftlog.utils.upstream import require
+
+require(InsertQuery, "insert_values", "get_compiler")
+require(SQLCompiler, "results_iter")
+
+
+def stream_rows(values: QuerySet[Any, Any], chunk_size: int) -> Iterator[Sequence[Any]]:
+    """Like iterator(), but ignore DISABLE_SERVER_SIDE_CURSORS, which a pool requires only outside a transaction."""
+    is_chunked = connections[values.db].in_atomic_block
+    yield from values.query.get_compiler(values.db).results_iter(chunked_fetch=is_chunked, chunk_size=chunk_size)
+
+
+def insert_raw(table: QuerySet[Any], objects: list[Any], fields: list[Field[Any, Any]]) -> None:
+    """Insert the objects' attributes as they are. Unlike bulk_create(), this skips `auto_now` and any parent tables."""
+    size = max(1, connections[table.db].ops.bulk_batch_size(fields, objects))
+    for start in range(0, len(objects), size):
+        query = InsertQuery(table.model)
+        query.insert_values(fields, objects[start : start + size], raw=True)
+        query.get_compiler(table.db).execute_sql()
