@@ -9,7 +9,7 @@ from django.apps.registry import Apps
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.migrations import RunSQL
 from django.db.migrations.loader import MigrationLoader
-from django.db.models import ForeignKey, Model
+from django.db.models import Model
 
 from raftlog.django_internals.migrations import database_operations
 from raftlog.operations.moving import records
@@ -63,16 +63,8 @@ def create_missing(alias: str, tables: set[str], migrated: Apps) -> list[type[Mo
     if missing:
         with connections[alias].schema_editor() as editor:
             for model in missing:
-                _omit_constraints(model, targets=existing | tables)
                 editor.create_model(model)
     return missing
-
-
-def _omit_constraints(model: type[Model], targets: set[str]) -> None:
-    """The migration that removes a constraint to a model of `default` may be part of the same release."""
-    for field in model._meta.local_fields:
-        if isinstance(field, ForeignKey) and field.target_field.model._meta.db_table not in targets:
-            field.db_constraint = False  # type: ignore[attr-defined]
 
 
 def describe_skipped_sql(alias: str, created: list[type[Model]]) -> str:

@@ -46,9 +46,7 @@ class TableRows:
         self._model = model
         own = [field for field in model._meta.local_concrete_fields if not field.generated]
         self._json = [position for position, field in enumerate(own) if isinstance(field, JSONField)]
-        self._fields = [
-            StoredValue(each) if is_same_kind or isinstance(each, JSONField) else each for each in own
-        ]
+        self._fields = [StoredValue(each) if is_same_kind or isinstance(each, JSONField) else each for each in own]
 
     def read(self, alias: str) -> Iterator[list[Row]]:
         table = self._model._meta.db_table

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from django.apps import apps
-from django.db import DEFAULT_DB_ALIAS, connections, router
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.models import Model
 
+from raftlog.client.beside_default.tables import is_elsewhere
 from raftlog.conf.aliases import is_second_alias
 
 _NO_ENGINE: Final = "django.db.backends.dummy"  # Django allows an empty DATABASES["default"]
@@ -26,14 +27,9 @@ def left_behind(alias: str) -> list[type[Model]]:
     found = [
         model
         for model in apps.get_models(include_auto_created=True)
-        if is_movable(model) and model._meta.db_table in tables and _is_only_in(alias, model)
+        if is_movable(model) and model._meta.db_table in tables and is_elsewhere(model, DEFAULT_DB_ALIAS)
     ]
     return sorted(found, key=lambda model: model._meta.label)
-
-
-def _is_only_in(alias: str, model: type[Model]) -> bool:
-    owner: Any = model._meta.auto_created or model  # routers are not asked about a many-to-many table
-    return router.allow_migrate_model(alias, owner) and not router.allow_migrate_model(DEFAULT_DB_ALIAS, owner)
 
 
 def tables_of_default(alias: str) -> set[str]:

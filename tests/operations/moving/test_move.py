@@ -92,6 +92,14 @@ def test_routed_queries_fail_until_the_move_and_then_see_only_the_old_rows(proje
     assert "nothing to move" in project.manage(*MOVE)
 
 
+def test_a_join_that_names_an_alias_is_not_stopped(stock):
+    stock.append("shop/models.py", "class Signed(Hook):\n    pass\n")
+    stock.run("call_command('makemigrations'); call_command('migrate'); Signed.objects.create(name='e')")
+    stock.add_raftlog("shop")
+
+    assert stock.evaluate("Signed.objects.using('default').get(name='e').name") == "e"
+
+
 def test_the_command_lists_the_models_and_asks(project):
     declined = project.manage("raft", "move", answer="no\n", code=1)
 
