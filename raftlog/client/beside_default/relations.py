@@ -6,13 +6,21 @@ The refusal cannot be left to the database, because `default` may still have the
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from django.db import NotSupportedError, router
 from django.db.models import DO_NOTHING, ForeignObject, Model
 
 from raftlog.conf import load_settings
 from raftlog.conf.aliases import is_second_alias
+
+# A hint for ReplicatedRouter, which otherwise refuses a model that has yet to be moved.
+WITHOUT_QUERY: Final = "raftlog_without_query"
+
+
+def alias_of(model: type[Model]) -> str:
+    """A project's router may take db_for_write() for a write, and then stop using its read replicas."""
+    return router.db_for_read(model, **{WITHOUT_QUERY: True})
 
 
 def is_replicated_alias(alias: str) -> bool:
@@ -38,8 +46,7 @@ def keys_between(first: type[Model], second: type[Model]) -> Iterator[ForeignObj
 
 def are_apart(first: type[Model], second: type[Model]) -> bool:
     """Return whether only one of the models is replicated."""
-    # A project's router may take db_for_write() for a write, and then stop using its read replicas.
-    one, other = router.db_for_read(first), router.db_for_read(second)
+    one, other = alias_of(first), alias_of(second)
     return one != other and is_replicated_alias(one) != is_replicated_alias(other)
 
 
@@ -64,8 +71,8 @@ def check_subquery(outer: type[Model], inner: type[Model]) -> None:
 
 def _refusal(subject: str, source: type[Model], target: type[Model], fix: str) -> NotSupportedError:
     return NotSupportedError(
-        f"{subject} queries {target._meta.label} on {router.db_for_read(source)!r}, but that model is in "
-        f"{router.db_for_read(target)!r}. A join or subquery cannot cross databases, so {fix}."
+        f"{subject} queries {target._meta.label} on {alias_of(source)!r}, but that model is in "
+        f"{alias_of(target)!r}. A join or subquery cannot cross databases, so {fix}."
     )
 
 

@@ -11,6 +11,7 @@ from django.apps import apps
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, NotSupportedError, connections
 from django.db.models import Model
+from django.utils.asyncio import async_unsafe
 
 from raftlog.apply.administration import administration_of
 from raftlog.conf.platforms import IS_WINDOWS
@@ -39,10 +40,8 @@ def refuse_unmoved(model: type[Model], alias: str) -> None:
     is_current = getattr(model._meta, "apps", None) is apps  # not a migration's, or DatabaseCache's imitation of one
     if not is_current or alias == DEFAULT_DB_ALIAS or IS_WINDOWS:
         return
-    if tables := _tables_of(model):
-        _usable.update(_usable_by_local_copy(alias))
     try:
-        waiting = [] if model in _usable else [table for table in tables if _is_waiting(alias, table)]
+        waiting = _waiting_tables(model, alias)
     except SynchronousOnlyOperation:  # the query itself runs in a thread, and asks the router again
         return
     if waiting:
@@ -51,6 +50,13 @@ def refuse_unmoved(model: type[Model], alias: str) -> None:
             "there from 'default'. Run `manage.py raft move`."
         )
     _usable.add(model)
+
+
+@async_unsafe
+def _waiting_tables(model: type[Model], alias: str) -> list[str]:
+    if tables := _tables_of(model):
+        _usable.update(_usable_by_local_copy(alias))
+    return [] if model in _usable else [table for table in tables if _is_waiting(alias, table)]
 
 
 def _tables_of(model: type[Model]) -> list[str]:
