@@ -94,7 +94,7 @@ def compare(directory: Path, rows: int, old: str, new: str) -> dict[str, list[fl
         stack.enter_context(cluster)
         cluster["a"].manage("makemigrations", "allocator")
         cluster.start()
-        host = cluster.wait_for_leader(TIMEOUT)
+        host = cluster[cluster.wait_for_leader(TIMEOUT)]
 
         def measure(work: str) -> Any:
             cluster.wait_all_applied(TIMEOUT)
