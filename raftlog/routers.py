@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection
 from typing import Any, cast
 
 from django.apps import apps
-from django.db import NotSupportedError, models, router
+from django.db import DEFAULT_DB_ALIAS, NotSupportedError, models, router
 from django.db.migrations.state import StateApps
 
 from raftlog.backends import former_models
@@ -130,6 +130,8 @@ class ReplicatedRouter:
             had_table = former.had_table(label)
             if had_table is not None:
                 return had_table == (former.alias == load_settings().database)
+            if former.alias == load_settings().database != DEFAULT_DB_ALIAS and former.has_rows_in_default(label):
+                return False
             witnesses = former.closest_models(label, witnesses)
         if not witnesses and is_installed(app.path):  # you cannot add hints to a package's migrations
             return False

@@ -1,7 +1,7 @@
 """Tells ReplicatedRouter what `migrate` knows about the models that have since been deleted, renamed or moved.
 
 A migration does not record that a model derived from ReplicatedModel. If the model has been migrated before, its table
-shows where it belongs. Otherwise its new label does, or its relations suggest it.
+shows where it belongs. Otherwise its new label or its rows do, or its relations suggest it.
 """
 
 from __future__ import annotations
@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextvars import ContextVar
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any
 
 from django.apps import apps as current_apps
 from django.apps.registry import Apps
 from django.conf import settings
-from django.db import connections
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.migrations import (
     AddField,
     AlterField,
@@ -28,6 +28,8 @@ from django.db.migrations import (
 from django.db.migrations.operations.base import Operation
 from django.db.models import Field, Model
 
+from raftlog.django_internals.testing import is_testing
+
 # Two models' labels in lower case, such as "shop.item".
 Link = tuple[str, str]
 
@@ -37,6 +39,7 @@ class FormerModels:
 
     def __init__(self, alias: str, migrated: Apps) -> None:
         self.alias = alias
+        self.has_rows_in_default = cache(self._has_rows_in_default)  # the router asks for each query of the model
         self._current = {model._meta.label_lower: model for model in current_apps.get_models()}
         former = [model._meta for model in migrated.get_models() if model._meta.label_lower not in self._current]
         tables = connections[alias].introspection.table_names() if former else []
@@ -47,6 +50,21 @@ class FormerModels:
         """Return whether this database had the model's table, or None if the model had not been migrated yet."""
         names = _connected(label, self._renames())
         return next((self._had_table[name] for name in names if name in self._had_table), None)
+
+    def _has_rows_in_default(self, label: str) -> bool:
+        """Return whether `default` has rows of this deleted model, which a data migration may be about to copy."""
+        if is_testing() or self._first_current(
+            label, self._renames()
+        ):  # in a test, `default` may still be the real one
+            return False
+        default = connections[DEFAULT_DB_ALIAS]
+        tables = {table for name in _connected(label, self._renames()) for table in self._tables[name]}
+        with default.cursor() as cursor:
+            for table in tables.intersection(default.introspection.table_names(cursor)):
+                cursor.execute(f"SELECT COUNT(*) FROM {default.ops.quote_name(table)}")
+                if cursor.fetchone()[0]:
+                    return True
+        return False
 
     def with_tables(self, app_label: str) -> list[str]:
         """Return the labels of the app's former models whose tables this database had."""
@@ -71,6 +89,22 @@ class FormerModels:
 
         migrations = sorted(MigrationLoader(None).disk_migrations.items())
         return [(app, each) for (app, _), migration in migrations for each in _with_parts(migration.operations)]
+
+    @cached_property
+    def _tables(self) -> defaultdict[str, set[str]]:
+        """Every name that each model's table has had."""
+        tables = defaultdict(set)
+        for app, operation in self._operations:
+            if isinstance(operation, CreateModel):
+                name, table = operation.name, operation.options.get("db_table")
+            elif isinstance(operation, AlterModelTable):
+                name, table = operation.name, operation.table
+            elif isinstance(operation, RenameModel):
+                name, table = operation.new_name, None
+            else:
+                continue
+            tables[_label(app, name)].add(table or f"{app}_{name.lower()}")
+        return tables
 
     def _renames(self) -> Iterator[Link]:
         for app, operation in self._operations:

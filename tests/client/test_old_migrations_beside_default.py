@@ -161,3 +161,28 @@ manage("migrate")
 assert Address.objects.get().owner == ada
 """
     project.run(MODELS, program)
+
+
+@pytest.mark.parametrize("owner", ["key(USER)", "models.ForeignKey(USER, **LOOSE)"], ids=["constraint", "none"])
+def test_a_new_replicated_database_copies_the_rows_of_a_deleted_local_model(tmp_path, owner):
+    project = Project(tmp_path)
+    legacy = "class Legacy(models.Model):\n    owner = models.ForeignKey(settings.AUTH_USER_MODEL, **LOOSE)\n"
+    before = """
+manage("migrate", "--database=default")
+Legacy.objects.create(owner=User.objects.create(username="ada"))
+"""
+    after = """
+manage("migrate")
+assert Address.objects.count() == 2  # one for the old row, and one for the user
+"""
+    first = f"CreateModel('Legacy', [ID, ('owner', {owner})], options={{'db_table': 'old'}})"
+    write_migrations(project, first)
+    project.run(legacy + "    class Meta:\n        db_table = 'old'", before)
+    write_migrations(
+        project,
+        first,
+        "CreateModel('Address', [ID, ('owner', models.ForeignKey(USER, **LOOSE))])",
+        "RunPython(seed, hints={'replicated': True})",
+        "DeleteModel('Legacy')",
+    )
+    project.run(MODELS, after)
