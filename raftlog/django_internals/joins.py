@@ -5,9 +5,10 @@ An earlier step would not do, because the ORM sets up a join for `owner__pk` too
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Iterator
 from functools import wraps
-from typing import Any
+from typing import Any, Final
 
 from django.db.models import Model
 from django.db.models.sql import compiler as compiler_module
@@ -18,9 +19,16 @@ from django.db.models.sql.query import Query
 from raftlog.utils.upstream import require
 
 require(Join, "as_sql", "join_field")
-require(Query, "as_sql", "alias_map", "alias_refcount", "combined_queries")
-require(SQLCompiler, "find_ordering_name", "get_combinator_sql")
+require(Query, "add_ordering", "as_sql", "alias_map", "alias_refcount", "combined_queries")
+require(SQLCompiler, "get_combinator_sql")
 require(compiler_module, "select_related_descend")
+
+# These order by the name of the primary key's field where they mean `pk`.
+_ORDERING_BY_PRIMARY_KEY: Final = (
+    "django.core.management.commands.dumpdata",
+    "django.db.backends.base.creation",
+    "django.forms.models",
+)
 
 
 def check_joins(check: Callable[[Any], None]) -> None:
@@ -74,20 +82,29 @@ def limit_implicit_joins(are_apart: Callable[[type[Model], type[Model]], bool]) 
 
 
 def order_by_primary_keys(are_apart: Callable[[type[Model], type[Model]], bool]) -> None:
-    """Keep a primary key that refers to a model that is apart from taking on its Meta.ordering. Call this once.
+    """Where Django names a primary key that refers to a model that is apart, order by its value. Call this once.
 
-    Formsets, `dumpdata` and the test runner order by the name of that field where they mean `pk`.
+    The name stands for the Meta.ordering of the target. A project that asks for that must not get another order.
     """
-    find = SQLCompiler.find_ordering_name
+    add_ordering = Query.add_ordering
 
-    @wraps(find)
-    def find_key(compiler: Any, name: str, opts: Any, *args: Any, **kwargs: Any) -> Any:
-        key = opts.pk
-        if key.is_relation and name.removeprefix("-") == key.name and are_apart(key.model, key.related_model):
-            name = name.replace(key.name, key.attname)
-        return find(compiler, name, opts, *args, **kwargs)
+    @wraps(add_ordering)
+    def add_key(query: Any, *ordering: Any) -> None:
+        key = query.model and query.model._meta.pk
+        if key and key.is_relation and ordering == (key.name,):
+            if are_apart(key.model, key.related_model) and _means_primary_key():
+                ordering = (key.attname,)
+        add_ordering(query, *ordering)
 
-    SQLCompiler.find_ordering_name = find_key  # type: ignore[method-assign,assignment]
+    Query.add_ordering = add_key  # type: ignore[method-assign,assignment]
+
+
+def _means_primary_key() -> bool:
+    """Look past the overriding methods of a project's own QuerySet."""
+    frame = inspect.currentframe()
+    while frame is not None and frame.f_code.co_name in ("_means_primary_key", "add_key", "add_ordering", "order_by"):
+        frame = frame.f_back
+    return frame is not None and frame.f_globals.get("__name__") in _ORDERING_BY_PRIMARY_KEY
 
 
 def _base_models(query: Any) -> Iterator[type[Model]]:

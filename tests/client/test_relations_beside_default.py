@@ -61,7 +61,7 @@ def project(tmp_path):
 def test_keys_work_in_both_directions(project):
     program = """
 from django.core.exceptions import ValidationError
-from django.forms import modelform_factory
+from django.forms import modelform_factory, modelformset_factory
 from django.utils.functional import SimpleLazyObject
 from shop.commands import allocate
 
@@ -84,6 +84,7 @@ with pytest.raises(ValidationError, match="owner"):
     Address(owner_id=99).full_clean()
 assert allocate.propose("bob") == "bob 0"
 manage("dumpdata", "shop", "--database=default")
+assert len(modelformset_factory(Label, fields=["text"], extra=0)().forms) == 1
 assert "shop.label" in connections["default"].creation.serialize_db_to_string()
 
 key = bob.pk
@@ -127,6 +128,7 @@ for relation, query in [
     ("Address.owner", lambda: User.objects.alias(own=FilteredRelation("address")).filter(own__name="a")),
     ("Quota.user", lambda: User.objects.select_related("quota")),
     ("Ticket.address", lambda: Ticket.objects.order_by("address")),
+    ("Label.address", lambda: Label.objects.order_by("address")),
     ("Ticket.address", lambda: Ticket.objects.annotate(name=F("address__name"))),
     ("Ticket.address", lambda: Ticket.objects.filter(address__name="a").update(address=address)),
     ("Ticket.address", lambda: Comment.objects.filter(ticket__address__name="a").delete()),
