@@ -37,7 +37,8 @@ def check_joins(check: Callable[[Any], None]) -> None:
 
     @wraps(compile_join)
     def check_and_compile(join: Any, *args: Any, **kwargs: Any) -> Any:
-        check(join.join_field)
+        if hasattr(join.join_field, "model"):  # a hand-made join's field may belong to none
+            check(join.join_field)
         return compile_join(join, *args, **kwargs)
 
     Join.as_sql = check_and_compile  # type: ignore[method-assign,assignment]

@@ -140,6 +140,19 @@ assert not Address.objects.using("default").filter(network__in=Network.objects.a
     project.run(MODELS, ROWS + program)
 
 
+def test_a_join_whose_field_has_no_model_is_left_alone(project):
+    program = """
+from django.db.models.sql.datastructures import Join
+
+field = models.ForeignObject(Ticket, models.DO_NOTHING, from_fields=[None], to_fields=[None])
+field.get_joining_fields = lambda: [(User._meta.pk, Ticket._meta.pk)]
+users = User.objects.all()
+users.query.join(Join("shop_ticket", users.query.get_initial_alias(), "ticket", "INNER JOIN", field, False))
+assert list(users) == [ada]
+"""
+    project.run(MODELS, ROWS + program)
+
+
 ADMIN_SETTINGS = """
 INSTALLED_APPS += ["django.contrib.admin", "django.contrib.sessions", "django.contrib.messages"]
 MIDDLEWARE = [
