@@ -18,6 +18,7 @@ from django.db.migrations.state import StateApps
 from raftlog.backends import former_models
 from raftlog.client import data_migrations
 from raftlog.client.beside_default.relations import WITHOUT_QUERY, keys_between, may_cross
+from raftlog.client.propose import limits
 from raftlog.conf import load_settings
 from raftlog.conf.locations import is_installed
 from raftlog.models import ReplicatedModel
@@ -81,7 +82,7 @@ class ReplicatedRouter:
 
     def _route(self, model: type[models.Model], hints: dict[str, Any], ask_routers: Callable[..., str]) -> str | None:
         if self.is_replicated(model):
-            alias = load_settings().database
+            alias = limits().alias  # cached, because each query asks, and again for each join
             if not hints.get(WITHOUT_QUERY):
                 refuse_unmoved(model, alias)
             return alias

@@ -153,6 +153,17 @@ assert list(users) == [ada]
     project.run(MODELS, ROWS + program)
 
 
+def test_a_query_does_not_read_the_settings_again(project):
+    program = """
+from unittest import mock
+
+with mock.patch("raftlog.conf._Reader", side_effect=AssertionError):
+    str(Address.objects.select_related("network").filter(network__in=Network.objects.all()).query)
+    Ticket(address=address)
+"""
+    project.run(MODELS, ROWS + program)
+
+
 ADMIN_SETTINGS = """
 INSTALLED_APPS += ["django.contrib.admin", "django.contrib.sessions", "django.contrib.messages"]
 MIDDLEWARE = [

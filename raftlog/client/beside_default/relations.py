@@ -11,7 +11,7 @@ from typing import Any, Final
 from django.db import NotSupportedError, router
 from django.db.models import DO_NOTHING, ForeignObject, Model
 
-from raftlog.conf import load_settings
+from raftlog.client.propose import limits
 from raftlog.conf.aliases import is_second_alias
 
 # A hint for ReplicatedRouter, which otherwise refuses a model that has yet to be moved.
@@ -24,7 +24,7 @@ def alias_of(model: type[Model]) -> str:
 
 
 def is_replicated_alias(alias: str) -> bool:
-    replicated = load_settings().database
+    replicated = limits().alias
     return alias == replicated or is_second_alias(alias, replicated)
 
 
