@@ -164,6 +164,18 @@ with mock.patch("raftlog.conf._Reader", side_effect=AssertionError):
     project.run(MODELS, ROWS + program)
 
 
+def test_a_dump_with_natural_keys_can_be_loaded(project):
+    program = f"""
+for format in "json", "xml":
+    path = {str(project.directory)!r} + "/dump." + format
+    manage("dumpdata", "shop", "--database=replicated", "--natural-foreign", "--format", format, "--output", path)
+    Address.objects.update(owner=bob)
+    manage("loaddata", path, "--database=replicated")
+    assert Address.objects.get().owner == ada
+"""
+    project.run(MODELS, ROWS + program)
+
+
 ADMIN_SETTINGS = """
 INSTALLED_APPS += ["django.contrib.admin", "django.contrib.sessions", "django.contrib.messages"]
 MIDDLEWARE = [

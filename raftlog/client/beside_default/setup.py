@@ -8,7 +8,7 @@ from django.apps import apps
 from django.db.models.signals import pre_migrate
 
 from raftlog.client.beside_default import early_drops, hooks, management, relations, tables, writes
-from raftlog.django_internals import atomic_blocks, formsets, joins, related_tables
+from raftlog.django_internals import atomic_blocks, formsets, joins, natural_keys, related_tables
 from raftlog.django_internals.database_option import handle_unnamed_database
 from raftlog.django_internals.default_transactions import handle_hooks_without_alias
 
@@ -25,6 +25,7 @@ def install() -> None:
     joins.limit_implicit_joins(relations.are_apart)
     joins.order_by_primary_keys(relations.are_apart)
     formsets.route_primary_keys(relations.are_apart)
+    natural_keys.route_natural_keys(relations.are_apart)
     related_tables.confine_to_own_tables(tables.is_elsewhere)
     if apps.is_installed("django.contrib.admin"):
         from raftlog.client.beside_default.change_forms import change_form
