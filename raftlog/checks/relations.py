@@ -52,6 +52,7 @@ def _hint(fields: list[Any]) -> str:
     if len(keys) < len(fields):
         hint += (
             " Inheritance, many-to-many fields, generic relations and tags cannot cross databases. To replace one, "
-            "first copy its rows to a model whose ForeignKey has on_delete=models.DO_NOTHING and db_constraint=False."
+            "first copy its rows to a model whose ForeignKey has on_delete=models.DO_NOTHING and db_constraint=False, "
+            "and silence raftlog.E018 until then."
         )
     return hint

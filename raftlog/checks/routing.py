@@ -66,7 +66,7 @@ def check_decimals(settings: Settings) -> Iterator[CheckMessage]:
         )
         hint = (
             "Replicate on PostgreSQL. Or add a BigIntegerField for whole cents, fill it in a data migration, and then "
-            "remove the decimal field. If approximate values will do, silence raftlog.E036."
+            "remove the decimal field. Silence raftlog.E036 until then, or for good if approximate values will do."
         )
         yield error("E036", message, hint)
 

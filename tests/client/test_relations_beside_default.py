@@ -336,5 +336,6 @@ assert message.msg.partition(":")[0].replace("shop.", "").split(", ") == [
     "Flag.peers", "Flag.tags",
 ], message
 assert "cascading = models.ForeignKey('auth.User', on_delete=models.DO_NOTHING, db_constraint=False)" in message.hint
+assert "silence raftlog.E018" in message.hint  # or makemigrations would refuse the step that it advises
 """
     project.run(models, program)
