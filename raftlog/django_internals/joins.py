@@ -92,9 +92,9 @@ def order_by_primary_keys(are_apart: Callable[[type[Model], type[Model]], bool])
     @wraps(add_ordering)
     def add_key(query: Any, *ordering: Any) -> None:
         key = query.model and query.model._meta.pk
-        if key and key.is_relation and ordering == (key.name,):
-            if are_apart(key.model, key.related_model) and _means_primary_key():
-                ordering = (key.attname,)
+        is_named = key and key.is_relation and ordering == (key.name,)
+        if is_named and are_apart(key.model, key.related_model) and _means_primary_key():
+            ordering = (key.attname,)
         add_ordering(query, *ordering)
 
     Query.add_ordering = add_key  # type: ignore[method-assign,assignment]
