@@ -105,7 +105,6 @@ def _split_alter_field(is_elsewhere: IsElsewhere) -> None:
                 forwards(operation, app_label, editor, from_state, to_state)
             if is_elsewhere(new_model, alias) and new_model._meta.can_migrate(alias):
                 old_field, new_field = (model._meta.get_field(operation.name) for model in (old_model, new_model))
-                _drop_constraint_of_old_table(editor, old_field, new_field)
                 for old, new in referring_within_database(old_field, new_field):
                     if is_elsewhere(new.model, alias):  # the editor follows the keys within this database
                         _change_type(editor, old.field, new.field)
@@ -121,22 +120,6 @@ def _change_type(editor: Any, old: Any, new: Any) -> None:
     before, after = old.db_parameters(editor.connection), new.db_parameters(editor.connection)
     if before != after:
         editor._alter_field(new.model, old, new, before["type"], after["type"], before, after)
-
-
-def _drop_constraint_of_old_table(editor: Any, old: Any, new: Any) -> None:
-    """The table that a moved model has left behind would otherwise keep the rows it refers to from being deleted."""
-    if not _is_old_constraint(old) or getattr(new, "db_constraint", False):
-        return
-    options, introspection = old.model._meta, editor.connection.introspection
-    if options.db_table not in introspection.table_names():
-        return
-    with editor.connection.cursor() as cursor:
-        columns = {column.name for column in introspection.get_table_description(cursor, options.db_table)}
-    # SQLite rebuilds the table from the model, which would lose a column that the model no longer has.
-    if editor.connection.vendor != "sqlite" or columns == {field.column for field in options.local_concrete_fields}:
-        unconstrained = copy.copy(old)
-        unconstrained.db_constraint = False
-        editor.alter_field(old.model, old, unconstrained)
 
 
 def _split_rename_model(is_elsewhere: IsElsewhere) -> None:

@@ -136,9 +136,10 @@ assert constraints("default", "shop_address") == {"auth_user"}
     after = """
 manage("migrate")
 assert constraints("default", "shop_ticket") == {"auth_user"}
-assert constraints("default", "shop_address") == set()
+manage("raft", "move", "--noinput")
+assert constraints("default", "shop_address_moved") == set()
 User.objects.get(username="ada").delete()
-assert Address.objects.using("default").count() == Ticket.objects.count() == 1
+assert Address.objects.count() == Ticket.objects.count() == 1
 """
     write_migrations(project, INITIAL, LOOSEN)
     project.run(MODELS.replace("ReplicatedModel", "models.Model") + TICKET, SCHEMA + before)
