@@ -143,3 +143,15 @@ def caplog(caplog):
 
     caplog.__class__ = WaitingCapture
     return caplog
+
+
+@pytest.fixture
+def other_database(tmp_path, monkeypatch):
+    """The alias of a SQLite database that is not replicated. Nothing may connect to it."""
+    from django.db import connections
+
+    database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(tmp_path / "local.sqlite3")}
+    monkeypatch.setitem(connections.settings, "local", connections.configure_settings({"default": database})["default"])
+    yield "local"
+    with contextlib.suppress(AttributeError):  # the test has not used it
+        del connections["local"]

@@ -16,6 +16,13 @@ CACHES = {{"default": {{"BACKEND": "django.core.cache.backends.locmem.LocMemCach
 DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 RAFTLOG = {{"DATA_DIR": {data_dir!r}}}
 """
+# Settings with which only some models are replicated.
+BESIDE_DEFAULT = """
+DATABASES["replicated"] = DATABASES["default"]
+DATABASES["default"] = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+DATABASE_ROUTERS = ["raftlog.routers.ReplicatedRouter"]
+RAFTLOG["DATABASE"] = "replicated"
+"""
 
 
 def run_alone(

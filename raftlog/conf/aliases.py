@@ -31,6 +31,22 @@ def is_second_alias(alias: str, replicated: str) -> bool:
     return own.vendor == first.vendor and same_database(own.settings_dict, first.settings_dict)
 
 
+def other_databases(replicated: str) -> list[str]:
+    """Return the aliases of the project's databases that are not replicated. An alias may be left empty."""
+    return [
+        alias
+        for alias, database in connections.settings.items()
+        if alias != replicated
+        and database["ENGINE"] != "django.db.backends.dummy"
+        and not is_second_alias(alias, replicated)
+    ]
+
+
+def describe_databases(aliases: list[str]) -> str:
+    """Return a phrase such as "DATABASES['default'] and DATABASES['logs']"."""
+    return " and ".join(f"DATABASES[{alias!r}]" for alias in aliases)
+
+
 def non_atomic_decorator(alias: str) -> str:
     """Return the decorator that exempts a view from ATOMIC_REQUESTS on this alias, for a message."""
     arguments = "" if alias == DEFAULT_DB_ALIAS else f"(using={alias!r})"

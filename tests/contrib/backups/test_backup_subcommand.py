@@ -62,6 +62,13 @@ def applied(tmp_path, django_db_blocker, monkeypatch):
         yield
 
 
+def test_a_backup_says_which_databases_it_leaves_out(applied, other_database, tmp_path):
+    path = str(tmp_path / "snapshot")
+    assert f"Back up DATABASES[{other_database!r}] separately" in raft("backup", path)
+    for arguments in ([f"{path}2"], ["--show", path], ["--verify", path]):
+        assert json.loads(raft("backup", "--json", *arguments))["left_out"] == [other_database]
+
+
 def test_a_backup_is_made_shown_and_verified(applied, tmp_path):
     path = tmp_path / "snapshot"
     made = raft("backup", str(path))

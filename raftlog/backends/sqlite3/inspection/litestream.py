@@ -16,6 +16,7 @@ from typing import Final
 from django.db import connections
 
 from raftlog.apply.administration import administration_of
+from raftlog.conf.aliases import describe_databases, other_databases
 
 PROCESSES: Final = Path("/proc")
 DEFAULT_CONFIGURATION: Final = "/etc/litestream.yml"
@@ -34,7 +35,13 @@ def litestream_problem(alias: str) -> str:
     signs = [f"process {pid}" for pid in _processes_that_replicate(database)] + [f"table {name}" for name in tables]
     if not signs:
         return ""
-    advice = "Stop and disable it on every host, for example with `systemctl disable --now litestream`"
+    if others := [other for other in other_databases(alias) if connections[other].vendor == "sqlite"]:
+        advice = (
+            f"Keep it for {describe_databases(others)}, which raftlog does not back up. Take only this file out of its "
+            "configuration on every host, and restart it"
+        )
+    else:
+        advice = "Stop and disable it on every host, for example with `systemctl disable --now litestream`"
     if tables:
         drops = " ".join(f"DROP TABLE {name};" for name in tables)
         advice += f', and then remove its tables: `sqlite3 {database} "{drops}"`'

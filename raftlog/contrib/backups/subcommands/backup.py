@@ -5,6 +5,8 @@ there are other members, a leader must first confirm that the database is up to 
 saved in a directory for this cluster in one of Django's STORAGES (use django-storages for an object store). If the
 nodes have BACKUP_ENCRYPTION_KEYS, --storage needs them too. FILE is never encrypted.
 
+A backup contains only the replicated database. Back up any other database, and uploaded files, separately.
+
 A backup is a snapshot of the database at one log entry, with a digest of its content; new members fetch the same kind
 of file from a peer. A SQLite snapshot is a database and a PostgreSQL snapshot is compressed SQL, so you can read them
 with `sqlite3 -readonly FILE` and `zcat < FILE`.
@@ -45,6 +47,7 @@ from typing import Any, Final
 from django.core.management.base import CommandError, CommandParser
 
 from raftlog.conf import Settings, load_settings
+from raftlog.conf.aliases import describe_databases, other_databases
 from raftlog.contrib.backups.choose_store import describe_cluster, own_cluster, stored_clusters
 from raftlog.contrib.backups.freshness import confirm_up_to_date
 from raftlog.contrib.backups.histories import (
@@ -110,7 +113,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     if options["list"]:
         list_backups(settings, options["storage"], output)
     elif options["show"]:
-        show(options["file"], output)
+        show(settings, options["file"], output)
     elif options["verify"]:
         verify(settings, options, output)
     elif is_resolving:
@@ -162,9 +165,22 @@ def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None
     output.line(f"{name}: {summary(header)}", style="green")
     if options["allow_stale"]:
         output.line(f"This copy lacks any write after {utc(header.base.log_time)}.", style="yellow")
+    left_out = show_left_out(settings, output)
     for old in deleted:
         output.line(f"deleted {old}")
-    output.result({"done": True, "name": name, "deleted": deleted, **as_data(header)})
+    output.result({"done": True, "name": name, "deleted": deleted, "left_out": left_out, **as_data(header)})
+
+
+def show_left_out(settings: Settings, output: Output) -> list[str]:
+    """Name the project's databases that no backup of raftlog contains, and return their aliases."""
+    aliases = other_databases(settings.database)
+    if aliases:
+        output.line(
+            f"raftlog backs up only DATABASES[{settings.database!r}]. Back up {describe_databases(aliases)} "
+            "separately.",
+            style="yellow",
+        )
+    return aliases
 
 
 def refresh_status(settings: Settings) -> None:
@@ -201,7 +217,8 @@ def list_backups(settings: Settings, alias: str | None, output: Output) -> None:
             f"The files of other clusters are kept until you delete their directories in {settings.cluster}/. "
             "raftlog.history() also reads the archives of this cluster's ancestors."
         )
-    output.result({"backups": backups, "clusters": clusters, "histories": histories})
+    left_out = show_left_out(settings, output)
+    output.result({"backups": backups, "clusters": clusters, "histories": histories, "left_out": left_out})
 
 
 def show_cluster(
@@ -258,7 +275,7 @@ def confirm_deletion(
     return files
 
 
-def show(file: str | None, output: Output) -> None:
+def show(settings: Settings, file: str | None, output: Output) -> None:
     if not file:
         raise CommandError("--show requires FILE.")
     header = read_header(file)
@@ -276,7 +293,8 @@ def show(file: str | None, output: Output) -> None:
     output.show(table(["table", "rows"], largest[:SHOWN_TABLES]))
     if len(largest) > SHOWN_TABLES:
         output.line(f"and {len(largest) - SHOWN_TABLES} smaller tables")
-    output.result(as_data(header))
+    left_out = show_left_out(settings, output)
+    output.result({"left_out": left_out, **as_data(header)})
 
 
 def verify(settings: Settings, options: dict[str, Any], output: Output) -> None:
@@ -289,7 +307,8 @@ def verify(settings: Settings, options: dict[str, Any], output: Output) -> None:
                 header, entries = verify_storage(settings, cluster, Path(directory), on_progress)
     text = f", and {entries:,} archived entries after it" if options["storage"] else ""
     output.line(f"Verified: {summary(header)}{text}", style="green")
-    output.result({"ok": True, "archived_entries": entries, **as_data(header)})
+    left_out = show_left_out(settings, output)
+    output.result({"ok": True, "archived_entries": entries, "left_out": left_out, **as_data(header)})
 
 
 def summary(header: SnapshotHeader) -> str:

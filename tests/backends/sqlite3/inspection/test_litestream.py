@@ -35,6 +35,14 @@ def test_its_tables_fail_the_check_and_the_adoption_until_the_advice_is_followed
     assert check_host.database_row(settings)[1] == check_host.OK
 
 
+def test_the_advice_keeps_it_for_another_database(database, other_database):
+    with closing(sqlite3.connect(database)) as raw:
+        raw.execute("CREATE TABLE _litestream_seq (id, seq)")
+    advice = litestream.litestream_problem("default")
+    assert f"Keep it for DATABASES[{other_database!r}]" in advice
+    assert "disable" not in advice
+
+
 @pytest.mark.parametrize(
     ("command", "is_found"),
     [
