@@ -55,6 +55,15 @@ def members_ever(alias: str) -> list[str]:
         return sorted(node_id for table in tables for (node_id,) in query(f"SELECT node_id FROM {table}"))
 
 
+def clusters_ever(alias: str) -> list[str]:
+    """Return the IDs of the database's cluster and of those that it continues. Raises DatabaseError."""
+    database = administration_of(connections[alias])
+    with database.querying() as query:
+        schemas = map(quoted, database.own_schemas(query))
+        tables = [f"{schema}.raftlog_{name}" for schema in schemas for name in ("appliedindex", "formercluster")]
+        return [cluster_id for table in tables for (cluster_id,) in query(f"SELECT cluster_id FROM {table}")]
+
+
 def count_rows(alias: str, tables: list[tuple[str, str]], on_progress: Progress = ignore_progress) -> int:
     """Return the total number of rows in these tables. The progress counts tables. Raises Django's database errors."""
     total = 0

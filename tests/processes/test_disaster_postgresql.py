@@ -51,6 +51,7 @@ def test_a_lost_majority_and_a_mistaken_delete(tmp_path, monkeypatch):
         add(a, "three")
         time.sleep(1)  # log time is the leader's clock, which is near this one
         before = datetime.now(UTC)
+        add(a, "undone")
         assert groups(a, "Group.objects.all().delete()") == ""
         written = cluster.wait_all_applied(TIMEOUT)
         cluster.wait_for(
@@ -63,6 +64,7 @@ def test_a_lost_majority_and_a_mistaken_delete(tmp_path, monkeypatch):
         follow("restore", cluster, {"2026-03-01 14:59:59": before.isoformat()}, cluster_id=recovered)
         a.manage("raft", "transfer", "c")
         assert add(b, "four") == "one two three four"
+        assert groups(b, "Group.objects.filter(pk__lte=4).delete()") == "four"  # it has not got the key of "undone"
         cluster.wait_all_applied(TIMEOUT)
         assert_equal(cluster, server)
 

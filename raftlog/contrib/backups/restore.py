@@ -2,7 +2,8 @@
 
 The data directory is created as if the log had been compacted up to the snapshot. The archived entries are appended up
 to the goal, followed by a configuration with this node as the only voter. A sole voter commits its whole log, so the
-node applies these entries at startup like any others.
+node applies these entries at startup like any others. A last entry raises the counters of primary keys that have been
+used since (rule: used keys).
 
 The new cluster ID is written to the directory's metadata first and to the log last. A node refuses to start if the two
 differ, so an interrupted restore is never mistaken for a complete one.
@@ -18,14 +19,26 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 
+from django.db import connections
+
 from raftlog.apply import features
+from raftlog.apply.key_counters import Counters, key_counters_of
+from raftlog.apply.transactions.write_set import encode_write_set
 from raftlog.conf import Settings
 from raftlog.contrib.backups.errors import BackupError
+from raftlog.contrib.backups.saved_keys import save_keys
 from raftlog.operations.recovery.cluster_ids import new_cluster_id
 from raftlog.operations.recovery.empty import keep_database, move_directory, now_stamp
 from raftlog.operations.recovery.new_cluster import begin_new_cluster, open_directory
 from raftlog.raft.consensus.configuration import Configuration
-from raftlog.raft.consensus.entries import FEATURE_VERSION, EntryBatch
+from raftlog.raft.consensus.entries import (
+    FEATURE_VERSION,
+    OPEN_SESSION,
+    SCHEMA,
+    TRANSACTION,
+    EntryBatch,
+    client_payload,
+)
 from raftlog.raft.log.data_directory import LOCK, METADATA
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.raft_log import load_raft_log
@@ -84,14 +97,15 @@ def restore(
     replace: bool = False,
     replaced_incarnations: tuple[str, ...] = (),
     drill: bool = False,
+    used_keys: Counters | None = None,
     on_saving: Progress = ignore_progress,
 ) -> Restored:
     """Create this host's data directory and database from the snapshot at `path` and the entries after that snapshot.
 
     With `replace`, the old ones are moved aside once the new database is complete, and `note` is called for each.
-    `on_saving` gets the progress of copying the old database, which on PostgreSQL takes as long as a backup. The caller
-    must have run check_signature() and refuse_unusable(). Raises BackupError, WrongSignature, SnapshotError,
-    StorageError, OSError, DirectoryInUse.
+    `on_saving` gets the progress of copying the old database, which on PostgreSQL takes as long as a backup. New rows
+    get higher keys than `used_keys`. The caller must have run check_signature() and refuse_unusable(). Raises
+    BackupError, WrongSignature, SnapshotError, StorageError, OSError, DirectoryInUse.
     """
     stamp = now_stamp()
     header = read_header(path)
@@ -103,6 +117,8 @@ def restore(
     with ExitStack() as stack:
         if settings.data_dir.exists():  # no process may become the node while its database is replaced
             stack.callback(RealFileSystem().lock(str(settings.data_dir / LOCK)).release)
+        if used_keys:
+            save_keys(settings, header, used_keys)
         install_snapshot(settings.database, path, on_progress, move_aside)
     if replace:
         for text in move_directory(settings, stamp):
@@ -128,5 +144,17 @@ def restore(
             last_term=last_term,
             last_log_time=last_log_time,
             shared_index=last_index,
+            first_entries=_raising_entries(settings, used_keys, last_index + 1) if used_keys else (),
         )
     return Restored(header, last_index, last_log_time, configuration)
+
+
+def _raising_entries(settings: Settings, counters: Counters, configuration_index: int) -> list[bytes]:
+    """Return the payloads that open a client session after the configuration, and then raise the counters."""
+    session, session_index = uuid.uuid4().bytes, configuration_index + 1
+    write_set = key_counters_of(connections[settings.database]).raising(counters, base=session_index)
+    kind = SCHEMA if write_set.is_schema else TRANSACTION
+    return [
+        client_payload(OPEN_SESSION, session, sequence=0, acknowledged_below=0, body=b"raft restore"),
+        client_payload(kind, session, sequence=1, acknowledged_below=0, body=encode_write_set(write_set)),
+    ]

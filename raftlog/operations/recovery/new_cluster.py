@@ -15,6 +15,7 @@ This code runs on a subcommand's main thread.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import closing
 from typing import Any
 
@@ -35,7 +36,14 @@ def open_directory(settings: Settings, **if_new: Any) -> closing[Storage]:
 
 
 def begin_new_cluster(
-    storage: Storage, former_id: str, address: str, *, last_term: int, last_log_time: int, shared_index: int
+    storage: Storage,
+    former_id: str,
+    address: str,
+    *,
+    last_term: int,
+    last_log_time: int,
+    shared_index: int,
+    first_entries: Sequence[bytes] = (),
 ) -> Configuration:
     """Durably append the new cluster's first configuration, and return it.
 
@@ -45,6 +53,7 @@ def begin_new_cluster(
         address: the address of this node, the only member.
         last_term, last_log_time: those of the last entry, which may no longer be in the log.
         shared_index: the last entry of the log that the former cluster is known to have committed.
+        first_entries: payloads that follow the configuration in the same write, so that no crash separates them.
 
     Raises DiskFull, StorageFailed.
     """
@@ -61,7 +70,7 @@ def begin_new_cluster(
         cluster_id, {metadata.node_id: server}, (metadata.node_id,), recovered_from=former_id, shared_index=shared_index
     )
     log_time = max(last_log_time, clock.wall_microseconds())
-    payload = encode_configuration(configuration)
-    storage.log.append(EntryBatch(storage.log.last_index + 1, [Run(1, term, log_time)], [payload]))
+    payloads = [encode_configuration(configuration), *first_entries]
+    storage.log.append(EntryBatch(storage.log.last_index + 1, [Run(len(payloads), term, log_time)], payloads))
     storage.log.sync()
     return configuration

@@ -12,7 +12,6 @@ from django.test import override_settings
 
 from raftlog import conf
 from raftlog.apply.metadata.former_clusters import Origin
-from raftlog.apply.metadata.position import check_position
 from raftlog.contrib.backups.discarded_writes import discarded_writes
 from raftlog.contrib.backups.errors import BackupError
 from raftlog.contrib.backups.make import back_up_to_file, back_up_to_storage, describe_from_directory, verify_file
@@ -23,10 +22,8 @@ from raftlog.exceptions.storage import IdentityMismatch, SnapshotError
 from raftlog.operations.recovery.cluster_ids import database_origin
 from raftlog.operations.recovery.empty import empty_database, moved_aside
 from raftlog.operations.recovery.losses import Loss
-from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import Role
-from raftlog.raft.log.raft_log import load_raft_log
 from raftlog.raft.log.storage import open_storage
 from raftlog.snapshots.file import read_header
 from raftlog.snapshots.make import install_snapshot
@@ -36,8 +33,7 @@ from tests.apply.machines import new_machine
 from tests.apply.warehouse.models import Item
 from tests.backends import postgresql
 from tests.contrib.backups.fakes import FakeNode, position, store_backup
-
-MEMBERS = Configuration(CLUSTER, {"x": Server("ws://x", "f" * 32)}, ("x",))
+from tests.contrib.backups.restored import MEMBERS, start
 
 
 @pytest.fixture
@@ -67,22 +63,6 @@ def backup(replicated, tmp_path):
     apply_all(machine, log.payloads[4:])
     machine.close()
     return path, [batch([payload], 5 + number) for number, payload in enumerate(log.payloads[4:])]
-
-
-def start(settings):
-    """Check the database against the log, and apply the log's other entries. A node does the same when it starts."""
-    storage = open_storage(settings.data_dir, node_id="a", cluster="raftlog")
-    try:
-        log = load_raft_log(storage.log)
-        machine = new_machine("default")
-        check_position(machine, log, storage.metadata.cluster_id)
-        while machine.last_applied < log.last_index:
-            machine.apply(storage.log.read(machine.last_applied + 1, log.last_index, 1 << 20))
-        applied = machine.position()
-        machine.close()
-        return log, storage.hard_state.load(), applied
-    finally:
-        storage.close()
 
 
 def test_a_restore_ends_at_the_chosen_entry(backup, settings):

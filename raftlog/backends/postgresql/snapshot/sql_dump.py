@@ -39,6 +39,7 @@ _HEADING: Final = re.compile(rb"-- (?:Data for )?Name: (?P<name>.*); Type: (?P<t
 _COPY_END: Final = b" FROM stdin;\n"
 _END_OF_ROWS: Final = b"\\.\n"
 _SETTING: Final = re.compile(rb"SET (\w+) = .*;\n")
+_SETVAL: Final = re.compile(rb"SELECT pg_catalog\.setval\('((?:[^']|'')*)', (-?\d+), (true|false)\);")
 _SQL: Final = load_sql(__name__)
 
 
@@ -75,11 +76,7 @@ def load(
     """Run the dump in the first `size` bytes of `path`. Functions keep their `search_path` until the block ends."""
     privileges.prepare(connection)
     are_schemas_open = True
-    with (
-        path.open("rb") as file,
-        io.BufferedReader(gzip.open(cast(IO[bytes], PartReader(file, 0, size))), COPY_BYTES) as dump,
-        contextlib.ExitStack() as until_loaded,
-    ):
+    with path.open("rb") as file, _decompressed(file, size) as dump, contextlib.ExitStack() as until_loaded:
         copy_rows = partial(_copy_rows, dump, lambda: on_progress(file.tell(), size))
         has_begun_project_rows = False
         functions: list[str] = []  # the ones that have a search_path only while the dump is loaded
@@ -114,6 +111,22 @@ def load(
     yield
     _alter_functions(connection, functions, "RESET search_path")
     connection.execute("RESET search_path")
+
+
+def sequence_positions(path: Path, size: int) -> Iterator[tuple[str, int, bool]]:
+    """Yield the name, last value and is_called of each sequence of the dump in the first `size` bytes of `path`."""
+    with path.open("rb") as file, _decompressed(file, size) as dump:
+        for kind, _, sql in _objects(dump):
+            if kind == b"TABLE DATA" and sql.endswith(_COPY_END):
+                for _ in _rows(dump):
+                    pass
+            elif kind == b"SEQUENCE SET":
+                for name, last, is_called in _SETVAL.findall(sql):
+                    yield name.decode().replace("''", "'"), int(last), is_called == b"true"
+
+
+def _decompressed(file: IO[bytes], size: int) -> io.BufferedReader[Any]:
+    return io.BufferedReader(gzip.open(cast(IO[bytes], PartReader(file, 0, size))), COPY_BYTES)
 
 
 def _copying(cursor: psycopg.Cursor[Any], sql: str) -> contextlib.AbstractContextManager[psycopg.Copy]:

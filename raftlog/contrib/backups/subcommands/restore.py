@@ -15,6 +15,8 @@ prints the last time that can be restored and how to restore it.
 If the storage has several clusters, as after an earlier restore, or two histories of one, the command lists them, and
 you choose with --cluster-id or --history.
 
+Only the replicated database is restored. New rows get higher primary keys than any that the replaced database or the
+storage shows, because another database may still hold those keys.
 
 The backup and the archive must be signed with one of this cluster's SECRET_KEYS, so that nobody else can add rows.
 
@@ -42,6 +44,7 @@ from django.db import DatabaseError
 from rich.progress import MofNCompleteColumn
 
 from raftlog.conf import Settings, load_settings
+from raftlog.conf.aliases import describe_databases, other_databases
 from raftlog.contrib.backups.archive import Keys
 from raftlog.contrib.backups.choose_store import cluster_to_restore, describe_cluster
 from raftlog.contrib.backups.discarded_writes import discarded_writes
@@ -59,6 +62,7 @@ from raftlog.contrib.backups.restore import (
 from raftlog.contrib.backups.storage import BackupStorage
 from raftlog.contrib.backups.store import BackupStore
 from raftlog.contrib.backups.unfinished import has_restored_log, incarnations_to_replace, is_installed
+from raftlog.contrib.backups.used_keys import LaterFiles, UsedKeys, find_used_keys
 from raftlog.management.confirm import (
     add_confirm_arguments,
     confirm_loss,
@@ -79,6 +83,7 @@ from raftlog.snapshots.signing import signing_keys
 from raftlog.snapshots.unreplicated import inspect_database
 
 INCOMING = "restore-incoming"
+LATER_BACKUP = "restore-later"
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -111,12 +116,15 @@ def run(options: dict[str, Any], output: Output) -> None:
             "single backup without an archive."
         )
     keys = None if options["unsigned"] else signing_keys(settings.backup_secrets)
-    with source(settings, goal, keys, options, output) as (path, entries):
+    with source(settings, goal, keys, options, output) as (path, entries, later):
         if keys is not None:
             check_signature(path, keys)
         with output.progress("verify") as on_progress:
             refuse_unusable(settings, path, entries, on_progress)
         header = read_header(path)
+        with output.progress("find the used keys", counts=()) as on_progress:
+            used = find_used_keys(settings, path, entries(), later, on_progress)
+        warnings = show_consequences(settings, used, output)
         if options["replace"]:
             output.line("Checking the old database for rows that would be lost")
         replaced = () if options["drill"] else incarnations_to_replace(settings, header)
@@ -131,18 +139,19 @@ def run(options: dict[str, Any], output: Output) -> None:
                 replace=options["replace"],
                 replaced_incarnations=replaced,
                 drill=options["drill"],
+                used_keys=used.counters,
                 on_saving=lambda done, total: on_progress(done, total, "save the old database"),
             )
-    show_result(settings, made, output)
+    show_result(settings, made, warnings, output)
 
 
 @contextlib.contextmanager
 def source(
     settings: Settings, goal: Goal, keys: Keys, options: dict[str, Any], output: Output
-) -> Iterator[tuple[Path, Entries]]:
-    """Yield the path of a local copy of the snapshot, and a function that reads the entries after the snapshot."""
+) -> Iterator[tuple[Path, Entries, LaterFiles | None]]:
+    """Yield a local copy of the snapshot, a function that reads the entries to restore, and where later files are."""
     if options["file"]:
-        yield Path(options["file"]), lambda: iter(())
+        yield Path(options["file"]), lambda: iter(()), None
         return
     directory = settings.data_dir.absolute().parent
     path = directory / f"{settings.data_dir.name}.{INCOMING}"
@@ -164,7 +173,8 @@ def source(
         stack.callback(path.unlink, missing_ok=True)
         with output.progress("fetch the backup") as on_progress:
             fetch_snapshot(plan.store, plan.snapshot, path, on_progress)
-        yield path, partial(fetched_entries, entries)
+        later = LaterFiles(cluster, history, keys, scratch=directory / f"{settings.data_dir.name}.{LATER_BACKUP}")
+        yield path, partial(fetched_entries, entries), later
 
 
 def show_plan(settings: Settings, plan: RestorePlan, goal: Goal, output: Output) -> None:
@@ -180,6 +190,35 @@ def show_plan(settings: Settings, plan: RestorePlan, goal: Goal, output: Output)
                 f"{plan.last_index}.",
                 style="yellow",
             )
+
+
+def show_consequences(settings: Settings, used: UsedKeys, output: Output) -> list[str]:
+    """Say what the restore leaves out, and which keys it may issue again. Returns the warnings among that."""
+    others = describe_databases(other_databases(settings.database))
+    if others:
+        output.line(f"Only DATABASES[{settings.database!r}] is restored, and not {others}.")
+    if used.counters:
+        output.line("New rows will get higher primary keys than those that are known to have been used.")
+    warnings = [f"Some used keys may be unknown: {problem.rstrip('.')}." for problem in used.problems]
+    holder = f"a row of {others}" if others else "a link or another system"
+    if used.missing:
+        listed = ", ".join(f"{name} (up to {key})" for name, key in used.missing.items())
+        warnings.append(
+            f"The restored state has no {listed}, so a migration that creates or renames the table issues those keys "
+            f"again. If {holder} holds such a key, remove that reference before you start the site."
+        )
+    if not used.has_database:
+        warnings.append(
+            f"Primary keys that were issued after {utc(used.known_until)} may be issued again, because this host has "
+            f"no current database that shows them. If {holder} holds such a key, it will then refer to another object. "
+            "Restore on a host that still has its database, or remove those references before you start the site."
+        )
+    for text in warnings:
+        if output.as_json:
+            output.note(text)
+        else:
+            output.line(text, style="yellow")
+    return warnings
 
 
 def command_to_reach(error: UnreachableGoal, chosen: BackupStore, options: dict[str, Any]) -> str:
@@ -237,7 +276,7 @@ def make_room(
     confirm_loss(output, question, loss, options)
 
 
-def show_result(settings: Settings, made: Restored, output: Output) -> None:
+def show_result(settings: Settings, made: Restored, warnings: list[str], output: Output) -> None:
     replayed = made.last_index - made.snapshot.index
     output.line(
         f"{settings.node_id} has the backup of entry {made.snapshot.index}"
@@ -266,6 +305,8 @@ def show_result(settings: Settings, made: Restored, output: Output) -> None:
             "last_index": made.last_index,
             "last_log_time": made.last_log_time,
             "drill": drill,
+            "not_restored": other_databases(settings.database),
+            "warnings": warnings,
             "steps": steps,
         }
     )

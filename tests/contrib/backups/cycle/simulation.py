@@ -17,8 +17,10 @@ from django.test import override_settings
 from raftlog.contrib.backups.errors import BackupError
 from raftlog.contrib.backups.storage import BackupStorage
 from raftlog.raft.consensus.configuration import decode_configuration
+from raftlog.raft.consensus.entries import CONFIGURATION
 from raftlog.raft.consensus.log_base import NO_BASE, LogBase
 from raftlog.raft.consensus.state import Role
+from raftlog.raft.log.raft_log import load_raft_log
 from tests.apply.log import START, configuration
 from tests.contrib.backups.cycle.cluster import SimulatedCluster, SimulatedNode
 from tests.contrib.backups.cycle.host import BACKUP_INTERVAL, Host
@@ -187,15 +189,17 @@ class Simulation:
     # Clusters
 
     def _continue_from(self, log) -> None:
-        index = log.last_index - 1  # the new cluster's configuration follows the restored entries
+        index = load_raft_log(log).configuration[0] - 1  # the new cluster's configuration follows the restored entries
         time = log.base.log_time if index == log.base.index else log.read(index, index, 1).log_time_at(index)
         entries = self.oracle.entries_up_to(index, time)
-        batch = log.read(log.last_index, log.last_index, 1)
-        first = Entry(log.last_index, batch.last_term, batch.runs[0].log_time, batch.payloads[0], entries[-1].rows)
-        self._found_cluster([*entries, first], self._restore_host.database_path, log.base)
+        for own in range(index + 1, log.last_index + 1):
+            batch = log.read(own, own, 1)
+            entries.append(Entry(own, batch.last_term, batch.runs[0].log_time, batch.payloads[0], entries[-1].rows))
+        self._found_cluster(entries, self._restore_host.database_path, log.base)
 
     def _found_cluster(self, entries: list[Entry], database_path: str, base: LogBase) -> None:
-        members = decode_configuration(entries[-1].payload)
+        configurations = [entry.payload for entry in entries if entry.payload[0] == CONFIGURATION]
+        members = decode_configuration(configurations[-1])
         timeline = Timeline(members.cluster_id, entries[-1].time, entries)
         self.clusters.clear()
         self._start(SimulatedCluster(timeline, members, self.random, self._tick), 3, database_path, base)

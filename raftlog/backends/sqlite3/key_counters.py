@@ -1,0 +1,131 @@
+"""Reads and raises SQLite's auto-increment counters. apply.key_counters.KeyCounters documents the methods."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from raftlog.apply.administration import Query, administration_of
+from raftlog.apply.key_counters import Counters, KeyCounters
+from raftlog.apply.transactions.table_schema import is_replicated
+from raftlog.apply.transactions.write_set import (
+    FAST_PATH,
+    HAS_STATEMENTS,
+    INSERT,
+    Altered,
+    ColumnNames,
+    Inserts,
+    Replay,
+    SequenceSet,
+    Statement,
+    Step,
+    WriteSet,
+)
+from raftlog.backends.sqlite3.connection.side import file_uri
+from raftlog.backends.sqlite3.tables.counters import LAST_KEY
+from raftlog.exceptions.storage import SnapshotError
+
+# SQLite creates sqlite_sequence together with the first table that needs it, which the restored database may lack.
+_CREATE_COUNTERS: Final = (
+    "CREATE TABLE main.raftlog_restoring (id integer PRIMARY KEY AUTOINCREMENT)",
+    "DROP TABLE main.raftlog_restoring",
+)
+_ADD_COUNTER: Final = (
+    "INSERT INTO main.sqlite_sequence (name, seq) SELECT name, 0 FROM main.sqlite_master "
+    "WHERE type = 'table' AND name = :name AND sql LIKE '%AUTOINCREMENT%' "
+    "AND name NOT IN (SELECT name FROM main.sqlite_sequence)"
+)
+# follow() recognizes this statement in archives by its text.
+_RAISE_COUNTER: Final = "UPDATE main.sqlite_sequence SET seq = max(seq, :key) WHERE name = :name"
+
+
+class DatabaseKeyCounters(KeyCounters):
+    def __init__(self, connection: Any) -> None:
+        super().__init__(connection)
+        self._counters: Counters = {}  # after the backups and entries so far
+        self._key_columns: dict[bytes, tuple[int, ...]] = {}  # their positions, by the digest of a table schema
+
+    def read_database(self) -> Counters:
+        with administration_of(self.connection).querying() as query:
+            return _read_counters(query)
+
+    def read_backup(self, path: Path, size: int) -> Counters:
+        try:
+            with closing(sqlite3.Connection(f"{file_uri(path, 'ro')}&immutable=1", uri=True)) as backup:
+
+                def query(sql: str) -> list[Any]:
+                    return backup.execute(sql).fetchall()
+
+                counters = _read_counters(query)
+                encoded = _rows_if_exists(query, "encoded", "raftlog_columnnames")
+        except sqlite3.Error as error:
+            raise SnapshotError(f"the counters in {path} cannot be read: {error}. Use another backup") from error
+        self._add_schemas([msgspec.msgpack.decode(each, type=ColumnNames) for (each,) in encoded])
+        for table, key in counters.items():
+            self._advance(table, key)
+        return counters
+
+    def follow(self, write_set: WriteSet) -> Iterator[tuple[str, int]]:
+        self._add_schemas(write_set.column_names)
+        for altered in write_set.altered:
+            yield self._advance(altered.table, 0)
+        for step in write_set.steps:
+            match step:
+                case Inserts() if write_set.flags & FAST_PATH:  # the rows get their keys when they are applied
+                    table, _ = write_set.tables[step.table]
+                    yield self._allocate(table, len(step.rows))
+                case Inserts():
+                    table, digest = write_set.tables[step.table]
+                    if highest := self._highest_key(digest, step.rows):
+                        yield self._advance(table, highest)
+                case Replay() if step.operation == INSERT:
+                    yield self._allocate(step.table, step.count)
+                case SequenceSet():
+                    # The counter is not lowered, because the entry may have been rejected.
+                    yield self._advance(step.table, step.value or 0)
+                case Statement(parameters={"name": str(table), "key": int(key)}) if step.sql == _RAISE_COUNTER:
+                    yield self._advance(table, key)
+
+    def raising(self, counters: Counters, base: int) -> WriteSet:
+        """Statements compare each counter when they are applied, whereas a SequenceSet could lower it."""
+        steps: list[Step] = [Statement(sql, []) for sql in _CREATE_COUNTERS]
+        for table, key in counters.items():
+            steps.append(Statement(_ADD_COUNTER, {"name": table}))
+            steps.append(Statement(_RAISE_COUNTER, {"name": table, "key": key}))
+        # A new schema version of a table rejects keys that were allocated from its old counter (rule: keys in order).
+        altered = [Altered(table, None, is_unchanged=True) for table in counters]
+        return msgspec.structs.replace(WriteSet.of_steps(steps, flags=HAS_STATEMENTS), base=base, altered=altered)
+
+    def _add_schemas(self, column_names: list[ColumnNames]) -> None:
+        self._key_columns.update((each.digest, each.key) for each in column_names)
+
+    def _highest_key(self, digest: bytes, rows: list[list[Any]]) -> int:
+        """Return 0 unless the table's key is a single integer."""
+        columns = self._key_columns.get(digest, ())
+        if len(columns) != 1:
+            return 0
+        keys = (row[columns[0]] for row in rows)
+        return max((key for key in keys if isinstance(key, int)), default=0)
+
+    def _allocate(self, table: str, count: int) -> tuple[str, int]:
+        return self._advance(table, min(self._counters.get(table, 0) + count, LAST_KEY))
+
+    def _advance(self, table: str, key: int) -> tuple[str, int]:
+        self._counters[table] = max(self._counters.get(table, 0), key)
+        return table, self._counters[table]
+
+
+def _read_counters(query: Query) -> Counters:
+    rows = _rows_if_exists(query, "name, seq", "sqlite_sequence")
+    return {name: key for name, key in rows if isinstance(name, str) and isinstance(key, int) and is_replicated(name)}
+
+
+def _rows_if_exists(query: Query, columns: str, table: str) -> list[Any]:
+    if not query(f"SELECT 1 FROM sqlite_master WHERE name = '{table}'"):
+        return []
+    return query(f"SELECT {columns} FROM {table}")
