@@ -7,7 +7,7 @@ from typing import Final
 from django.db import Error, InterfaceError, OperationalError
 
 from raftlog.apply.failures import lacks_schema
-from raftlog.exceptions.commands import NotMigrated
+from raftlog.exceptions.commands import NotMigrated, NotMoved
 
 # Besides tables and columns, a migration may add a function, a type, a schema or the constraint of an upsert.
 _POSTGRESQL_UNDEFINED: Final = ("42883", "42704", "3F000", "42P10")
@@ -18,10 +18,10 @@ _MYSQL_DISCONNECTED: Final = (2002, 2003, 2006, 2013)  # a function may read any
 
 
 def is_transient(error: BaseException | None) -> bool:
-    """Return whether a missing migration or a lost connection has caused `error`, which may wrap the database's."""
+    """Return whether a missing migration or move, or a lost connection, has caused `error` or one that it wraps."""
     seen = set()
     while error is not None and id(error) not in seen:
-        if isinstance(error, NotMigrated):
+        if isinstance(error, NotMigrated | NotMoved):
             return True
         if isinstance(error, Error) and (_lacks_migration(error) or _has_lost_connection(error)):
             return True

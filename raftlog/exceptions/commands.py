@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from django.db.utils import NotSupportedError
+
 from raftlog.exceptions.base import CommandFailed, Overloaded, PermanentError
 
 
@@ -21,3 +23,7 @@ class NotMigrated(PermanentError):
     Run `manage.py migrate` and propose the command again."""
 
     __str__ = Exception.__str__
+
+
+class NotMoved(NotSupportedError):
+    """A query uses a replicated model whose rows are still in `default`. Run `manage.py raft move`."""

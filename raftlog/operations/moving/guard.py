@@ -9,13 +9,14 @@ from typing import Final
 
 from django.apps import apps
 from django.core.exceptions import SynchronousOnlyOperation
-from django.db import DEFAULT_DB_ALIAS, DatabaseError, NotSupportedError, connections
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections
 from django.db.models import Model
 from django.utils.asyncio import async_unsafe
 
 from raftlog.apply.administration import administration_of
 from raftlog.conf.platforms import IS_WINDOWS
 from raftlog.django_internals.testing import is_testing
+from raftlog.exceptions.commands import NotMoved
 from raftlog.operations.moving import records
 from raftlog.operations.moving.tables import is_movable, tables_of, tables_of_default
 
@@ -34,7 +35,7 @@ def suspended() -> Iterator[None]:
 
 
 def refuse_unmoved(model: type[Model], alias: str) -> None:
-    """Raise NotSupportedError if a table of this replicated model waits for `raft move`."""
+    """Raise NotMoved if a table of this replicated model waits for `raft move`."""
     if model in _usable or _is_suspended.get() or not apps.ready or is_testing():
         return
     is_current = getattr(model._meta, "apps", None) is apps  # not a migration's, or DatabaseCache's imitation of one
@@ -45,7 +46,7 @@ def refuse_unmoved(model: type[Model], alias: str) -> None:
     except SynchronousOnlyOperation:  # the query itself runs in a thread, and asks the router again
         return
     if waiting:
-        raise NotSupportedError(
+        raise NotMoved(
             f"{model._meta.label} is now replicated in {alias!r}, but the rows of {waiting[0]} have not been moved "
             "there from 'default'. Run `manage.py raft move`."
         )
