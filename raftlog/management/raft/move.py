@@ -14,6 +14,7 @@ examples:
 
 from __future__ import annotations
 
+import os
 from io import StringIO
 from typing import Any
 
@@ -25,6 +26,7 @@ from django.db.migrations.executor import MigrationExecutor
 from django.db.models import Model
 from rich.table import Table
 
+from raftlog.client.beside_default.tables import is_elsewhere
 from raftlog.conf import load_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import PERCENT, Output, table
@@ -33,6 +35,7 @@ from raftlog.operations.moving.move import create_new_tables, move_tables, relea
 from raftlog.operations.moving.new_tables import describe_skipped_sql
 from raftlog.operations.moving.plan import Action, TableMove, plan_move
 from raftlog.operations.moving.tables import is_movable, labels_of, left_behind
+from raftlog.utils import hints
 
 FRESH_READS = True
 
@@ -56,6 +59,11 @@ def run(options: dict[str, Any], output: Output) -> None:
             "The whole database is replicated, so there is nothing to move. To create a cluster from an existing "
             "database, run `manage.py raft init --adopt`."
         )
+    if os.environ.get(hints.PLAYGROUND) and connections[DEFAULT_DB_ALIAS].vendor != "sqlite":
+        raise CommandError(
+            "The playground uses your real 'default', whose rows would move to a database that is deleted when it "
+            "ends. Run this command outside the playground."
+        )
     call_command("check", stdout=StringIO())  # the new database might not store a model's values exactly
     models = left_behind(alias)
     absent = waiting_without_old_table(alias, models)
@@ -74,7 +82,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     output.show(render_plan(alias, plan_move(alias, models, kept)))
     confirm(output, f"Move these models to {alias!r}, and rename their tables in 'default'?", options)
 
-    if note := describe_skipped_sql(alias, create_new_tables(alias)):
+    if note := describe_skipped_sql(alias, create_new_tables(alias, models)):
         output.note(note)
     with output.progress("copying", counts=PERCENT) as on_progress:
         moved = move_tables(alias, models, kept, on_progress)
@@ -84,8 +92,8 @@ def run(options: dict[str, Any], output: Output) -> None:
 
 def waiting_without_old_table(alias: str, old: list[type[Model]]) -> list[type[Model]]:
     waiting = {table for table, record in records.read(alias).items() if records.is_waiting(alias, table, record)}
-    models = apps.get_models(include_auto_created=True)
-    return [model for model in models if is_movable(model) and model._meta.db_table in waiting and model not in old]
+    models = [model for model in apps.get_models(include_auto_created=True) if model._meta.db_table in waiting]
+    return [each for each in models if is_movable(each) and is_elsewhere(each, DEFAULT_DB_ALIAS) and each not in old]
 
 
 def find_kept(labels: list[str], models: list[type[Model]]) -> set[type[Model]]:
@@ -106,10 +114,15 @@ def refuse_unapplied(alias: str) -> None:
 
 
 def render_plan(alias: str, moves: list[TableMove]) -> Table:
+    recorded = records.read(alias)
+
     def describe(move: TableMove) -> str:
         if move.action is Action.KEEP:
             return "copy nothing"
-        return "replace the rows that migrations have added" if move.new_rows else "copy"
+        if move.new_rows:
+            return "replace the rows that migrations have added"
+        is_unused = records.is_waiting(alias, move.table, recorded.get(move.table))
+        return "copy" if is_unused else "copy, which may bring back deleted rows (see --keep)"
 
     rows = [[move.model._meta.label, move.old_rows, move.new_rows, describe(move)] for move in moves]
     return table(["model", "rows in default", f"rows in {alias}", "plan"], rows)

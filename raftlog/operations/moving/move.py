@@ -24,9 +24,9 @@ from raftlog.operations.moving.tables import lock
 OnProgress = Callable[[int, int, str], object]  # rows done, rows in all, and the step
 
 
-def create_new_tables(alias: str) -> list[type[Model]]:
+def create_new_tables(alias: str, models: list[type[Model]]) -> list[type[Model]]:
     """Do what `migrate` would, because a model becomes replicated without a migration. Returns the created models."""
-    with new_tables.seeding(alias) as waiting:
+    with new_tables.seeding(alias, models) as waiting:
         return new_tables.create_missing(alias, waiting, apps)
 
 

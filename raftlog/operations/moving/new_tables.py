@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from django.apps import apps
 from django.apps.registry import Apps
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.migrations import RunSQL
@@ -16,13 +17,13 @@ from raftlog.operations.moving import records
 from raftlog.operations.moving.digest import digest_of_table
 from raftlog.operations.moving.records import MIGRATING, WAITING, Record
 from raftlog.operations.moving.sequences import last_key
-from raftlog.operations.moving.tables import has_rows, left_behind, tables_of
+from raftlog.operations.moving.tables import has_rows, tables_of
 
 
 @contextmanager
-def seeding(alias: str) -> Iterator[set[str]]:
+def seeding(alias: str, with_old_table: list[type[Model]]) -> Iterator[set[str]]:
     """Count what the block writes to the waiting tables as the rows of migrations. Yields the names of those tables."""
-    old = {model._meta.db_table for model in left_behind(alias)}
+    old = {model._meta.db_table for model in with_old_table}
     waiting = _mark_waiting(alias, old)
     try:
         yield waiting
@@ -54,11 +55,13 @@ def _was_never_used(old_table: str) -> bool:
 
 def create_missing(alias: str, tables: set[str], migrated: Apps) -> list[type[Model]]:
     """Create the tables that the applied migrations, whose models `migrated` has, skipped. Returns their models."""
-    existing = tables_of(alias) if tables else set()
+    if not tables or not (absent := tables - tables_of(alias)):
+        return []
+    unmigrated = MigrationLoader(None).unmigrated_apps  # `migrated` has their models without the relations
     missing = [
-        model
+        apps.get_model(model._meta.label) if model._meta.app_label in unmigrated else model
         for model in migrated.get_models()  # each creates its many-to-many tables
-        if model._meta.db_table in tables - existing and model._meta.managed and not model._meta.proxy
+        if model._meta.db_table in absent and model._meta.managed and not model._meta.proxy
     ]
     if missing:
         with connections[alias].schema_editor() as editor:

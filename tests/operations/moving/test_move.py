@@ -7,6 +7,7 @@ from contextlib import closing
 
 import pytest
 
+from raftlog.utils import hints
 from tests.marks import exhaustive
 from tests.operations.moving.project import stock_project
 
@@ -110,7 +111,7 @@ def test_the_command_lists_the_models_and_asks(project):
 
 
 def test_a_node_can_start_before_the_move(project):
-    assert "NotSupportedError" not in project.manage("raft", "check-host")
+    assert "NotMoved" not in project.manage("raft", "check-host")
 
 
 @pytest.mark.parametrize("write", ["update(name='mine')", *exhaustive("create(name='mine')")])
@@ -195,3 +196,80 @@ def test_an_old_row_does_not_keep_its_owner_from_being_deleted(stock, has_raftlo
 
     assert stock.evaluate("Key.objects.get().owner_id", after="User.objects.all().delete()") == 1
     assert in_default(stock, "PRAGMA integrity_check") == [("ok",)]
+
+
+def test_an_app_without_migrations_gets_its_relations(tmp_path):
+    with stock_project(tmp_path) as project:
+        shutil.rmtree(tmp_path / "shop/migrations")
+        project.define("""
+            class Node(models.Model):
+                parent = models.ForeignKey("self", models.CASCADE, null=True)
+                links = models.ManyToManyField("self")
+        """)
+        migrate = "call_command('migrate', run_syncdb=True)"
+        project.run(f"{migrate}; Node.objects.create(parent=Node.objects.create()).links.add(1)")
+        project.add_raftlog("shop")
+
+        rows = "list(Node.objects.order_by('pk').values_list('parent', 'links'))"
+        assert project.evaluate(rows, after=f"{migrate}; call_command(*{MOVE})") == [[None, 2], [1, 1]]
+
+
+def test_a_receiver_that_ignores_the_migrated_alias_does_not_end_the_wait(project):
+    receiver = """
+        def seed(sender, **kwargs):
+            if sender.label == "shop":
+                Hook.objects.update_or_create(name="seed")
+
+        models.signals.post_migrate.connect(seed)
+    """
+    project.append("shop/models.py", receiver)
+    project.manage("migrate")
+
+    assert "raft move" in project.run("Hook.objects.count()", code=1)
+    assert project.evaluate(NAMES, after=f"call_command(*{MOVE})") == ["a", "b", "d"]
+
+
+def test_a_model_that_is_no_longer_replicated_does_not_stop_a_move(project):
+    project.replicate()
+
+    assert "nothing to move" in project.manage(*MOVE)
+
+
+def test_the_plan_says_that_deleted_rows_would_come_back(project):
+    project.run(COPY_BY_SCRIPT + "Hook.objects.all().delete()")
+
+    assert "bring back" in " ".join(project.manage("raft", "move", answer="no\n", code=1).split())
+
+
+def test_a_scheduled_call_is_retried_until_the_move(project):
+    program = """
+        from raftlog.commands.transient import is_transient
+        try:
+            Hook.objects.count()
+        except NotSupportedError as error:
+            is_retried = is_transient(error)
+    """
+    assert project.evaluate("is_retried", after=program)
+
+
+def test_without_default_only_migrations_that_create_no_table_are_applied(project):
+    project.append("project_settings.py", "DATABASES['default']['NAME'] = '.'\n")  # a directory cannot be opened
+    project.add_migration("0003_sql", "0002_seed", "migrations.RunSQL('SELECT 1')")
+    assert "shop.0003_sql... OK" in project.manage("migrate", "--database=replicated")
+    assert "raft move" in project.run("Hook.objects.count()", code=1)
+
+    project.add_migration("0004_new", "0003_sql", "migrations.CreateModel('New', [('id', models.AutoField())])")
+    assert "shop.0004_new creates a table" in project.manage("migrate", "--database=replicated", code=1)
+
+
+@pytest.mark.postgresql
+def test_a_playground_does_not_take_the_rows_of_a_real_database(tmp_path):
+    with stock_project(tmp_path, "postgresql") as project:
+        project.define(MODELS)
+        project.run("call_command('makemigrations'); call_command('migrate'); Hook.objects.create()")
+        project.add_raftlog("shop")
+        project.manage("migrate")
+        project.environment[hints.PLAYGROUND] = "raft-playground"
+
+        assert "outside the playground" in project.manage(*MOVE, code=1)
+        assert project.evaluate("Hook.objects.using('default').count()") == 1
