@@ -9,15 +9,16 @@ from __future__ import annotations
 import difflib
 import inspect
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from asgiref.sync import iscoroutinefunction
 
 from raftlog.commands.context import CommandContext
 from raftlog.commands.values.codec import CannotEncode
-from raftlog.commands.values.named import Mismatch, is_same
+from raftlog.commands.values.named import Mismatch, is_same, plain
 from raftlog.commands.values.value_type import ValueType
+from raftlog.django_internals.sensitive import sensitive_parameters
 from raftlog.exceptions import InvalidArguments
 
 
@@ -54,6 +55,7 @@ class Arguments:
         self.parameters = {parameter.name: parameter for parameter in parameters[takes_context:]}
         self.required = [name for name, parameter in self.parameters.items() if parameter.default is parameter.empty]
         self.names = frozenset(self.parameters)
+        self.sensitive = sensitive_parameters(function, self.names)
         self.types = {
             name: annotated_type(function, repr(name), parameter.annotation, is_optional=parameter.default is None)
             for name, parameter in self.parameters.items()
@@ -96,7 +98,7 @@ class Arguments:
                 raise CannotEncode(f"{command}: argument {name!r}{error.path}", error.reason) from None
         return checked
 
-    def receive(self, stored: dict[str, Any]) -> dict[str, Any]:
+    def receive(self, stored: dict[str, Any], leave_plain: Collection[str] = ()) -> dict[str, Any]:
         """Convert the arguments of a call to their annotated types. Raises like ValueType.receive()."""
         if unknown := sorted(stored.keys() - self.names):
             raise Mismatch(f"does not take the argument {unknown[0]!r}")
@@ -105,7 +107,7 @@ class Arguments:
         arguments = {}
         for name, value in stored.items():
             try:
-                arguments[name] = self.types[name].receive(value)
+                arguments[name] = plain(value) if name in leave_plain else self.types[name].receive(value)
             except Mismatch as error:
                 raise Mismatch(f"has an annotation for {name!r} that {error}") from None
         return arguments

@@ -34,6 +34,7 @@ from raftlog.commands.registry import registry
 from raftlog.commands.results import decode_result
 from raftlog.commands.running.hooks import Hook, run_hooks
 from raftlog.commands.running.runner import context_of, find_command, run_call
+from raftlog.commands.running.stored_call import without_secrets
 from raftlog.commands.scheduling import periodic, schedule_table
 from raftlog.commands.values.named import plain
 from raftlog.conf.platforms import require_unix
@@ -310,15 +311,16 @@ class Inline(InlineProposer):
             ended = run_call(self.alias, call, command, body, context, connections[self.alias].check_constraints)
         if isinstance(ended.error, KeyboardInterrupt):
             raise ended.error
+        encoded, result = without_secrets(command, payload[HEADER_BYTES:], ended.status, ended.result)
+        ended = ended._replace(result=result)
         if call.is_scheduled and ended.status == FAILED:
             with self._commits.paused():
                 ended = ended._replace(
                     result=schedule_table.record_failure(self.alias, call, ended.result, self.log_time)
                 )
         hooks += ended.hooks
-        header, encoded = payload[:HEADER_BYTES], payload[HEADER_BYTES:]
         record = CallRecord(
-            header,
+            payload[:HEADER_BYTES],
             command.name,
             encoded,
             ended.status,

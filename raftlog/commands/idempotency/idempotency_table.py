@@ -14,6 +14,7 @@ The functions use the calling thread's connection, inside its transaction.
 
 from __future__ import annotations
 
+import hmac
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
@@ -22,7 +23,8 @@ from django.db import IntegrityError, OperationalError, connections
 
 from raftlog.apply.metadata.tables import IdempotencyKey
 from raftlog.client import effects, propose
-from raftlog.commands.values.codec import Keyed
+from raftlog.commands.values.codec import DIGEST_BYTES, Keyed
+from raftlog.conf import load_settings
 from raftlog.exceptions import IdempotencyKeyReused
 from raftlog.exceptions.database import TransactionConflict, UniqueConflict
 
@@ -32,7 +34,7 @@ FORGOTTEN_AT_ONCE: Final = 1_000  # or slightly more, because keys that expire t
 # The row counts as expired until record() completes it, so that its own transaction cannot take it for a result.
 _CLAIM: Final = (
     f"INSERT INTO {IdempotencyKey._meta.db_table} (id, scope, key, digest, expires_at, result) "
-    "VALUES (%s, %s, %s, %s, -1, '') ON CONFLICT DO NOTHING"
+    "VALUES (%s, %s, %s, '', -1, '') ON CONFLICT DO NOTHING"
 )
 _CLAIM_ATTEMPTS: Final = 2  # the first may find an expired row
 _SERIALIZATION_FAILURE: Final = "40001"
@@ -68,12 +70,21 @@ def find(alias: str, keyed: Keyed, log_time: int) -> Recorded | None:
     digest, expires_at, result = found[0]
     if log_time > expires_at:
         return Recorded(b"", expires_at, has_expired=True)
-    if bytes(digest) != keyed.digest:
+    if not _matches(bytes(digest), keyed):
         raise IdempotencyKeyReused(
             f"the idempotency key {keyed.key!r} was used before for a different operation or with different "
             "arguments. Nothing was done. Give each operation its own key"
         )
     return Recorded(bytes(result), expires_at, has_expired=False)
+
+
+def _matches(stored: bytes, keyed: Keyed) -> bool:
+    return stored == keyed.digest or any(stored == _signed(keyed, key) for key in load_settings().backup_secrets)
+
+
+def _signed(keyed: Keyed, secret_key: bytes) -> bytes:
+    """Return a digest against which only a holder of the cluster's secret can try a guess (rule: secret arguments)."""
+    return hmac.digest(secret_key, b"raftlog idempotency key\0" + keyed.digest, "sha256")[:DIGEST_BYTES]
 
 
 def claim(alias: str, keyed: Keyed, log_time: int) -> Recorded | None:
@@ -102,7 +113,7 @@ def _insert_or_find(alias: str, keyed: Keyed, log_time: int) -> Recorded:
     pk = row_id(keyed.scope, keyed.key, keyed.namespace)
     for _ in range(_CLAIM_ATTEMPTS):
         with connections[alias].cursor() as cursor:
-            cursor.execute(_CLAIM, [pk, keyed.scope, keyed.key, keyed.digest])
+            cursor.execute(_CLAIM, [pk, keyed.scope, keyed.key])
             if cursor.rowcount:
                 return Recorded(b"", expires_at=-1, has_expired=True)
         found = find(alias, keyed, log_time)
@@ -112,18 +123,21 @@ def _insert_or_find(alias: str, keyed: Keyed, log_time: int) -> Recorded:
     raise TransactionConflict(_IN_USE.format(keyed.key))
 
 
-def record(alias: str, keyed: Keyed, before: Recorded | None, *, log_time: int, result: bytes) -> None:
+def record(
+    alias: str, keyed: Keyed, before: Recorded | None, *, log_time: int, result: bytes, has_secrets: bool = False
+) -> None:
     """Record an operation, in the transaction of its changes. `before` is the result of claim().
 
     Raises UniqueConflict if the key has been recorded meanwhile.
     """
     pk = row_id(keyed.scope, keyed.key, keyed.namespace)
     expires_at = log_time + lifetime()
+    digest = _signed(keyed, load_settings().secret_keys[0]) if has_secrets else keyed.digest
     if before is not None:
         unchanged = IdempotencyKey.objects.using(alias).filter(pk=pk, expires_at=before.expires_at)
-        if unchanged.update(digest=keyed.digest, expires_at=expires_at, result=result):
+        if unchanged.update(digest=digest, expires_at=expires_at, result=result):
             return
-    row = IdempotencyKey(pk, keyed.scope, keyed.key, keyed.digest, expires_at, result)
+    row = IdempotencyKey(pk, keyed.scope, keyed.key, digest, expires_at, result)
     try:
         IdempotencyKey.objects.using(alias).bulk_create([row])
     except TransactionConflict:

@@ -28,6 +28,7 @@ from raftlog.commands.running import suspect_table
 from raftlog.commands.running.hooks import Hook, hook_threads
 from raftlog.commands.running.request_cycle import closing_old_connections
 from raftlog.commands.running.runner import Ended, UnbalancedAtomic, context_of, failed, find_command, run_call
+from raftlog.commands.running.stored_call import without_secrets
 from raftlog.commands.scheduling import periodic, schedule_table
 from raftlog.commands.values import codec
 from raftlog.conf import query_caches
@@ -259,14 +260,17 @@ class Group:
             raise _RollBack(ended.error)
 
     def _record(self, call: Call, status: int, result: bytes, port: GroupPort, name: str = "") -> None:
+        header, body = call.payload[:HEADER_BYTES], call.payload[HEADER_BYTES:]
+        name = name or codec.name_of_command(body)
+        body, result = (
+            (b"", result) if status == SKIPPED else without_secrets(self._commands.get(name), body, status, result)
+        )
         if call.is_scheduled and status == FAILED:
             with transaction.atomic(using=self._connection.alias):
                 result = schedule_table.record_failure(self._connection.alias, call, result, self._batch.log_time)
                 port.end_call(len(self._records))
-        header, body = call.payload[:HEADER_BYTES], call.payload[HEADER_BYTES:]
-        name = name or codec.name_of_command(body)
         self._result_bytes += len(result)
-        self._records.append(CallRecord(header, name, b"" if status == SKIPPED else body, status, result))
+        self._records.append(CallRecord(header, name, body, status, result))
 
     # After a rollback
 

@@ -31,6 +31,7 @@ from raftlog.commands.registry import Registry
 from raftlog.commands.running import missing_schema
 from raftlog.commands.running.hooks import Hook
 from raftlog.commands.running.request_cycle import run_like_request
+from raftlog.commands.running.stored_call import has_secret_arguments
 from raftlog.commands.scheduling import schedule_table
 from raftlog.commands.values import codec
 from raftlog.commands.values.codec import CommandBody
@@ -239,7 +240,10 @@ def _call(alias: str, command: CommandFunction, body: CommandBody, context: Comm
         result = command.encode_result(_call_function(command, with_actor, arguments))
     if keyed is not None and not _must_roll_back(alias):
         with table_access.restored(alias, own_access):
-            idempotency_table.record(alias, keyed, recorded, log_time=context.log_time, result=result)
+            has_secrets = has_secret_arguments(command, body)
+            idempotency_table.record(
+                alias, keyed, recorded, log_time=context.log_time, result=result, has_secrets=has_secrets
+            )
             if idempotency_table.is_expiry_due(keyed):
                 idempotency_table.forget_expired(alias, context.log_time)
     return result, False

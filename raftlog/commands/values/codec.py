@@ -105,7 +105,12 @@ def decode(data: bytes | memoryview) -> Any:
 
 def digest(value: Any) -> bytes:
     """Return a 16-byte hash of `value`, which is the same for equal values. Raises CannotEncode."""
-    return blake2b(_encode(_pack_canonical, value), digest_size=DIGEST_BYTES).digest()
+    return blake2b(encode_canonical(value), digest_size=DIGEST_BYTES).digest()
+
+
+def encode_canonical(value: Any) -> bytes:
+    """Return the same bytes for equal values. Raises CannotEncode."""
+    return _encode(_pack_canonical, value)
 
 
 class Keyed(msgspec.Struct, array_like=True, frozen=True, forbid_unknown_fields=True):

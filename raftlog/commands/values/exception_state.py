@@ -96,6 +96,32 @@ def rebuild(declared: type[Exception], state: bytes, text: str) -> Exception:
     return error
 
 
+def with_plain_values(state: bytes, change: Callable[[Any], Any]) -> bytes:
+    """Return the result of encode_state() with `change(value)` in place of each value that is not a container."""
+
+    def changed(part: Any) -> Any:
+        match part:
+            case ["plain", value]:
+                return ["plain", change(value)]
+            case list():
+                return [changed(item) for item in part]
+            case named.Record():
+                return named.Record(
+                    {name: changed(item) for name, item in part.items()}, part.at_default, part.is_tuple, {}
+                )
+            case dict():  # the other attributes of a record, which have no tags
+                return {name: change(value) for name, value in part.items()}
+        return part
+
+    def recoded(encoded: bytes) -> bytes:
+        return codec.encode(changed(codec.decode(encoded)))
+
+    path, arguments, attributes = codec.decode(state)
+    return codec.encode(
+        [path, list(map(recoded, arguments)), {name: recoded(each) for name, each in attributes.items()}]
+    )
+
+
 def _with_text_only(kind: type[Exception], text: str) -> Exception:
     if issubclass(kind, ExceptionGroup):
         return _new_exception(kind, [text, [text]])

@@ -29,6 +29,7 @@ from raftlog.commands.failures import decode_failure
 from raftlog.commands.registry import registry
 from raftlog.commands.results import decode_result
 from raftlog.commands.values import codec, named
+from raftlog.commands.values.secret_values import has_placeholder
 from raftlog.conf import load_settings
 from raftlog.exceptions import HistoryUnavailable
 from raftlog.raft.server.ports import APPLIED
@@ -55,6 +56,7 @@ class RecordedCall:
         actor: Who made the call, or None.
         arguments: The arguments that the caller gave, without defaults. They have their annotated types if the command
             still accepts them. Otherwise an Enum member is its value, and a dataclass or named tuple is a dict.
+            A secret is the string `"<not stored>"`, and a dataclass with one is a dict too.
         outcome: `"succeeded"`, `"failed"` if the call raised an exception, or `"rolled_back"` if it returned after
             `set_rollback(True)` or a database error that it caught. Only a call that succeeded has changed anything.
         result: What the function returned, or None if the call failed.
@@ -224,7 +226,8 @@ def _arguments(call: CallRecord) -> dict[str, Any]:
         return {}  # the leader could not decode the call either
     if (command := registry.get(call.name)) is not None:
         with contextlib.suppress(Exception):  # the signature has changed since, or the call has failed for this reason
-            return command.arguments.receive(arguments)
+            omitted = [name for name, value in arguments.items() if has_placeholder(value)]
+            return command.arguments.receive(arguments, leave_plain=omitted)
     return dict(named.plain(arguments))
 
 

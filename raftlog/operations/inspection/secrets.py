@@ -16,6 +16,8 @@ from typing import Any, Final
 
 from django.apps import apps
 
+from raftlog.commands.registry import registry
+from raftlog.commands.values.secret_values import MIN_QUOTED, NOT_STORED, is_secret_name
 from raftlog.conf import load_settings
 from raftlog.utils.redaction import OMITTED, error_without_values
 
@@ -30,7 +32,6 @@ _OPAQUE_COLUMNS: Final = {
 # The parts of PostgreSQL's message that quote a row or a statement. They also survive in `raise Invalid(str(error))`.
 _DETAIL: Final = re.compile(r"(DETAIL|CONTEXT|QUERY):  |LINE \d+: ")
 _DATABASE_MODULES: Final = ("django.db.utils.", "psycopg.", "psycopg2.", "sqlite3.")
-MIN_QUOTED: Final = 4  # characters. A shorter secret would be found inside unrelated words
 _POSITION: Final = re.compile(r"(column|key) \d+")  # the name of a value whose column is not known
 _PLACEHOLDER: Final = re.compile(r"hidden [0-9a-f]{8}")
 _JSON_KEY: Final = re.compile(r'"([^"]*)"\s*:')
@@ -39,8 +40,8 @@ _LITERAL: Final = re.compile(r"'(?:[^']|'')*'")
 
 def hide(value: Any) -> Any:
     """Return a placeholder for a secret. Equal secrets get the same one on all nodes, so differences still show."""
-    if value is None:
-        return None
+    if value is None or (isinstance(value, str) and value == NOT_STORED):
+        return value
     digest = blake2b(repr(value).encode(), key=load_settings().secret_keys[0][:64], digest_size=4)
     return f"hidden {digest.hexdigest()}"
 
@@ -144,4 +145,6 @@ def _is_secret(table: str, name: str, *, is_former: bool) -> bool:
 def has_secret_name(table: str, name: str) -> bool:
     """Whether the values of this column, or of this argument of a command, are hidden."""
     without_schema = table.rpartition(".")[2]
-    return bool(SECRET.search(f"{table}.{name}")) or name in _OPAQUE_COLUMNS.get(without_schema, ())
+    command = registry.get(table)
+    listed = command.arguments.sensitive if command else _OPAQUE_COLUMNS.get(without_schema, ())
+    return bool(SECRET.search(f"{table}.{name}")) or is_secret_name(name) or name in listed

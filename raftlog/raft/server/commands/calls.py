@@ -51,8 +51,12 @@ class Call(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def digest(self) -> str:
-        """Unlike the key, this differs for a scheduled call that has replaced another."""
-        return hashlib.blake2b(self.key + self.payload[HEADER_BYTES:], digest_size=16).hexdigest()
+        """Unlike the key, this differs for a scheduled call that has replaced another.
+
+        A proposed call's arguments are left out, because the digest is stored (rule: secret arguments).
+        """
+        body = self.payload[HEADER_BYTES:] if self.is_scheduled else b""
+        return hashlib.blake2b(self.key + body, digest_size=16).hexdigest()
 
     @property
     def is_scheduled(self) -> bool:

@@ -1,0 +1,162 @@
+"""A proposed call's secret arguments reach its function, and nothing that is stored (rule: secret arguments)."""
+
+import functools
+from dataclasses import dataclass
+
+import pytest
+from django.core.exceptions import ValidationError
+from django.views.decorators.debug import sensitive_variables
+
+import raftlog
+from raftlog.commands.failures import encode_failure
+from raftlog.commands.idempotency import idempotency_table
+from raftlog.commands.idempotency.idempotency_key import IdempotencyName
+from raftlog.commands.running.stored_call import without_secrets
+from raftlog.commands.values import codec
+from raftlog.exceptions import CommandFailed, IdempotencyKeyReused
+from raftlog.models import IdempotencyKey
+from raftlog.operations.inspection.secrets import has_secret_name
+from raftlog.raft.consensus.entries import HEADER_BYTES
+from raftlog.raft.server.commands.calls import Call
+from raftlog.raft.server.ports import APPLIED, FAILED
+
+SECRET = "correct-horse-9"
+HIDDEN = "<not stored>"
+FAILURE = encode_failure(ValueError())
+
+
+@dataclass
+class Login:
+    name: str
+    password: str
+
+
+def sign_up(name: str, password: str) -> int:
+    return len(password)
+
+
+def logged(function):
+    return functools.wraps(function)(lambda **arguments: function(**arguments))
+
+
+@logged
+@sensitive_variables("pin", "local")
+def pay(card: str, pin: int) -> int:
+    return pin % 10
+
+
+def is_in_log(leader, value):
+    return any(value in entry for entry in leader.worker.entries)
+
+
+def stored_arguments(command, arguments, status=APPLIED):
+    body, _ = without_secrets(command, codec.encode_command("any", arguments), status, b"")
+    return codec.decode_command(body).arguments
+
+
+def test_the_function_gets_the_secret_and_the_log_does_not(leader, declare):
+    assert declare(sign_up).propose("ada", SECRET) == len(SECRET)
+    assert is_in_log(leader, b"ada")
+    assert not is_in_log(leader, SECRET.encode())
+
+
+@pytest.mark.parametrize("name", ["new_password2", "passwd", "Passphrase", "client_secret", "apiKey", "private-key"])
+def test_a_name_is_recognized_at_any_depth(declare, name):
+    given = {"name": [{name: SECRET, "other": 1}], "password": None}
+    assert stored_arguments(declare(sign_up), given) == {"name": [{name: HIDDEN, "other": 1}], "password": None}
+
+
+@pytest.mark.parametrize("name", ["session_id", "token", "secretary", "passenger", "key"])
+def test_other_names_are_stored(declare, name):
+    assert stored_arguments(declare(sign_up), {"name": {name: SECRET}}) == {"name": {name: SECRET}}
+
+
+def test_marked_variables_count_before_the_first_call(declare):
+    marked, all_marked = declare(pay), declare(sensitive_variables()(lambda card, pin: None))
+    assert stored_arguments(marked, {"card": "visa", "pin": 1234}) == {"card": "visa", "pin": HIDDEN}
+    assert stored_arguments(all_marked, {"card": "visa", "pin": 1234}) == {"card": HIDDEN, "pin": HIDDEN}
+    assert has_secret_name(marked.name, "pin")  # of a scheduled call, which is stored
+
+
+def test_an_argument_that_only_the_callers_release_knows_is_not_stored(declare):
+    assert stored_arguments(None, {"pin": 1234}) == {"pin": HIDDEN}
+    body, _ = without_secrets(declare(sign_up), codec.encode_command("any", {"pin": 1234}), FAILED, FAILURE)
+    assert codec.decode_command(body).arguments == {"pin": HIDDEN}
+
+
+@pytest.mark.parametrize(
+    ("make", "kind"),
+    [
+        (lambda password: RuntimeError(f"{password!r} is weak"), CommandFailed),
+        (lambda password: KeyError(password), KeyError),
+        (lambda password: KeyError(Login("ada", password)), KeyError),
+        (lambda password: ValidationError("%(value)s is weak", params={"value": password}), ValidationError),
+    ],
+)
+def test_a_failure_does_not_quote_the_secret(leader, declare, make, kind):
+    def refuse(password: str) -> None:
+        raise make(password)
+
+    with pytest.raises(kind, match=HIDDEN):
+        declare(refuse, raises=[KeyError, ValidationError]).propose(SECRET)
+    assert not is_in_log(leader, SECRET.encode())
+
+
+def test_a_secret_that_is_a_word_leaves_a_message_as_it_is(leader, declare):
+    def refuse(password: str) -> None:
+        raise ValidationError("This password is too common.")
+
+    with pytest.raises(ValidationError, match="This password is too common"):
+        declare(refuse, raises=[ValidationError]).propose("password")
+
+
+def test_the_history_has_a_placeholder_beside_the_other_arguments(project_database, raft_inline, declare):
+    def join(login: Login, friend: Login | None, tags: tuple[str, ...]) -> None:
+        pass
+
+    declare(join).propose(Login("ada", SECRET), None, ("new",))
+    declare(pay).propose("visa", 1234)
+    assert [call.arguments for call in raftlog.history()] == [
+        {"login": {"name": "ada", "password": HIDDEN}, "friend": None, "tags": ("new",)},
+        {"card": "visa", "pin": HIDDEN},
+    ]
+
+
+def plain_digest(command, password):
+    return codec.digest(("command", command.name, {"name": "ada", "password": password}))
+
+
+def test_a_key_tells_secrets_apart_without_a_digest_that_confirms_a_guess(leader, declare):
+    command = declare(sign_up)
+    keyed = command.using(idempotency_key="k")
+    assert [keyed.propose("ada", SECRET), keyed.propose("ada", SECRET)] == [len(SECRET)] * 2
+    with pytest.raises(IdempotencyKeyReused):
+        keyed.propose("ada", "another")
+    assert not any(is_in_log(leader, plain_digest(command, each)) for each in (SECRET, "another"))
+
+
+def test_a_key_with_the_plain_digest_of_the_first_release_matches(leader, declare):
+    command = declare(sign_up)
+    row = idempotency_table.row_id("", "k")
+    IdempotencyKey.objects.create(
+        pk=row, digest=plain_digest(command, SECRET), expires_at=2**62, result=codec.encode(7)
+    )
+    assert command.using(idempotency_key="k").propose("ada", SECRET) == 7
+
+
+def test_a_transactions_key_is_signed_and_outlasts_a_rotation(leader, settings):
+    def repeats():
+        with raftlog.idempotent("k", request_fingerprint=f"name=ada&password={SECRET}") as request:
+            return request.is_repeat
+
+    settings.RAFTLOG = {"SECRET_KEYS": ["old" * 8]}
+    assert not repeats()
+    settings.RAFTLOG = {"SECRET_KEYS": ["new" * 8], "RETIRED_SECRET_KEYS": ["old" * 8]}
+    assert repeats()
+    guess = IdempotencyName("", "k").asking("transaction", f"name=ada&password={SECRET}")
+    assert bytes(IdempotencyKey.objects.get().digest) != guess.digest
+
+
+def test_the_mark_of_a_suspect_call_does_not_depend_on_its_arguments(caller, declare):
+    payload = caller.call(declare(sign_up), name="ada", password=SECRET)
+    assert Call(payload).digest == Call(payload[:HEADER_BYTES]).digest
