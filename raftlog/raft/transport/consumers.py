@@ -1,6 +1,6 @@
 """The Channels consumers that receive messages from other hosts, and the ASGI application that routes to them.
 
-A consumer's receive() runs on Daphne's event loop and never blocks. It verifies and decodes each frame, and hands the
+A consumer's receive() runs on Daphne's event loop and never blocks. It decrypts and decodes each frame, and hands the
 messages to the connection's service thread. Replies return through an Outbox and the consumer's send().
 
 Invalid input is counted and logged, and closes the connection with a code and a reason. The other side then reconnects.

@@ -1,11 +1,10 @@
 """The frames that carry messages over an authenticated connection (rule: bounded messages).
 
-A frame is one binary WebSocket message, or one length-prefixed record on a Unix socket:
+A frame is one binary WebSocket message, or one length-prefixed record on a Unix socket. It has a sequence number, a
+kind, a body and a tag. The handshake chooses the format: frame_cipher.py encrypts the body, and frame_mac.py does not.
 
-    sequence (8 bytes, big-endian) | tag (16 bytes) | kind (1 byte) | body
-
-Each direction numbers its frames from 0. The tag is a BLAKE3 MAC of the sequence, kind and body, under the session key
-for that direction. The receiver therefore detects any injected, modified, replayed, dropped or reordered frame.
+Each direction numbers its frames from 0. The tag authenticates the sequence, kind and body, under the session key for
+that direction. The receiver therefore detects any injected, modified, replayed, dropped or reordered frame.
 
 There are two kinds:
 
@@ -19,13 +18,11 @@ Every error ends the connection, and the side that opened the connection reconne
 
 from __future__ import annotations
 
-import hmac
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final, Generic, Protocol, TypeVar
 
 import msgspec
-from blake3 import blake3
 
 from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.exceptions.transport import FrameRefused
@@ -34,14 +31,12 @@ from raftlog.raft.server.ports import PeerMessage
 from raftlog.raft.transport.close_codes import BAD_FRAME, BAD_TAG, FRAME_TOO_LARGE, WRONG_NODE
 
 KIB: Final = 1024
-TAG_BYTES: Final = 16
-TAG_AT: Final = 8
-KIND_AT: Final = TAG_AT + TAG_BYTES
-BODY_AT: Final = KIND_AT + 1
+SEQUENCE_BYTES: Final = 8  # both formats begin with the sequence
+OVERHEAD_BYTES: Final = SEQUENCE_BYTES + 1 + 16  # with the kind and the tag
 
 # The largest body that is accepted, and the frame around it.
 MAX_BODY_BYTES: Final = 512 * KIB
-MAX_FRAME_BYTES: Final = BODY_AT + MAX_BODY_BYTES
+MAX_FRAME_BYTES: Final = OVERHEAD_BYTES + MAX_BODY_BYTES
 # The largest part of a message in one chunk (rule: bounded messages).
 CHUNK_BYTES: Final = 256 * KIB
 # The largest body that is sent: it fits an AppendEntries with 256 KiB of payloads.
@@ -52,10 +47,19 @@ MAX_MESSAGE_BYTES: Final = 68 * KIB * KIB
 MESSAGES: Final = 0
 CHUNK: Final = 1
 
-_TAGGED: Final = struct.Struct(">QB")  # sequence and kind
 _CHUNK_HEADER: Final = struct.Struct(">QQ")
 
 T = TypeVar("T")
+
+
+class FrameProtection(Protocol):
+    """The format of the frames in one direction of a session, with its key."""
+
+    def seal(self, sequence: int, kind: int, body: bytes) -> bytes:
+        """Return the frame. Never pass the same `sequence` twice."""
+
+    def open(self, sequence: int, frame: bytes) -> tuple[int, memoryview] | None:
+        """Return the kind and body of a frame that begins with `sequence`, or None if its tag is wrong."""
 
 
 class Codec(Generic[T]):
@@ -98,8 +102,8 @@ def check_ends(messages: Sequence[PeerMessage], peer: str, own: str) -> None:
 class FrameWriter(Generic[T]):
     """The sending half of a session. Not thread-safe; frames must be sent in the order they were produced."""
 
-    def __init__(self, key: bytes, codec: Codec[T]) -> None:
-        self._tag = blake3(key=key)
+    def __init__(self, protection: FrameProtection, codec: Codec[T]) -> None:
+        self._protection = protection
         self._codec = codec
         self.sequence = 0  # of the next frame
 
@@ -123,28 +127,28 @@ class FrameWriter(Generic[T]):
                 group.append(message)
                 group_bytes += len(body)
                 continue
+            view = memoryview(body)  # so that each chunk is copied only once
             for offset in range(0, len(body), CHUNK_BYTES):
                 if offset and (first := urgent()):
                     yield self.seal(self._codec.encode(first), MESSAGES)
-                yield self.seal(_CHUNK_HEADER.pack(len(body), offset) + body[offset : offset + CHUNK_BYTES], CHUNK)
+                yield self.seal(_CHUNK_HEADER.pack(len(body), offset) + view[offset : offset + CHUNK_BYTES], CHUNK)
         if group:
             yield self.seal(self._codec.encode(group), MESSAGES)
 
     def seal(self, body: bytes, kind: int) -> bytes:
         """Wrap `body` in the next frame."""
-        head = _TAGGED.pack(self.sequence, kind)
-        self.sequence += 1
-        tag = self._tag.copy()
-        tag.update(head)
-        tag.update(body)
-        return head[:TAG_AT] + tag.digest(TAG_BYTES) + head[TAG_AT:] + body
+        sequence = self.sequence
+        self.sequence += 1  # first, so that not even an exception lets a nonce be used again
+        return self._protection.seal(sequence, kind, body)
 
 
 class FrameReader(Generic[T]):
     """The receiving half of a session. Not thread-safe. After FrameRefused, the connection must be closed."""
 
-    def __init__(self, key: bytes, codec: Codec[T], max_message_bytes: int = MAX_MESSAGE_BYTES) -> None:
-        self._tag = blake3(key=key)
+    def __init__(
+        self, protection: FrameProtection, codec: Codec[T], max_message_bytes: int = MAX_MESSAGE_BYTES
+    ) -> None:
+        self._protection = protection
         self._codec = codec
         self._max_message_bytes = max_message_bytes
         self.sequence = 0  # expected of the next frame
@@ -154,35 +158,31 @@ class FrameReader(Generic[T]):
 
     def messages(self, frame: bytes) -> Sequence[T]:
         """Return the messages in `frame`, or the chunked message that it completes. Raises FrameRefused."""
-        body = self.open(frame)
-        kind = frame[KIND_AT]
+        kind, body = self.open(frame)
         if kind == MESSAGES:
             return self._codec.decode(body)
         if kind == CHUNK:
             return self._chunk(body)
         raise FrameRefused(f"kind is {kind}, but must be one of {MESSAGES} and {CHUNK}", BAD_FRAME)
 
-    def open(self, frame: bytes) -> memoryview:
-        """Verify the frame's tag and sequence, and return its body. Raises FrameRefused."""
+    def open(self, frame: bytes) -> tuple[int, memoryview]:
+        """Verify the frame's sequence and tag, and return its kind and body. Raises FrameRefused."""
         if len(frame) > MAX_FRAME_BYTES:
             raise FrameRefused(
                 f"frame is {len(frame)} bytes, the limit is MAX_FRAME_BYTES {MAX_FRAME_BYTES}", FRAME_TOO_LARGE
             )
-        if len(frame) < BODY_AT:
-            raise FrameRefused(f"frame is {len(frame)} bytes, the minimum is {BODY_AT}", BAD_FRAME)
-        view = memoryview(frame)
-        tag = self._tag.copy()
-        tag.update(view[:TAG_AT])
-        tag.update(view[KIND_AT:])
-        if not hmac.compare_digest(tag.digest(TAG_BYTES), view[TAG_AT:KIND_AT]):
-            raise FrameRefused(f"tag of a frame of {len(frame)} bytes is wrong", BAD_TAG)
-        sequence = int.from_bytes(view[:TAG_AT], "big")
+        if len(frame) < OVERHEAD_BYTES:
+            raise FrameRefused(f"frame is {len(frame)} bytes, the minimum is {OVERHEAD_BYTES}", BAD_FRAME)
+        sequence = int.from_bytes(frame[:SEQUENCE_BYTES], "big")
         if sequence != self.sequence:
             raise FrameRefused(
                 f"sequence is {sequence} instead of {self.sequence}: a frame was replayed, lost or reordered", BAD_TAG
             )
+        opened = self._protection.open(sequence, frame)
+        if opened is None:
+            raise FrameRefused(f"tag of a frame of {len(frame)} bytes is wrong", BAD_TAG)
         self.sequence += 1
-        return view[BODY_AT:]
+        return opened
 
     def _chunk(self, body: memoryview) -> Sequence[T]:
         if len(body) <= _CHUNK_HEADER.size:

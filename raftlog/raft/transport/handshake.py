@@ -10,6 +10,9 @@ A proof is an HMAC-SHA256 of both hellos exactly as they were sent. The hellos c
 cluster name and ID, node IDs and incarnations. The frame keys, one per direction, are derived from the same secret and
 the same bytes, so a session only exists if both sides have the secret and agree on all of these.
 
+The version decides whether frames are encrypted (rule: encrypted traffic). The client offers a range, and the server
+picks the highest that both know. The proofs cover the offer and the choice, so a relay cannot lower the version.
+
 Each side may have several secrets, so that you can rotate them one node at a time: append the new one everywhere, then
 move it to the front, then remove the old one. The client identifies its keys by IDs that only a holder of the key can
 compute. The server picks the first of its own keys that the client also has.
@@ -27,7 +30,7 @@ import hmac
 import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 import msgspec
 
@@ -43,10 +46,19 @@ from raftlog.raft.transport.close_codes import (
     WRONG_VERSION,
     with_hint,
 )
-from raftlog.raft.transport.frames import Codec, FrameReader, FrameWriter
+from raftlog.raft.transport.frame_mac import FrameMac
+from raftlog.raft.transport.frames import Codec, FrameProtection, FrameReader, FrameWriter
+from raftlog.utils.lazy import LazyModule
 
-MIN_VERSION: Final = 1
-MAX_VERSION: Final = 1
+if TYPE_CHECKING:
+    from raftlog.raft.transport import frame_cipher
+else:  # an application's process talks only to the node on its own host
+    frame_cipher = LazyModule("raftlog.raft.transport.frame_cipher")
+
+MAC_VERSION: Final = 1  # for the Unix socket, and for raftlog 0.1.0
+CIPHER_VERSION: Final = 2
+MIN_VERSION: Final = MAC_VERSION
+MAX_VERSION: Final = CIPHER_VERSION
 PEER: Final = "peer"
 CLIENT: Final = "client"
 # Where each role connects.
@@ -111,6 +123,10 @@ class RemoteHello:
     run: str = ""
     found_at: str = ""
     feature_version: int = 0
+
+    @property
+    def is_encrypted(self) -> bool:
+        return self.version >= CIPHER_VERSION
 
 
 class Hello(msgspec.Struct, array_like=True, frozen=True, tag="raftlog-hello"):
@@ -232,14 +248,17 @@ class _Side(Generic[T]):
         self.session: Session[T] | None = None
 
     def _begin_session(self, transcript: _Transcript, remote: RemoteHello, reads: bytes, writes: bytes) -> Session[T]:
-        reader = FrameReader(transcript.derive(reads), self._codec)
-        self._unfinished = Session(remote, reader, FrameWriter(transcript.derive(writes), self._codec))
+        protection: Callable[[bytes], FrameProtection] = frame_cipher.FrameCipher if remote.is_encrypted else FrameMac
+        reader = FrameReader(protection(transcript.derive(reads)), self._codec)
+        writer = FrameWriter(protection(transcript.derive(writes)), self._codec)
+        self._unfinished = Session(remote, reader, writer)
         return self._unfinished
 
     def _finish(self, session: Session[T], frame: bytes) -> Session[T]:
         """`frame` carries the other side's HandshakeInfo. Raises HandshakeRefused."""
         try:
-            about = msgspec.msgpack.decode(session.reader.open(frame), type=HandshakeInfo)
+            _, body = session.reader.open(frame)
+            about = msgspec.msgpack.decode(body, type=HandshakeInfo)
         except FrameRefused as error:
             raise HandshakeRefused(error.code, str(error)) from error
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -259,6 +278,7 @@ class ClientHandshake(_Side[T]):
     """The connecting side. Send `hello()`, then the bytes that each receive() returns, until `session` is set.
 
     `on_proved` is called once the server is authenticated. The server may still refuse this side afterwards.
+    `is_local` turns off encryption, and is only for a Unix socket.
     """
 
     def __init__(
@@ -269,6 +289,7 @@ class ClientHandshake(_Side[T]):
         *,
         recipient: str = "",
         found_at: str = "",
+        is_local: bool = False,
         on_proved: Callable[[RemoteHello], None] = lambda remote: None,
     ) -> None:
         super().__init__(identity, role, codec)
@@ -276,13 +297,14 @@ class ClientHandshake(_Side[T]):
         self._recipient = recipient
         self._found_at = found_at
         self._on_proved = on_proved
+        self._max_version = MAC_VERSION if is_local else MAX_VERSION
         self._cluster_id = identity.cluster_id()
         nonce = secrets.token_bytes(NONCE_BYTES)
         self._keys = {key_id(key, nonce): key for key in identity.secret_keys}
         self._hello = _encode(
             Hello(
                 MIN_VERSION,
-                MAX_VERSION,
+                self._max_version,
                 role,
                 identity.cluster,
                 self._cluster_id,
@@ -314,9 +336,9 @@ class ClientHandshake(_Side[T]):
         transcript = _Transcript(key, self._hello, challenge.hello)
         if not hmac.compare_digest(challenge.proof, transcript.server_proof):
             raise HandshakeRefused(WRONG_SECRET, "the server could not prove that it holds the secret")
-        if not MIN_VERSION <= hello.version <= MAX_VERSION:
+        if not MIN_VERSION <= hello.version <= self._max_version:
             raise HandshakeRefused(
-                WRONG_VERSION, f"the server chose version {hello.version}, here {MIN_VERSION} to {MAX_VERSION}"
+                WRONG_VERSION, f"the server chose version {hello.version}, here {MIN_VERSION} to {self._max_version}"
             )
         _check_cluster_id(self._cluster_id, hello.cluster_id)
         if self._recipient and hello.node_id != self._recipient:

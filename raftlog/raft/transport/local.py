@@ -1,8 +1,9 @@
 """The Unix socket on which a node serves the application processes of its host.
 
-The socket carries the same handshake and frames as a WebSocket, prefixed with their length. Each connection's service
-thread reads the socket itself, and the thread that produces a reply writes that reply, so a request never passes
-through Daphne. The first reply also passes the file descriptor of the shared memory with the host's read lease.
+The socket carries the same handshake as a WebSocket, and unencrypted frames that are prefixed with their length. Each
+connection's service thread reads the socket itself, and the thread that produces a reply writes that reply, so a
+request never passes through Daphne. The first reply also passes the file descriptor of the shared memory with the
+host's read lease.
 """
 
 from __future__ import annotations

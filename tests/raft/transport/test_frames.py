@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
 
 import pytest
 from hypothesis import given, settings
@@ -13,6 +14,8 @@ from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.messages import AppendEntries
 from raftlog.raft.server.ports import PeerMessage
 from raftlog.raft.transport.close_codes import BAD_FRAME, BAD_TAG, FRAME_TOO_LARGE
+from raftlog.raft.transport.frame_cipher import FrameCipher
+from raftlog.raft.transport.frame_mac import FrameMac
 from raftlog.raft.transport.frames import (
     CHUNK,
     CHUNK_BYTES,
@@ -21,6 +24,7 @@ from raftlog.raft.transport.frames import (
     MESSAGES,
     PEER_CODEC,
     WHOLE_BYTES,
+    FrameProtection,
     FrameReader,
     FrameWriter,
 )
@@ -29,8 +33,14 @@ from tests.raft.transport.conftest import vote
 KEY = b"k" * 32
 
 
-def pair(max_message_bytes: int = 1 << 24) -> tuple[FrameWriter[PeerMessage], FrameReader[PeerMessage]]:
-    return FrameWriter(KEY, PEER_CODEC), FrameReader(KEY, PEER_CODEC, max_message_bytes)
+Protection = Callable[[bytes], FrameProtection]
+both_formats = pytest.mark.parametrize("protection", [FrameCipher, FrameMac])
+
+
+def pair(
+    protection: Protection = FrameCipher, max_message_bytes: int = 1 << 24
+) -> tuple[FrameWriter[PeerMessage], FrameReader[PeerMessage]]:
+    return FrameWriter(protection(KEY), PEER_CODEC), FrameReader(protection(KEY), PEER_CODEC, max_message_bytes)
 
 
 def append(*sizes: int, first_index: int = 1) -> AppendEntries:
@@ -52,11 +62,12 @@ sizes = st.lists(
 )
 
 
+@both_formats
 @given(sizes)
 @settings(max_examples=40, deadline=None)
-def test_messages_arrive_as_sent_whatever_their_sizes(message_sizes: list[int]) -> None:
+def test_messages_arrive_as_sent_whatever_their_sizes(protection: Protection, message_sizes: list[int]) -> None:
     """A list of messages comes out of the frames that it went into, in order, and no frame exceeds the limit."""
-    writer, reader = pair()
+    writer, reader = pair(protection)
     messages = [append(size) for size in message_sizes]
     received = []
     for frame in writer.frames(messages):
@@ -73,9 +84,9 @@ def test_small_messages_go_into_one_frame() -> None:
 
 def test_an_append_of_256_kib_goes_in_one_frame() -> None:
     """The largest AppendEntries of several entries needs no chunks, its own fields included."""
-    writer, _ = pair()
-    frames = list(writer.frames([append(*[32] * 8192)]))
-    assert [frame[24] for frame in frames] == [MESSAGES]
+    writer, reader = pair()
+    (frame,) = writer.frames([append(*[32] * 8192)])
+    assert reader.open(frame)[0] == MESSAGES
 
 
 def test_urgent_messages_go_between_chunks() -> None:
@@ -94,36 +105,42 @@ def test_urgent_messages_go_between_chunks() -> None:
     assert received == [*(vote(number) for number in range(1, 5)), large]
 
 
+@both_formats
 @given(st.binary(max_size=200))
-def test_garbage_is_refused(data: bytes) -> None:
+def test_garbage_is_refused(protection: Protection, data: bytes) -> None:
     """Bytes of a sender without the key never give a message."""
-    _, reader = pair()
+    _, reader = pair(protection)
     with pytest.raises(FrameRefused):
         reader.messages(data)
 
 
+@both_formats
 @given(st.integers(0), st.integers(1, 255))
-def test_a_changed_byte_is_refused(position: int, change: int) -> None:
+def test_a_changed_byte_is_refused(protection: Protection, position: int, change: int) -> None:
     """The tag protects each byte of a frame."""
-    writer, reader = pair()
+    writer, reader = pair(protection)
     frame = bytearray(next(writer.frames([vote(7)])))
     frame[position % len(frame)] ^= change
     refused(reader, bytes(frame), BAD_TAG)
 
 
+@both_formats
 @given(st.integers(0, 200))
-def test_a_truncated_frame_is_refused(length: int) -> None:
+def test_a_truncated_frame_is_refused(protection: Protection, length: int) -> None:
     """The reader refuses a frame that lacks its end."""
-    writer, reader = pair()
+    writer, reader = pair(protection)
     frame = bytes(next(writer.frames([vote(7)])))
     with pytest.raises(FrameRefused):
         reader.messages(frame[: min(length, len(frame) - 1)])
 
 
+@both_formats
 @given(st.permutations(range(4)))
-def test_frames_are_accepted_only_in_the_order_in_which_they_were_sent(order: list[int]) -> None:
+def test_frames_are_accepted_only_in_the_order_in_which_they_were_sent(
+    protection: Protection, order: list[int]
+) -> None:
     """A frame that comes early, late or twice is refused."""
-    writer, reader = pair()
+    writer, reader = pair(protection)
     frames = [bytes(next(writer.frames([vote(number)]))) for number in range(4)]
     for expected, number in enumerate(order):
         if number == expected:
@@ -134,10 +151,11 @@ def test_frames_are_accepted_only_in_the_order_in_which_they_were_sent(order: li
     refused(reader, frames[3], BAD_TAG)
 
 
-def test_the_two_directions_have_keys_of_their_own() -> None:
+@both_formats
+def test_the_two_directions_have_keys_of_their_own(protection: Protection) -> None:
     """A frame cannot be sent back to its sender."""
-    writer = FrameWriter(b"1" * 32, PEER_CODEC)
-    refused(FrameReader(b"2" * 32, PEER_CODEC), bytes(next(writer.frames([vote(1)]))), BAD_TAG)
+    writer = FrameWriter(protection(b"1" * 32), PEER_CODEC)
+    refused(FrameReader(protection(b"2" * 32), PEER_CODEC), bytes(next(writer.frames([vote(1)]))), BAD_TAG)
 
 
 def body(data: bytes, kind: int) -> bytes:

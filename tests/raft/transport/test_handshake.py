@@ -31,21 +31,11 @@ from raftlog.raft.transport.handshake import (
     ClientHandshake,
     Identity,
     ServerHandshake,
-    Session,
 )
 from tests.raft.transport.conftest import identity, vote
+from tests.raft.transport.sessions import shake
 
 OLD, NEW = b"the old secret key", b"the new secret key"
-
-
-def shake(client: ClientHandshake[Any], server: ServerHandshake[Any]) -> tuple[Session[Any], Session[Any]]:
-    to_server = [client.hello()]
-    while to_server:
-        to_client = [answer for data in to_server for answer in server.receive(data)]
-        to_server = [answer for data in to_client for answer in client.receive(data)]
-    assert client.session is not None
-    assert server.session is not None
-    return client.session, server.session
 
 
 def sides(a: Identity, b: Identity, **options: Any) -> tuple[ClientHandshake[Any], ServerHandshake[Any]]:
@@ -115,12 +105,12 @@ def test_a_refused_side_gets_a_code_and_a_reason(
 
 def test_a_side_without_a_common_version_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     """Both ranges must overlap."""
-    monkeypatch.setattr(module, "MIN_VERSION", 2)
-    monkeypatch.setattr(module, "MAX_VERSION", 3)
+    monkeypatch.setattr(module, "MIN_VERSION", 3)
+    monkeypatch.setattr(module, "MAX_VERSION", 4)
     client, _ = sides(identity("a"), identity("b"))
     monkeypatch.undo()
     _, server = sides(identity("a"), identity("b"))
-    with pytest.raises(HandshakeRefused, match="version 2 to 3 offered, here 1 to 1") as caught:
+    with pytest.raises(HandshakeRefused, match="version 3 to 4 offered, here 1 to 2") as caught:
         server.receive(client.hello())
     assert caught.value.code == WRONG_VERSION
 

@@ -40,7 +40,7 @@ class Pair:
         opening = threading.Thread(target=connection.open, args=(-1,))
         opening.start()
         self.client: MessageSocket[Any] = MessageSocket(theirs, WAIT)
-        handshake = ClientHandshake(identity(), CLIENT, CLIENT_CODEC)
+        handshake = ClientHandshake(identity(), CLIENT, CLIENT_CODEC, is_local=True)
         self.client._send_frames(handshake.hello())
         self.client.authenticate(handshake, clock.monotonic() + WAIT, "")
         opening.join(WAIT)

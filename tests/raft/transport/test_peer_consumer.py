@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -16,7 +17,7 @@ from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse
 from raftlog.raft.transport import consumers
 from raftlog.raft.transport.close_codes import OVERLOADED
 from raftlog.raft.transport.consumers import PeerConsumer, raft_application
-from raftlog.raft.transport.frames import BODY_AT, PEER_CODEC
+from raftlog.raft.transport.frames import PEER_CODEC
 from raftlog.raft.transport.handshake import PEER, PEER_PATH, ClientHandshake
 from raftlog.raft.transport.project_loop import ProjectLoop
 from raftlog.raft.transport.service import Inbound
@@ -57,11 +58,11 @@ async def connected(service: Any, project: Any = None) -> AsyncIterator[Peer]:
 
 
 def test_append_entries_and_request_vote_arrive_through_receive(monkeypatch: pytest.MonkeyPatch) -> None:
-    frames: list[bytes] = []
+    received: list[Any] = []
     receive = PeerConsumer.receive
 
     async def spy(self: PeerConsumer, text_data: Any = None, bytes_data: Any = None) -> None:
-        frames.append(bytes_data)
+        received.extend(copy.copy(self.session.reader).messages(bytes_data))
         await receive(self, text_data, bytes_data)
 
     async def main() -> None:
@@ -71,7 +72,7 @@ def test_append_entries_and_request_vote_arrive_through_receive(monkeypatch: pyt
             assert type(await peer.ask(append(100))) is AppendEntriesResponse
 
     asyncio.run(main())
-    assert [type(PEER_CODEC.decode(frame[BODY_AT:])[0]) for frame in frames] == [RequestVote, AppendEntries]
+    assert [type(message) for message in received] == [RequestVote, AppendEntries]
 
 
 def test_messages_count_while_the_service_thread_is_blocked_and_their_backlog_is_limited(
