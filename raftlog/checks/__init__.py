@@ -34,7 +34,6 @@ from raftlog.conf.aliases import is_second_alias, non_atomic_decorator
 from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.operations.certificates import made_certificates
 from raftlog.operations.recovery.local_state import IN_PROCESS_CACHES, local_media_root
-from raftlog.operations.status.conditions import HOW_TO_ENCRYPT, HOW_TO_SILENCE, READABLE, readable_on_the_wire
 from raftlog.parts import ExtensionPoint
 from raftlog.raft.transport.certificates import HOW_TO_MAKE
 from raftlog.snapshots.published import why_path_is_published
@@ -203,17 +202,6 @@ def check_parts(settings: Settings) -> Iterator[CheckMessage]:
     """The checks of the optional parts."""
     for module in PART_CHECKS.modules(settings):
         yield from module.find_problems(settings)
-
-
-@check(deploy=True)
-def check_wire(settings: Settings) -> Iterator[CheckMessage]:
-    """W012: traffic between hosts is not encrypted."""
-    if addresses := readable_on_the_wire(settings.members.values()):
-        message = (
-            "Traffic is not encrypted, so anyone on the network can read every row that is written "
-            f"({', '.join(addresses)})."
-        )
-        yield warning(READABLE, message, f"{HOW_TO_ENCRYPT} {HOW_TO_SILENCE}")
 
 
 # The replicated database

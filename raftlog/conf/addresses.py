@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -28,6 +29,15 @@ def clean_address(address: str) -> str:
     """Return the one spelling under which an address is stored and compared. Raises like parse_address()."""
     scheme, _, _ = parse_address(address.strip())
     return f"{scheme}://{urlsplit(address.strip()).netloc}"
+
+
+def is_loopback(address: str) -> bool:
+    """Return whether only the node's own host can reach this address. Raises like parse_address()."""
+    _, host, _ = parse_address(address)
+    try:
+        return ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return host == "localhost"
 
 
 def parse_bind(value: str | tuple[str, int] | list[Any]) -> tuple[str, int]:

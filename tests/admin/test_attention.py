@@ -58,7 +58,7 @@ def test_a_link_requires_the_permission_of_its_page(code, permission, url):
 def links_for_status(**fields):
     """Return the links for the warnings of a node whose status has these fields."""
     report = report_of(settings(), a=status("a", **fields), b=status("b", role="leader"), c=status("c"))
-    return [link_for(each) for each in report.conditions if each.name != "readable"]
+    return [link_for(each) for each in report.conditions]
 
 
 @pytest.mark.parametrize("text", ["2 scheduled calls have failed", "two jobs went wrong", "the rows differ"])

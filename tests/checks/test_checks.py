@@ -142,26 +142,10 @@ def test_a_wss_address_without_a_certificate_is_an_error(tmp_path):
     assert (tmp_path / "raft-tls" / "key.pem").stat().st_mode & 0o777 == 0o600
 
 
-OTHER_HOSTS = {"a": "ws://10.0.0.1:8000", "b": "ws://10.0.0.2:8000"}
-
-
-@pytest.mark.parametrize(
-    ("members", "silenced", "expected"),
-    [
-        (OTHER_HOSTS, [], ["raftlog.W012"]),
-        (OTHER_HOSTS, ["raftlog.W012"], []),
-        ({node_id: f"wss{address[2:]}" for node_id, address in OTHER_HOSTS.items()}, [], []),
-        (MEMBERS, [], []),
-        ({"a": "ws://10.0.0.1:8000"}, [], []),
-    ],
-    ids=["ws", "silenced", "wss", "one host", "one node"],
-)
-def test_unencrypted_traffic_gives_a_warning_before_deployment(members, silenced, expected):
-    with override_settings(RAFTLOG={"NODE_ID": "a", "MEMBERS": members}, SILENCED_SYSTEM_CHECKS=silenced):
-        assert ids(checks.check_wire(None)) == expected
-        assert "raftlog.W012" not in ids(run_checks(tags=[checks.TAG]))
-        shown = ids(run_checks(tags=[checks.TAG], include_deployment_checks=True))
-        assert ("raftlog.W012" in shown) == bool(expected)
+def test_hosts_with_ws_addresses_give_no_warning_about_their_traffic():
+    members = {"a": "ws://10.0.0.1:8000", "b": "ws://10.0.0.2:8000"}
+    with override_settings(RAFTLOG={"NODE_ID": "a", "MEMBERS": members}):
+        assert "raftlog.W012" not in ids(run_checks(tags=[checks.TAG], include_deployment_checks=True))
 
 
 @pytest.mark.parametrize(("mode", "expected"), [(0o644, ["raftlog.W013"]), (0o660, [])])

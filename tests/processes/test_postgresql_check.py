@@ -125,7 +125,7 @@ def test_unencrypted_connections_are_a_warning_if_the_nodes_use_tls(tmp_path):
         cluster.wait_for_leader(TIMEOUT)
         rows, missing = check(a)
         assert ([row[:2] for row in rows], missing) == ([("a", "ok"), ("a", "warning"), ("b", "ok")], {})
-        assert rows[1][2].startswith("unencrypted from b, although the nodes use wss://")
+        assert rows[1][2].startswith("unencrypted from b, so rows are readable on the network")
 
         steps = deploy(a, "--workers=59")
         assert steps["In this host's postgresql.conf"][1].startswith("max_connections = 137 ")

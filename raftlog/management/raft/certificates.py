@@ -1,10 +1,10 @@
-"""Create this host's TLS certificate, to encrypt traffic between members with wss://.
+"""Create this host's TLS certificate, for wss:// between members.
 
 Run this on every host. Members recognize each other's certificates by the cluster's secret (SECRET_KEYS), so you don't
 copy any files. The files are stored next to DATA_DIR and never expire. A node replaces them when it starts with changed
 secrets. If the host's name changes, run the command again and restart the node.
 
-To encrypt a running cluster, first create the certificates. Then, one host at a time, change ws:// to wss:// in MEMBERS
+To convert a running cluster, first create the certificates. Then, one host at a time, change ws:// to wss:// in MEMBERS
 (and ADDRESS) and restart the node. From then on, the node serves the site over HTTPS.
 
 If TLS_CERTIFICATE, TLS_KEY and TLS_CA are set, the node uses those files instead.

@@ -7,22 +7,11 @@ no mutable state.
 
 from __future__ import annotations
 
-import ipaddress
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from django.conf import settings as django_settings
-
-from raftlog.conf.addresses import parse_address
 from raftlog.operations.status.sections import Found, Step
 from raftlog.raft.server.problems import WarningCode
-
-READABLE: Final = "W012"  # the system check for unencrypted traffic
-HOW_TO_ENCRYPT: Final = (
-    "Run `manage.py raft certificates` on each host. Then, one host at a time, change ws:// to wss:// in "
-    "RAFTLOG['MEMBERS'] and restart the node."
-)
-HOW_TO_SILENCE: Final = f"If the network is already encrypted, for example by WireGuard, silence raftlog.{READABLE}."
 
 # The exit codes of `raft status`. With the last, the cluster works, but a background job such as a backup does not.
 HAS_LEADER, NO_LEADER, UNREACHABLE, JOB_FAILING = 0, 1, 2, 3
@@ -219,6 +208,11 @@ CONDITIONS: Final[dict[str, Condition]] = {
         is_up=True,
         exit_code=JOB_FAILING,
     ),
+    "cannot_encrypt": Condition(
+        "cannot encrypt yet, so its traffic is readable on the network unless the addresses are wss://",
+        "Upgrade raftlog on its host, and restart its node.",
+        is_up=True,
+    ),
     "behind": Condition("is {detail} entries behind", "It catches up automatically while it runs.", is_up=True),
     "disk_nearly_full": Condition(
         "has a disk that is over 95 % full", "Free some disk space, or compact the log sooner.", is_up=True
@@ -270,11 +264,6 @@ CONDITIONS: Final[dict[str, Condition]] = {
     ),
     "calls_unknown": Condition("The scheduled calls cannot be read: {detail}.", is_up=True),
     "election": Condition("An election is in progress.", "It takes a second or two.", is_up=True),
-    "readable": Condition(
-        "Traffic is not encrypted, so anyone on the network can read every row that is written: {detail}.",
-        f"{HOW_TO_ENCRYPT} {HOW_TO_SILENCE}",
-        is_up=True,
-    ),
 }
 
 
@@ -312,19 +301,3 @@ def describe_condition(
         is_up=condition.is_up,
         exit_code=condition.exit_code,
     )
-
-
-def readable_on_the_wire(addresses: Iterable[str]) -> list[str]:
-    """Return the addresses that other hosts send unencrypted traffic to, or none if W012 is silenced."""
-    if f"raftlog.{READABLE}" in django_settings.SILENCED_SYSTEM_CHECKS:
-        return []
-    others = [address for address in addresses if address and not _is_on_this_host(address)]
-    return [address for address in others if address.startswith("ws://")] if len(others) > 1 else []
-
-
-def _is_on_this_host(address: str) -> bool:
-    host = parse_address(address)[1]
-    try:
-        return ipaddress.ip_address(host).is_loopback
-    except ValueError:
-        return host == "localhost"

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from raftlog.conf import Settings, load_settings
 from raftlog.operations.recovery.cluster_ids import is_drill
-from raftlog.operations.status.conditions import CONDITIONS, describe_condition, readable_on_the_wire
+from raftlog.operations.status.conditions import CONDITIONS, describe_condition
 from raftlog.operations.status.extensions import PART_STATUS, reported_parts
 from raftlog.operations.status.lost_majority import missing_majority, without_steps_that_need_majority
 from raftlog.operations.status.reach import Errors
@@ -75,9 +75,7 @@ def diagnose(report: ClusterReport, here: str, settings: Settings) -> list[Found
     for module in PART_STATUS.modules(settings, reported=reported_parts(report)):
         found += module.conditions(report, settings)
     found += _of_elections(report)
-    # Encryption matters only if there is no other trouble.
-    if not found and (addresses := readable_on_the_wire(row.address for row in rows)):
-        found.append(describe_condition("readable", detail=", ".join(addresses)))
+    found += _of_unencrypted_peers(report)
     return found
 
 
@@ -251,6 +249,12 @@ def _of_elections(report: ClusterReport) -> Iterator[Found]:
         cause = max(LIKELY_CAUSES, key=lambda each: causes[each])
         detail = f"{most} in the last hour, probably because {LIKELY_CAUSES[cause]}"
         yield describe_condition("frequent_elections", detail=detail)
+
+
+def _of_unencrypted_peers(report: ClusterReport) -> Iterator[Found]:
+    """A node that cannot encrypt does not know that, so its peers report it."""
+    for node_id in sorted({peer for row in report.members for peer in row.unencrypted_peers}):
+        yield describe_condition("cannot_encrypt", node_id)
 
 
 def _of_cluster(report: ClusterReport) -> Iterator[Found]:

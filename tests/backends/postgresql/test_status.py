@@ -21,7 +21,7 @@ def report_with(failing, *, server="b", down="", **changes):
 
 
 def texts(report):
-    return [f"{each.node_id} {each.text}" for each in report.conditions if each.name != "readable"]
+    return [f"{each.node_id} {each.text}" for each in report.conditions]
 
 
 @pytest.mark.parametrize("failing", ["ac", "abc"])

@@ -50,7 +50,7 @@ def conditions(stored, schedule=None):
     )
     report = report_of(load_settings({"NODE_ID": "a", "MEMBERS": ADDRESSES}), a=status("a"), b=leader, c=status("c"))
     assert (report.voters_up, report.can_write) == (3, True)
-    return report.exit_code, [each.name for each in report.conditions if each.name != "readable"]
+    return report.exit_code, [each.name for each in report.conditions]
 
 
 def test_it_finds_the_newest_whole_backup_of_this_cluster_and_remembers_it_if_the_storage_fails(

@@ -12,7 +12,6 @@ from pathlib import Path
 import msgspec
 import pytest
 from django.core.management import CommandError
-from django.test import override_settings
 from msgspec.structs import replace
 from rich.console import Console
 
@@ -332,14 +331,15 @@ def test_the_reference_lists_the_conditions_with_which_a_voter_is_up():
     assert names[1] == {name for name, condition in ALL_CONDITIONS.items() if condition.is_up} - names[2]
 
 
-def test_unencrypted_traffic_is_reported_if_nothing_else_is_wrong():
+def test_a_peer_that_cannot_encrypt_is_named_once_and_is_still_up():
     well = {node_id: status(node_id, role="leader" if node_id == "b" else "follower") for node_id in ADDRESSES}
+    assert report_of(settings(), **well).conditions == []
+    well["a"]["unencrypted_peers"] = ["c"]
+    well["b"]["unencrypted_peers"] = ["c", "learner"]
     report = report_of(settings(), **well)
-    (readable,) = report.conditions
-    assert (readable.name, report.voters_up, report.exit_code) == ("readable", 3, 0)
-    assert "ws://h:1, ws://h:2, ws://h:3" in readable.text
-    with override_settings(SILENCED_SYSTEM_CHECKS=["raftlog.W012"]):
-        assert report_of(settings(), **well).conditions == []
+    named = [(each.name, each.node_id) for each in report.conditions]
+    assert named == [("cannot_encrypt", "c"), ("cannot_encrypt", "learner")]
+    assert (report.voters_up, report.exit_code) == (3, 0)
 
 
 def test_a_single_voter_without_a_node_process_has_no_condition():
