@@ -77,15 +77,21 @@ def parse_result(output):
     return json.loads(output[start.start() :])
 
 
+def hosts_that_cannot_encrypt(report):
+    return [condition["node_id"] for condition in report["conditions"] if condition["name"] == "cannot_encrypt"]
+
+
 class MixedCluster(ProcessCluster):
     """The hosts a, b and c, at first with the build `old`. On PostgreSQL, each has a server of its own."""
 
     node_class = BuildHost
 
-    def __init__(self, directory, engine, old):
+    def __init__(self, directory, engine, old, node_options=None):
         command = (sys.executable, str(Path(__file__).with_name("manage.py")))
         settings_module = "tests.upgrade.project.settings"
-        super().__init__(3, directory, settings_module=settings_module, command=command, options=OPTIONS)
+        super().__init__(
+            3, directory, settings_module=settings_module, command=command, options=OPTIONS, node_options=node_options
+        )
         self.engine = engine
         self.old, self.new = old, WORKING_TREE
         self._servers = ExitStack()
@@ -149,10 +155,12 @@ class MixedCluster(ProcessCluster):
         return report
 
     def wait_until_healthy(self, host):
-        """Wait until this host's status has every running node up, and no problem."""
+        """Wait until this host's status has every running node up, and no unexpected problem."""
 
         def is_healthy(report):
-            conditions = {condition["name"] for condition in report["conditions"]}
+            if any(self[name].build != self.old for name in hosts_that_cannot_encrypt(report) if name in self.nodes):
+                return False
+            conditions = {condition["name"] for condition in report["conditions"]} - {"cannot_encrypt"}
             return (
                 report["can_write"] and report["voters_up"] == len(self.running) and conditions <= HARMLESS_CONDITIONS
             )

@@ -31,7 +31,14 @@ def assert_builds_agree(cluster, get_result, what):
 def inspect_with_both_builds(cluster, *arguments):
     """Run a subcommand of each build on an upgraded host, and return the old build's result, once both agree."""
     host = cluster.host_with(cluster.new)
-    return assert_builds_agree(cluster, lambda build: host.raft(*arguments, build=build), " ".join(arguments))
+
+    def get_result(build):
+        result = host.raft(*arguments, build=build)
+        if "conditions" in result:  # 0.1.0 does not know this condition
+            result["conditions"] = [each for each in result["conditions"] if each["name"] != "cannot_encrypt"]
+        return result
+
+    return assert_builds_agree(cluster, get_result, " ".join(arguments))
 
 
 def check_replicas(cluster, host, build):
