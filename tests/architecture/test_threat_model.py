@@ -34,6 +34,15 @@ TESTS = {
             "test_a_short_secret_key_is_refused_in_a_cluster_of_several_hosts",
         ],
     },
+    "Somebody on the network between the nodes": {
+        "tests/processes/test_encrypted_traffic.py": [
+            "test_relays_between_the_hosts_see_no_planted_value",
+        ],
+        "tests/raft/transport/test_frame_cipher.py": [
+            "test_the_first_frame_that_a_relay_has_disturbed_is_refused",
+            "test_a_relay_cannot_lower_the_version",
+        ],
+    },
     "A visitor of the site": {
         "tests/contrib/backups/test_private.py": [
             "test_a_backup_storage_that_the_site_serves_is_an_error",
