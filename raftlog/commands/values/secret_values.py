@@ -13,7 +13,8 @@ NOT_STORED: Final = "<not stored>"
 MIN_QUOTED: Final = 4  # characters. A shorter secret would be found inside unrelated words
 
 _SECRET_NAME: Final = re.compile(r"pass_?(?:wd|word|phrase)|secret(?!ar)|(?:api|private)[ _-]?key", re.IGNORECASE)
-_WORD: Final = re.compile("[a-z]{1,12}")
+_SHORT_WORD: Final = re.compile("[a-z]{1,7}")  # Django's validators ask for eight characters
+_MIN_PART: Final = 16  # characters by which a secret is recognized although a text has cut it off
 # Each such name contains one of these, which are much faster to look for.
 _PARTS_OF_NAMES: Final = (b"pass", b"secret", b"key")
 
@@ -54,23 +55,53 @@ class Secrets:
         return NOT_STORED
 
     def unquoted(self, value: Any) -> Any:
-        """Return NOT_STORED for a text that was removed, and replace those that another text contains."""
-        if isinstance(value, str | bytes) and len(value) >= MIN_QUOTED and value in self._texts:
+        """Return NOT_STORED for a scalar that was removed, and replace those that a text contains."""
+        if (type(value), repr(value)) in self._scalars:
             return NOT_STORED
-        for spelling in self._quotable if isinstance(value, str) else ():
+        if not isinstance(value, str):
+            return value
+        for spelling in self._quotable:
             value = value.replace(spelling, NOT_STORED)
+        for spelling in self._quotable:
+            value = _without_parts(value, spelling)
         return value
 
     @cached_property
-    def _texts(self) -> set[str | bytes]:
-        return {part for part in _scalars_in(self.removed) if isinstance(part, str | bytes)}
+    def _scalars(self) -> set[tuple[type, str]]:
+        return {(type(part), repr(part)) for part in _scalars_in(self.removed) if _is_distinct(_spellings(part)[0])}
 
     @cached_property
     def _quotable(self) -> list[str]:
-        """A plain word is left out, or the secret "password" would garble "This password is too common"."""
+        """A short word is left out, or the secret "short" would garble "This password is too short"."""
         spellings = {each for part in _scalars_in(self.removed) for each in _spellings(part)}
-        wanted = (each for each in spellings if len(each) >= MIN_QUOTED and not _WORD.fullmatch(each))
+        wanted = (each for each in spellings if _is_distinct(each) and not _SHORT_WORD.fullmatch(each))
         return sorted(wanted, key=len, reverse=True)
+
+
+def _is_distinct(spelling: str) -> bool:
+    """The secret "password" cannot be told from the name of its field."""
+    return len(spelling) >= MIN_QUOTED and not _SECRET_NAME.fullmatch(spelling)
+
+
+def _without_parts(text: str, secret: str) -> str:
+    """Replace what remains of a secret whose end or beginning was cut off, as by a limit on a message's length."""
+    if len(secret) <= _MIN_PART:
+        return text
+    head, tail = secret[:_MIN_PART], secret[-_MIN_PART:]
+    if head in text:
+        first, *others = text.split(head)
+        text = NOT_STORED.join([first, *(_after_shared(each, secret[_MIN_PART:]) for each in others)])
+    if tail in text:
+        *others, last = text.split(tail)
+        backwards = secret[:-_MIN_PART][::-1]
+        text = NOT_STORED.join([*(_after_shared(each[::-1], backwards)[::-1] for each in others), last])
+    return text
+
+
+def _after_shared(text: str, other: str) -> str:
+    """Return `text` without the beginning that it shares with `other`."""
+    differences = (index for index, (ours, theirs) in enumerate(zip(text, other, strict=False)) if ours != theirs)
+    return text[next(differences, len(other)) :]
 
 
 def _scalars_in(value: Any) -> Iterator[Any]:
@@ -82,7 +113,8 @@ def _scalars_in(value: Any) -> Iterator[Any]:
 
 
 def _spellings(value: Any) -> list[str]:
-    """Return the forms in which `{value}` and `{value!r}` put it into a message."""
+    """Return the forms in which `{value}` and `{value!r}` put it into a message, the plainest first."""
     if isinstance(value, str):
-        return [value, repr(value)[1:-1]]
+        # A ValidationError's message is stored with "%%", and a traceback may indent each line.
+        return [value, repr(value)[1:-1], value.replace("%", "%%"), *value.splitlines()]
     return [repr(value)[2:-1]] if isinstance(value, bytes) else [str(value)]

@@ -21,6 +21,7 @@ from raftlog.raft.server.commands.calls import Call
 from raftlog.raft.server.ports import APPLIED, FAILED
 
 SECRET = "correct-horse-9"
+LONG_SECRET = "".join(f"{number}-horse-staple-battery/" for number in range(500))
 HIDDEN = "<not stored>"
 FAILURE = encode_failure(ValueError())
 
@@ -29,6 +30,12 @@ FAILURE = encode_failure(ValueError())
 class Login:
     name: str
     password: str
+
+
+def login_with(**attributes):
+    login = Login("ada", "")
+    vars(login).update(attributes)
+    return login
 
 
 def sign_up(name: str, password: str) -> int:
@@ -102,12 +109,55 @@ def test_a_failure_does_not_quote_the_secret(leader, declare, make, kind):
     assert not is_in_log(leader, SECRET.encode())
 
 
-def test_a_secret_that_is_a_word_leaves_a_message_as_it_is(leader, declare):
+@pytest.mark.parametrize("secret", ["password", "common"])
+def test_a_secret_that_is_a_word_leaves_a_message_as_it_is(leader, declare, secret):
     def refuse(password: str) -> None:
         raise ValidationError("This password is too common.")
 
     with pytest.raises(ValidationError, match="This password is too common"):
-        declare(refuse, raises=[ValidationError]).propose("password")
+        declare(refuse, raises=[ValidationError]).propose(secret)
+
+
+@pytest.mark.parametrize(
+    ("secret", "make"),
+    [
+        ("swordfish", lambda secret: RuntimeError(f"Wrong: {secret}.")),
+        ("horse%staple", lambda secret: ValidationError("%(value)s is weak", params={"value": secret})),
+        (LONG_SECRET, lambda secret: RuntimeError(f"cannot read {secret}")),
+        (LONG_SECRET, lambda secret: RuntimeError(f"Failing row contains ({secret[:64]}...)")),
+        ("horse-1\nstaple-2", lambda secret: ExceptionGroup("both", [RuntimeError(secret)])),
+        (SECRET, lambda secret: KeyError(login_with(tried=[secret]))),
+    ],
+    ids=["word", "percent", "cut by raftlog", "cut by the database", "indented", "attribute"],
+)
+def test_a_failure_does_not_quote_the_secret_in_another_form(leader, declare, secret, make):
+    def refuse(private_key: str) -> None:
+        raise make(private_key)
+
+    with pytest.raises((CommandFailed, KeyError, ValidationError)):
+        declare(refuse, raises=[KeyError, ValidationError]).propose(secret)
+    assert not any(is_in_log(leader, part) for part in (b"swordfish", b"horse", b"staple"))
+
+
+def test_a_failure_does_not_carry_a_secret_number(leader, declare):
+    @sensitive_variables("pin")
+    def refuse(pin: int, attempts: int) -> None:
+        raise KeyError(pin, attempts)
+
+    with pytest.raises(KeyError) as raised:
+        declare(refuse, raises=[KeyError]).propose(4711, 3)
+    assert raised.value.args == (HIDDEN, 3)
+
+
+@pytest.mark.parametrize("secret", ["password", "password1", "weak"])
+def test_a_secret_does_not_rename_the_field_or_the_code_of_an_error(leader, declare, secret):
+    def refuse(password: str) -> None:
+        raise ValidationError({name: ValidationError("No.", code="weak") for name in ("password", "password1")})
+
+    with pytest.raises(ValidationError) as raised:
+        declare(refuse, raises=[ValidationError]).propose(secret)
+    codes = {name: error.code for name, (error,) in raised.value.error_dict.items()}
+    assert codes == {"password": "weak", "password1": "weak"}
 
 
 def test_the_history_has_a_placeholder_beside_the_other_arguments(project_database, raft_inline, declare):
