@@ -12,7 +12,6 @@ from raftlog.apply.port import port_of
 from raftlog.backends.postgresql.server_checks import configuration, connection_limits, survey
 from raftlog.backends.postgresql.server_checks.inspection import Attempt, InspectionFailure, PublishedServer, ServerInfo
 from raftlog.conf import Settings, SettingsError
-from raftlog.conf.addresses import is_loopback
 from raftlog.operations.divergence.definitions import compare_members
 from raftlog.operations.host_checks import FAILED, OK, WARNING, HostResults, MissingLines, Row
 from raftlog.operations.status.status import in_directory
@@ -104,7 +103,7 @@ def server_results(
     if (prepared := server.max_prepared_transactions) < server.max_connections:
         effect = "a commit can fail under load" if prepared else "commits take turns and cannot be SERIALIZABLE"
         yield WARNING, f"max_prepared_transactions is {prepared}, less than max_connections, so {effect}"
-    needs_tls = settings.uses_tls or not is_loopback(settings.address)
-    if needs_tls and (plain := [name for name, each in reached.items() if not each.is_private]):
+    plain = [name for name, each in reached.items() if not each.is_private]
+    if plain and configuration.needs_tls(settings):
         advice = "Set ssl = on in postgresql.conf, and OPTIONS['sslmode'] in DATABASES."
         yield WARNING, f"unencrypted from {', '.join(plain)}, so rows are readable on the network. {advice}"

@@ -11,10 +11,15 @@ from typing import Final
 
 from raftlog.backends.postgresql.server_checks.inspection import Attempt, InspectionFailure, PublishedServer, ServerInfo
 from raftlog.conf import Settings
-from raftlog.conf.addresses import parse_address
+from raftlog.conf.addresses import is_loopback, parse_address
 
 # For example: no pg_hba.conf entry for host "10.0.0.2", user "shop", database "shop"
 _NO_HBA_ENTRY: Final = re.compile(r'pg_hba\.conf[^"]*"(?P<host>[^"]+)"[^"]*"(?P<role>[^"]+)"')
+
+
+def needs_tls(settings: Settings) -> bool:
+    """Return whether the servers should encrypt. Only a ws:// cluster on a single machine does without."""
+    return settings.uses_tls or not is_loopback(settings.address)
 
 
 def missing_lines(
@@ -53,7 +58,7 @@ def _missing_hba_lines(
     settings: Settings, clients: Mapping[str, str], server: PublishedServer, attempts: Mapping[str, Attempt]
 ) -> list[str]:
     """Admit each client that pg_hba.conf has refused, and each that did not get far enough to find out."""
-    lines_for = partial(hba_lines, server.database, requires_tls=settings.uses_tls and server.ssl == "on")
+    lines_for = partial(hba_lines, server.database, requires_tls=needs_tls(settings) and server.ssl == "on")
     lines = []
     for node_id, address in sorted(clients.items()):
         attempt = attempts.get(node_id)

@@ -253,19 +253,20 @@ def _postgresql_steps(settings: Settings, members: Mapping[str, str], choices: C
     applications = hosts * connection_limits.per_host(settings.database, processes, threads=1)
     needed = connection_limits.required(applications, hosts) + connection_limits.DEFAULT_RESERVED
     max_connections = max(needed, connection_limits.DEFAULT_MAX_CONNECTIONS)
+    needs_tls = configuration.needs_tls(settings)
     return {
         "In this host's postgresql.conf": [
             f"listen_addresses = 'localhost,{host}'",
             f"max_connections = {max_connections}  # the web servers need {needed}; add threads and task workers",
             f"max_prepared_transactions = {max_connections}  # the same as max_connections",
-            *(["ssl = on"] if settings.uses_tls else []),
+            *(["ssl = on  # needs ssl_cert_file and ssl_key_file"] if needs_tls else []),
         ],
         "In this host's pg_hba.conf": [
             line
             for node_id, address in sorted(members.items())
             if node_id != settings.node_id
             for line in configuration.hba_lines(
-                database, role, parse_address(address)[1], node_id, requires_tls=settings.uses_tls
+                database, role, parse_address(address)[1], node_id, requires_tls=needs_tls
             )
         ],
         "To apply and test these lines": [
