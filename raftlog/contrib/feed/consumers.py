@@ -11,7 +11,8 @@ index it has seen. The browser then receives these messages:
 
 Messages contain no column values; the browser fetches the values from the project's own views.
 
-All browsers on an event loop share one feed reader. Each has a queue of up to `queue_limit` messages.
+All browsers on an event loop share one feed reader. Each has a queue of up to `queue_limit` messages. Its
+permission is checked again on a timer, so that the cost does not depend on the number of changes.
 """
 
 from __future__ import annotations
@@ -34,10 +35,12 @@ from django.contrib.auth import get_permission_codename
 from django.db.models import ForeignKey, Model
 
 from raftlog.apply.metadata.table_names import names_in_feed
+from raftlog.contrib.feed.current_scope import current_scope
 from raftlog.contrib.feed.reader import RETRY, Change, ChangeFeed, FeedProgress, FeedReset, changes
 from raftlog.exceptions.apply import ChangeFeedOff
 from raftlog.operations.inspection.secrets import is_hidden, without_secrets
 from raftlog.utils.log_fields import log_fields
+from raftlog.utils.staleness import local_reads
 
 __all__ = ["ChangesConsumer"]
 
@@ -53,6 +56,8 @@ NO_FEED: Final = 4503
 
 MAX_MESSAGE: Final = 16 << 10  # characters that a browser may send
 MAX_MODELS: Final = 100  # per subscription
+RECHECK_INTERVAL: Final = 10.0  # seconds between two checks of a subscriber's permission
+RECHECK_TIMEOUT: Final = 10.0  # seconds for one such check
 MAX_SAFE_INTEGER: Final = 2**53 - 1  # JavaScript rounds a larger number
 
 Value = Change | FeedReset | FeedProgress
@@ -145,9 +150,10 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
     def can_subscribe(self, scope: Mapping[str, Any], model: type[Model]) -> bool:
         """Return whether the connection with this ASGI `scope` may follow changes to `model`.
 
-        Called once per model when a browser subscribes, also if the visitor is anonymous. The default requires an
-        active staff user with the model's view permission, and refuses a model whose keys look like secrets, such as
-        those of sessions and tokens. An override may query the database.
+        Called for each model when a browser subscribes, also if the visitor is anonymous, and then every ten seconds
+        with the session and the user reloaded. The default requires an active staff user with the model's view
+        permission, and refuses a model whose keys look like secrets, such as those of sessions and tokens. An override
+        may query the database.
         """
         if _has_secret_keys(model):
             return False
@@ -181,21 +187,59 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             await self.close(BAD_MESSAGE, str(error)[:120])
             return
         except LookupError as error:
-            await self._refuse(BAD_MESSAGE, str(error))
+            await self._refuse(self.scope, BAD_MESSAGE, str(error))
             return
-        for model in models.values():
-            if not await database_sync_to_async(self.can_subscribe)(self.scope, model):
-                await self._refuse(FORBIDDEN, f"permission denied for {model._meta.label_lower}")
+        if reason := await database_sync_to_async(self._reason_to_refuse)(self.scope, models):
+            await self._refuse(self.scope, FORBIDDEN, reason)
+            return
+        self._task = asyncio.create_task(self._serve(models, since))
+
+    def _reason_to_refuse(self, scope: Mapping[str, Any], models: Mapping[str, type[Model]]) -> str:
+        for model in dict.fromkeys(models.values()):
+            if not self.can_subscribe(scope, model):
+                return f"permission denied for {model._meta.label_lower}"
+        return ""
+
+    async def _serve(self, models: Mapping[str, type[Model]], since: int | None) -> None:
+        """Send changes until the feed ends or the permission does. Either closes the connection."""
+        tasks = [asyncio.create_task(self._send_changes(models, since)), asyncio.create_task(self._recheck(models))]
+        try:
+            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.wait(tasks)
+        for task in done:
+            task.result()
+
+    async def _recheck(self, models: Mapping[str, type[Model]]) -> None:
+        """Return after closing the connection, once the permission is withdrawn or cannot be confirmed."""
+        reason = ""
+        while not reason:
+            await asyncio.sleep(RECHECK_INTERVAL)
+            # database_sync_to_async() would open a database connection for each browser. Without shield(), the timeout
+            # would wait for a query that hangs.
+            check = asyncio.shield(sync_to_async(self._check_current_scope)(models))
+            try:
+                scope, reason = await asyncio.wait_for(check, RECHECK_TIMEOUT)
+            except Exception as error:  # noqa: BLE001  (depends on the project's sessions and can_subscribe())
+                await self.close(NO_FEED, f"cannot check the permission ({type(error).__name__:.60}); reconnect later")
                 return
-        self._task = asyncio.create_task(self._send_changes(models, since))
+        await self._refuse(scope, FORBIDDEN, reason)
+
+    def _check_current_scope(self, models: Mapping[str, type[Model]]) -> tuple[Mapping[str, Any], str]:
+        # The feed comes from this host's database, so it is never ahead of a withdrawal that is read from there.
+        with local_reads():
+            scope = current_scope(self.scope)
+            return scope, self._reason_to_refuse(scope, models)
 
     async def _close_at_timeout(self) -> None:
         await asyncio.sleep(self.subscribe_timeout)
         await self.close(TIMED_OUT, f"no subscription within {self.subscribe_timeout:g} seconds")
 
-    async def _refuse(self, code: int, reason: str) -> None:
+    async def _refuse(self, scope: Mapping[str, Any], code: int, reason: str) -> None:
         """Close the connection. An anonymous visitor gets no reason, which would tell which models exist."""
-        user = self.scope.get("user")
+        user = scope.get("user")
         if user is not None and user.is_authenticated:
             await self.close(code, reason[:120])
         else:
@@ -253,7 +297,8 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         return newest
 
     async def _send_json(self, message: dict[str, Any]) -> None:
-        await self.send(text_data=json.dumps(message))
+        if not self._is_closed:
+            await self.send(text_data=json.dumps(message))
 
 
 class _Subscription(msgspec.Struct):
