@@ -12,6 +12,7 @@ from django.template.response import SimpleTemplateResponse
 from django.urls import URLPattern, get_script_prefix, path
 
 from raftlog.admin.base import ReadOnlyAdmin
+from raftlog.admin.idle_sessions import without_extending_session
 from raftlog.admin.tabs import PAGES, Page, module_of
 from raftlog.utils.staleness import local_reads
 
@@ -47,6 +48,8 @@ class ClusterAdmin(ReadOnlyAdmin):
 
     def _view(self, page: Page, module: str = "") -> Callable[..., HttpResponseBase]:
         view = despite_outage(self.admin_site.admin_view(partial(self.show, page, module=module)))
+        if page.live:
+            view = without_extending_session(view)
         # With ATOMIC_REQUESTS, the history row would commit after the change, or be rolled back on failure.
         for alias in connections:
             view = transaction.non_atomic_requests(using=alias)(view)

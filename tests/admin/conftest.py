@@ -2,7 +2,8 @@
 
 import pytest
 
-from tests.admin.log_pages import pages  # noqa: F401
+from tests.admin.log_pages import pages, register  # noqa: F401
+from tests.admin.office_site import site  # noqa: F401
 
 
 @pytest.fixture

@@ -123,7 +123,7 @@ class LogPages:
 @pytest.fixture
 def pages(with_admin, db, settings, rf, monkeypatch):
     from django.contrib import admin
-    from django.contrib.auth.models import User
+    from django.contrib.auth.models import Group, User
 
     from demo_site.bank.models import Account
     from raftlog.admin import log_entry, log_reader
@@ -131,16 +131,40 @@ def pages(with_admin, db, settings, rf, monkeypatch):
     from raftlog.models import Cluster
 
     site = admin.AdminSite()
-    site.register([Account, User])
+    site.register([Account, Group, User])
     site.register(Cluster, ClusterAdmin)
     urls = ModuleType("log_pages_urls")
     urls.urlpatterns = [path("admin/", site.urls)]
     settings.ROOT_URLCONF, settings.STATIC_URL = urls, "/static/"
 
     made = LogPages(rf)
+    made.site = site
     monkeypatch.setattr("raftlog.client.reads.catch_up_if_possible", lambda: None)
     monkeypatch.setattr(log_reader, "open_source", lambda settings, node_id, directory: made)
     monkeypatch.setattr(log_reader, "columns_of", lambda database: contextlib.nullcontext(made.columns))
     monkeypatch.setattr(log_reader, "rejections_of", lambda settings, source: made.rejections)
     monkeypatch.setattr(log_entry, "send", lambda *_, timeout: AppliedEntries([], made.remembered))
     return made
+
+
+@pytest.fixture
+def register(pages, settings):
+    """Return a function that gives a model a ModelAdmin with these attributes, by default on the site of the Log."""
+    from django.contrib import admin
+
+    sites = {pages.site}
+    registered = []
+
+    def add(model, site=pages.site, **attributes):
+        if site.is_registered(model):
+            site.unregister(model)
+        site.register(model, type("ProjectAdmin", (admin.ModelAdmin,), attributes))
+        registered.append((site, model))
+        sites.add(site)
+        urls = ModuleType("log_pages_urls")
+        urls.urlpatterns = [path(f"{each.name}/", each.urls) for each in sites]
+        settings.ROOT_URLCONF = urls
+
+    yield add
+    for site, model in set(registered):  # Django knows every site until it is garbage-collected
+        site.unregister(model)

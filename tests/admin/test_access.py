@@ -1,15 +1,11 @@
 """The project's AdminSite decides who reaches raftlog's views, actions and tickets, and no tenant does."""
 
 import re
-import types
 
 import pytest
-from django.contrib.auth.models import User
 from django.db import connections
 from django.http import HttpResponse
-from django.urls import path
 
-import raftlog.admin
 from raftlog.admin import tickets
 from raftlog.admin.tabs import LIVE
 from raftlog.models import Cluster, Schedule, ScheduledCall
@@ -17,34 +13,6 @@ from raftlog.models import Cluster, Schedule, ScheduledCall
 pytestmark = pytest.mark.django_db
 
 MODELS = (Cluster, Schedule, ScheduledCall)
-
-
-@pytest.fixture
-def site(with_admin, settings, client):
-    from django.contrib.admin import AdminSite
-
-    class SecondFactorSite(AdminSite):
-        is_verified = True
-
-        def has_permission(self, request):
-            return self.is_verified and super().has_permission(request)
-
-    site = SecondFactorSite(name="office")
-    for _ in range(2):
-        raftlog.admin.register(site)
-    settings.ROOT_URLCONF = urls = types.ModuleType("urls")
-    urls.urlpatterns = [path("office/", site.urls)]
-    settings.STATIC_URL = "/static/"
-    settings.SESSION_ENGINE = "django.contrib.sessions.backends.signed_cookies"
-    settings.MIDDLEWARE = [
-        "django.contrib.sessions.middleware.SessionMiddleware",
-        "django.contrib.auth.middleware.AuthenticationMiddleware",
-        "django.contrib.messages.middleware.MessageMiddleware",
-    ]
-    client.force_login(User.objects.create_superuser("ada"))
-    ScheduledCall.objects.create(pk=1, command="1", body=b"", run_after=1)
-    Schedule.objects.create(command="1", expression="0 3 * * *", time_zone="UTC", advanced_to=0, next_at=0)
-    return site
 
 
 def every_response(site, client):

@@ -160,10 +160,15 @@
     let whyNotPushed = "";
     const isPushed = () => performance.now() - pushedAt < SILENCE;
 
+    // A redirect is not followed, because a request for the login page would extend the session.
+    const request = (query) => {
+        return fetch(location.pathname + query, {cache: "no-store", redirect: "manual", signal: AbortSignal.timeout(30000)});
+    };
+
     const fetchMessage = async () => {
         const query = status.dataset.path ? `?since=${samples.length ? samples[samples.length - 1].at : 0}` : "";
-        const answer = await fetch(location.pathname + query, {cache: "no-store", signal: AbortSignal.timeout(30000)});
-        if (answer.redirected) throw new Error(status.dataset.login);
+        const answer = await request(query);
+        if (answer.type === "opaqueredirect") throw new Error(status.dataset.login);
         if (!answer.ok) throw new Error(query ? `HTTP ${answer.status}` : await answer.text());
         if (query) return answer.json();
         // The standalone dashboard has no charts, and is fetched as a whole.
@@ -191,7 +196,7 @@
     const renew = async (socket) => {
         if (socket.readyState !== WebSocket.OPEN) return;
         try {
-            const answer = await fetch(location.pathname + "?ticket", {cache: "no-store", signal: AbortSignal.timeout(30000)});
+            const answer = await request("?ticket");
             socket.send((await answer.json()).ticket);
         } catch {
             // The next poll shows the reason.

@@ -1,0 +1,50 @@
+"""Keeps the requests of a live page's script from extending the Django session, so that an idle logout still works."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import wraps
+from typing import Any
+
+from django.conf import settings
+from django.http import HttpRequest, HttpResponseBase
+
+
+def is_from_script(request: HttpRequest) -> bool:
+    return request.method == "GET" and ("since" in request.GET or "ticket" in request.GET)
+
+
+def without_extending_session(view: Callable[..., HttpResponseBase]) -> Callable[..., HttpResponseBase]:
+    """Wrap a live page's view outside admin_view(), because a refused script keeps asking too."""
+
+    @wraps(view)
+    def wrapper(request: HttpRequest, **parameters: Any) -> HttpResponseBase:
+        try:
+            return view(request, **parameters)
+        finally:
+            if is_from_script(request):
+                _discard_session_changes(request)
+
+    return wrapper
+
+
+def _discard_session_changes(request: HttpRequest) -> None:
+    """Also discards what middleware writes to the session, such as the time of the last request."""
+    session: Any = getattr(request, "session", None)
+    # A logout or a new key must reach the browser.
+    if session is None or session.session_key != request.COOKIES.get(settings.SESSION_COOKIE_NAME):
+        return
+    # SessionMiddleware neither saves an empty session nor renews its cookie. It would delete the cookie instead, but
+    # only if the request has one. Other middleware can still read the session.
+    session.is_empty = lambda: True
+    request.COOKIES.pop(settings.SESSION_COOKIE_NAME, None)
+    session.save = _skip_save
+    session.asave = _askip_save
+
+
+def _skip_save(must_create: bool = False) -> None:
+    pass
+
+
+async def _askip_save(must_create: bool = False) -> None:
+    pass
