@@ -23,7 +23,7 @@ from raftlog.commands.registry import registry
 from raftlog.commands.values import codec, named
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
-from raftlog.operations.inspection.entries import FAILED, NO_VALUES, SUCCEEDED, shorten, time_of
+from raftlog.operations.inspection.entries import FAILED, SUCCEEDED, shorten, time_of
 from raftlog.operations.inspection.secrets import without_secrets
 from raftlog.operations.status.call_durations import median_durations
 from raftlog.raft.consensus.entries import SCHEMA, TRANSACTION
@@ -72,7 +72,7 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
 
 def count_calls(settings: Settings) -> tuple[Counter[tuple[str, str]], dict[str, Any]]:
     """Count the newest calls by command and outcome, and return the period too. Raises RaftlogError, OSError."""
-    with open_reader(settings, NO_VALUES) as reader:
+    with open_reader(settings, access=None) as reader:
         last = reader.source.last_index
         first = max(reader.source.first_index, last - MAX_ENTRIES + 1)
         calls, reached = reader.newest(lambda item: "command" in item, first, last, MAX_CALLS, _has_calls, COUNT_TIME)

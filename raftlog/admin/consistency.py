@@ -10,7 +10,8 @@ from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
 from django.utils.translation import gettext as _
 
 from raftlog.admin.pages import may, node_not_responding, refuse_unless, render
-from raftlog.admin.permissions import visibility_for
+from raftlog.admin.row_access import RowAccess
+from raftlog.admin.visible_rows import visible_differences
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import fetch_status
@@ -80,9 +81,9 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
         return render(request, "consistency", context | {"is_only_member": True})
     context |= {"may_run": may(request, "run_digest"), "hashes": hashes(), "comparison": _comparison}
     if (found := _comparison.found) is not None:
-        rows_of = visibility_for(request).rows_of
+        access = RowAccess(request)
         differences = [
-            each if context["may_run"] and rows_of(each["table"]) else each | {"rows": []}
+            each | {"rows": visible_differences(access, each["table"], each["rows"]) if context["may_run"] else []}
             for each in found["differences"]
         ]
         lines = [line for each in differences for line in difference_lines(each, found["reference"])]

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import Any, Final
 
 from django.apps import apps
+from django.contrib.auth import get_user_model
 from django.core.exceptions import ValidationError
 from django.db import router
 from django.db.models import Model
@@ -20,9 +21,9 @@ from raftlog.admin.log_sentences import (
     OUTCOMES,
     is_own_model,
     listed_values,
+    shows_username,
     user_names,
     users_of,
-    viewable_user_model,
     without_bookkeeping,
     worded,
 )
@@ -30,6 +31,7 @@ from raftlog.admin.log_sidebar import SidebarFilter, parameters_without
 from raftlog.admin.log_values import FieldDisplay
 from raftlog.admin.pages import render
 from raftlog.admin.permissions import visibility_for
+from raftlog.admin.row_access import RowAccess
 from raftlog.commands.registry import registry
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
@@ -40,22 +42,23 @@ SEARCH_TIME: Final = 0.3  # seconds after which a page shows what it has found. 
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
-    settings, visible, form = load_settings(), visibility_for(request), FilterForm(request.GET)
+    settings, access, form = load_settings(), RowAccess(request), FilterForm(request.GET)
+    visible = visibility_for(access)
     context |= {"form": form, "entries": [], "problem": ""}
     items: list[dict[str, Any]] = []
     user = ""
     if form.is_valid():
-        user = key_of_user(request, form.cleaned_data["actor"])
-        wanted = LogFilter(form.cleaned_data, user, visible)
+        user = key_of_user(access, form.cleaned_data["actor"])
+        wanted = LogFilter(form.cleaned_data, user, access)
         try:
-            items, bounds = search(settings, wanted, form.cleaned_data["before"], visible)
+            items, bounds = search(settings, wanted, form.cleaned_data["before"], access)
             context |= bounds
         except (RaftlogError, OSError) as error:
             context["problem"] = log_unreadable(error)
         if not wanted.shows_bookkeeping:
             items = [without_bookkeeping(item) for item in items]
-    display = FieldDisplay(request)
-    names = user_names(request, [user, *users_of(items)])
+    display = FieldDisplay(access)
+    names = user_names(access, [user, *users_of(items)])
     context |= {
         "entries": [worded(item, names) | {"rows": listed_values(item, display)} for item in items],
         "sees_actors": visible.arguments,
@@ -66,12 +69,14 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     return render(request, "log", context, status=200 if form.is_valid() else 400)
 
 
-def key_of_user(request: HttpRequest, given: str) -> str:
-    """Return the key of the user with this key or, if the viewer may see usernames, with this username."""
-    if given and (model := viewable_user_model(request)) is not None:
+def key_of_user(access: RowAccess, given: str) -> str:
+    """Return the key of the user with this key or, if the viewer may see it, with this username."""
+    if given:
+        model: Any = get_user_model()
         for field in ("pk", model.USERNAME_FIELD):
             try:
-                if (user := model._default_manager.filter(**{field: given}).first()) is not None:
+                user = model._default_manager.filter(**{field: given}).first()
+                if user is not None and shows_username(access, user):
                     return str(user.pk)
             except (ValidationError, ValueError):  # it is not a value of that field
                 continue
@@ -79,10 +84,10 @@ def key_of_user(request: HttpRequest, given: str) -> str:
 
 
 def search(
-    settings: Settings, wanted: LogFilter, before: int | None, visible: Visibility
+    settings: Settings, wanted: LogFilter, before: int | None, access: RowAccess
 ) -> tuple[list[dict[str, Any]], dict[str, Any]]:
     """Return the items of one page, and where the older ones start. Raises RaftlogError, OSError."""
-    with open_reader(settings, visible) as reader:
+    with open_reader(settings, access) as reader:
         first, end = reader.source.first_index, reader.source.last_index
         last = min(before or end, end)
         items, reached = reader.newest(wanted.matches, first, last, PAGE_ENTRIES, wanted.may_match, SEARCH_TIME)

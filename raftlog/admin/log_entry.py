@@ -9,6 +9,7 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 import msgspec
+from django.contrib.auth import get_user_model
 from django.http import Http404, HttpRequest, HttpResponseBase
 from django.utils.text import Truncator, capfirst
 from django.utils.translation import gettext as _
@@ -17,16 +18,16 @@ from raftlog.admin.log_reader import log_unreadable, open_reader
 from raftlog.admin.log_sentences import (
     VERBS,
     admin_url,
-    key_of,
     user_names,
     users_of,
-    viewable_user_model,
     without_bookkeeping,
     worded,
 )
 from raftlog.admin.log_values import FieldDisplay, as_cell, readable
 from raftlog.admin.pages import TIMEOUT, render
 from raftlog.admin.permissions import visibility_for
+from raftlog.admin.row_access import RowAccess
+from raftlog.admin.stored_values import key_of
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, decode_apply_result
 from raftlog.conf import Settings, load_settings
@@ -46,10 +47,11 @@ MAX_VALUE: Final = 2_000  # characters of an argument or a result
 
 
 def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpResponseBase:
-    settings, visible = load_settings(), visibility_for(request)
+    settings, access = load_settings(), RowAccess(request)
+    visible = visibility_for(access)
     context["title"] = _("Entry %(index)s") % {"index": f"{index:,}"}
     try:
-        with open_reader(settings, visible) as reader:
+        with open_reader(settings, access) as reader:
             is_in_log = reader.source.first_index <= index <= reader.source.last_index
             items = [item for item in reader.entries(index, index) if item["index"] == index] if is_in_log else []
         item = chosen_item(items, index, request.GET.get("call"))
@@ -58,13 +60,13 @@ def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpRespo
 
     applied_at, result = application_of(settings, item)
     changes = [change for change in item.get("changes", ()) if change["operation"] != "counter"]
-    entry = worded(without_bookkeeping(item), user_names(request, users_of([item])))
-    user_model, display = viewable_user_model(request), FieldDisplay(request)
+    entry = worded(without_bookkeeping(item), user_names(access, users_of([item])))
+    display = FieldDisplay(access)
     rows = [changed_row(request, item, each, display) for each in changes[:MAX_CHANGES] if each["operation"] in VERBS]
     context |= {
         "item": item,
         "entry": entry,
-        "user_url": admin_url(request, user_model, entry["user"]) if user_model and entry["user"] else "",
+        "user_url": user_url(access, entry["user"]),
         "applied_at": applied_at,
         "explanation": explanation_of(result, visible),
         "sees_arguments": visible.arguments,
@@ -81,6 +83,13 @@ def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpRespo
         "json_command": hints.for_playground(f"manage.py raft log --from {index} --limit 1 --json"),
     }
     return render(request, "log_entry", context)
+
+
+def user_url(access: RowAccess, key: str) -> str:
+    if not key:
+        return ""
+    model = get_user_model()
+    return admin_url(access.request, model, key) if access.shows(model, key) else ""
 
 
 def chosen_item(items: list[dict[str, Any]], index: int, call: str | None) -> dict[str, Any]:

@@ -22,7 +22,10 @@ from django.utils.translation import gettext_lazy as _
 
 from raftlog import parts
 from raftlog.admin.log_reader import EXPECTED
-from raftlog.admin.log_sentences import is_bookkeeping_table, key_as_text, key_of
+from raftlog.admin.log_sentences import is_bookkeeping_table
+from raftlog.admin.permissions import visibility_for
+from raftlog.admin.row_access import RowAccess
+from raftlog.admin.stored_values import key_as_text, key_of
 from raftlog.apply.metadata.rejections import DUPLICATE
 from raftlog.apply.metadata.table_names import names_in_feed
 from raftlog.apply.transactions.write_set import (
@@ -34,7 +37,7 @@ from raftlog.apply.transactions.write_set import (
     decode_write_set,
 )
 from raftlog.exceptions.consensus import InvalidEntry
-from raftlog.operations.inspection.entries import FAILED, REJECTED, ROLLED_BACK, SUCCEEDED, Visibility
+from raftlog.operations.inspection.entries import FAILED, REJECTED, ROLLED_BACK, SUCCEEDED
 from raftlog.raft.consensus.entries import HEADER_BYTES, SCHEMA, TRANSACTION
 from raftlog.raft.server import ports
 
@@ -86,17 +89,19 @@ class FilterForm(forms.Form):
 class LogFilter:
     """What one request is looking for. `user` is the key of the actor's user, or ""."""
 
-    def __init__(self, wanted: dict[str, Any], user: str, visible: Visibility) -> None:
+    def __init__(self, wanted: dict[str, Any], user: str, access: RowAccess) -> None:
         self._kind, self._outcome, self._command = wanted["kind"], wanted["outcome"], wanted["command"]
         self._user = user
         self._key = wanted["object"]
         self._words = wanted["q"].lower().split()
-        self._visible = visible
+        self._visible = visibility_for(access)
         model = wanted["model"]
         self._tables = frozenset(names_in_feed(model) if model else ())
         self._stored_keys = _stored_forms(model, self._key) if self._key else None
+        # Asking first also exempts this row from the limit on lookups in a large entry.
+        self._is_object_hidden = bool(self._key) and not access.shows(model, self._key)
         # How far a search gets in its time would tell others whether a hidden value contains a word.
-        self._needles = [_needles(word) for word in self._words] if visible.statements else []
+        self._needles = [_needles(word) for word in self._words] if self._visible.statements else []
 
     @property
     def shows_bookkeeping(self) -> bool:
@@ -128,6 +133,8 @@ class LogFilter:
     # Payloads
 
     def may_match(self, payload: bytes, is_rejected: bool) -> bool:
+        if self._is_object_hidden:
+            return False
         if self._needles:
             lowered = payload.lower()
             if not all(any(needle in lowered for needle in needles) for needles in self._needles):
@@ -166,10 +173,10 @@ class LogFilter:
                     table = write_set.tables[step.table][0]  # type: ignore[union-attr,index]
                 else:
                     continue
-                is_visible = table in self._tables and self._visible.rows_of(table)
-                if is_visible and write_set.flags & FAST_PATH:  # its rows have no keys yet
+                is_wanted = table in self._tables
+                if is_wanted and write_set.flags & FAST_PATH:  # its rows have no keys yet
                     return True
-                if is_visible and any(key in row for row in rows for key in self._stored_keys):
+                if is_wanted and any(key in row for row in rows for key in self._stored_keys):
                     return True
         except (InvalidEntry, IndexError):  # the entry is described without rows
             return False

@@ -8,21 +8,40 @@ from typing import Any, Final
 
 from django.utils.translation import gettext as _
 
+from raftlog.admin.permissions import visibility_for
+from raftlog.admin.row_access import RowAccess
+from raftlog.admin.visible_rows import restrict_changes
 from raftlog.apply.batch import Entry
 from raftlog.apply.metadata.rejections import Rejections
 from raftlog.conf import Settings
-from raftlog.operations.inspection.entries import FAILED, Visibility
-from raftlog.operations.inspection.read_log import NoLog, Reader, columns_of, open_source, rejections_of
+from raftlog.operations.inspection.entries import FAILED, NO_VALUES, ColumnsOf
+from raftlog.operations.inspection.read_log import (
+    LogSource,
+    NoLog,
+    Reader,
+    RejectionsOf,
+    columns_of,
+    open_source,
+    rejections_of,
+)
 from raftlog.operations.inspection.redacting_reader import RedactingReader
 
 EXPECTED: Final = "expected"  # the admin's outcome of a call that has raised an exception listed in `raises=`
 
 
 class PublicReader(RedactingReader):
-    """Also gives an expected exception an outcome of its own."""
+    """Also hides rows before a search sees them, and gives an expected exception an outcome of its own."""
+
+    def __init__(
+        self, source: LogSource, columns: ColumnsOf, access: RowAccess | None, rejections: RejectionsOf
+    ) -> None:
+        super().__init__(source, columns, NO_VALUES if access is None else visibility_for(access), rejections)
+        self._access = access
 
     def describe(self, entry: Entry, known: Rejections | None) -> list[dict[str, Any]]:
         items = super().describe(entry, known)
+        if self._access is not None:
+            restrict_changes(self._access, [change for item in items for change in item.get("changes", ())])
         for item in items:
             if item.get("outcome") == FAILED and item["expected"]:
                 item["outcome"] = EXPECTED
@@ -30,10 +49,13 @@ class PublicReader(RedactingReader):
 
 
 @contextlib.contextmanager
-def open_reader(settings: Settings, visible: Visibility) -> Iterator[Reader]:
-    """Read through this host's node, or from its directory if no node runs. Raises RaftlogError, OSError."""
+def open_reader(settings: Settings, access: RowAccess | None) -> Iterator[Reader]:
+    """Read through this host's node, or from its directory if no node runs. Raises RaftlogError, OSError.
+
+    Without `access`, the entries have no values.
+    """
     with contextlib.closing(open_source(settings, None, None)) as source, columns_of(settings.database) as columns:
-        yield PublicReader(source, columns, visible, rejections_of(settings, source))
+        yield PublicReader(source, columns, access, rejections_of(settings, source))
 
 
 def log_unreadable(error: Exception) -> str:

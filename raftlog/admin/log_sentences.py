@@ -7,7 +7,6 @@ from typing import Any, Final
 
 from django.contrib.admin.utils import quote
 from django.contrib.auth import get_user_model
-from django.core.exceptions import ValidationError
 from django.db import DatabaseError
 from django.db.models import Model
 from django.http import HttpRequest
@@ -19,11 +18,11 @@ from django.utils.translation import gettext_lazy
 from raftlog import parts
 from raftlog.admin.log_reader import EXPECTED
 from raftlog.admin.log_values import FieldDisplay, readable
-from raftlog.admin.permissions import may_view
+from raftlog.admin.row_access import RowAccess
+from raftlog.admin.stored_values import key_as_text, key_of
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.operations.inspection import entries
 from raftlog.operations.inspection.entries import shorten, summary_of, time_of
-from raftlog.operations.inspection.secrets import is_hidden
 
 OUTCOMES: Final = {
     entries.SUCCEEDED: gettext_lazy("Succeeded"),
@@ -63,35 +62,6 @@ def without_bookkeeping(item: dict[str, Any]) -> dict[str, Any]:
     """Return the item without its changes to bookkeeping tables, unless these are all that there is to tell."""
     changes = [each for each in item.get("changes", ()) if not is_bookkeeping_table(each.get("table", ""))]
     return item | {"changes": changes} if "command" in item or changes_sentence(changes) else item
-
-
-def key_of(change: dict[str, Any]) -> str | None:
-    """Return the primary key of a changed row as text, or None if the key is hidden, composite or not in the entry."""
-    model = models_by_table().get(change.get("table", ""))
-    if model is None or change["operation"] not in VERBS:
-        return None
-    pk = model._meta.pk
-    # The key may have had another name when the entry was written, or its name may be unknown.
-    if change["operation"] == "insert":
-        values = change["values"] or {}
-        first = next(iter(values.values()), None)
-        value = values.get(pk.column, first if model._meta.local_concrete_fields[0] is pk else None)
-    elif len(key := change["key"] or {}) != 1:
-        return None
-    elif change["operation"] == "add":
-        parameters = key.get(f"{pk.column} = ?")
-        value = parameters[0] if isinstance(parameters, list) else None
-    else:
-        (value,) = key.values()
-    return None if value is None or is_hidden(value) else key_as_text(model, value)
-
-
-def key_as_text(model: type[Model], value: Any) -> str | None:
-    """Return the same text for each form of a primary key, or None if the model cannot have that key."""
-    try:
-        return str(model._meta.pk.to_python(value))
-    except (ValidationError, ValueError, TypeError):
-        return None
 
 
 def admin_url(request: HttpRequest, model: type[Model], key: str) -> str:
@@ -181,22 +151,20 @@ def worded(item: dict[str, Any], names: dict[str, str]) -> dict[str, Any]:
     }
 
 
-def viewable_user_model(request: HttpRequest) -> Any:
-    """Return the user model if the viewer may view it, and otherwise None."""
-    model = get_user_model()
-    return model if may_view(request, model) else None
-
-
-def user_names(request: HttpRequest, keys: Iterable[str]) -> dict[str, str]:
+def user_names(access: RowAccess, keys: Iterable[str]) -> dict[str, str]:
     """Return a name for each user's key: the username if the viewer may see the username, and otherwise "User 7"."""
     names = {key: _("User %(key)s") % {"key": key} for key in keys if key}
-    if names and (model := viewable_user_model(request)) is not None:
-        valid = [key for key in names if key_as_text(model, key) is not None]
-        try:
-            names |= {str(user.pk): user.get_username() for user in model._default_manager.filter(pk__in=valid)}
-        except (DatabaseError, OverflowError, ValueError):  # raftlog.actor() accepts any text as a key
-            return names
-    return names
+    model = get_user_model()
+    valid = [key for key in names if key_as_text(model, key) is not None]
+    try:
+        users = list(model._default_manager.filter(pk__in=valid))
+    except (DatabaseError, OverflowError, ValueError):  # raftlog.actor() accepts any text as a key
+        return names
+    return names | {str(user.pk): user.get_username() for user in users if shows_username(access, user)}
+
+
+def shows_username(access: RowAccess, user: Any) -> bool:
+    return access.shows(type(user), user.pk, user.USERNAME_FIELD)
 
 
 def users_of(items: Iterable[dict[str, Any]]) -> list[str]:

@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 import datetime
-import json
 import uuid
 from decimal import Decimal
 from typing import Any, Final
 
-from django.conf import settings as django_settings
 from django.contrib.admin.utils import display_for_field, display_for_value
-from django.core.exceptions import ObjectDoesNotExist, ValidationError
-from django.db import DatabaseError, connections, models
-from django.http import HttpRequest
-from django.utils import timezone
+from django.core.exceptions import ObjectDoesNotExist
+from django.db import DatabaseError, models
 from django.utils.safestring import SafeString
 from django.utils.text import capfirst
 
-from raftlog.admin.permissions import may_view
+from raftlog.admin.row_access import RowAccess
+from raftlog.admin.stored_values import CONVERSION_ERRORS, python_value
 from raftlog.apply.metadata.table_names import models_by_table
-from raftlog.conf import load_settings
 from raftlog.operations.inspection.secrets import SECRET, is_hidden
 
 MAX_CELL: Final = 200  # characters of a column's value
@@ -29,8 +25,8 @@ EMPTY: Final = "-"  # the admin's default for `empty_value_display`
 class FieldDisplay:
     """For one request, because it remembers the names of related objects."""
 
-    def __init__(self, request: HttpRequest) -> None:
-        self._request = request
+    def __init__(self, access: RowAccess) -> None:
+        self._access = access
         self._related_names: dict[tuple[Any, Any], str] = {}
 
     def new_values(self, change: dict[str, Any], limit: int = MAX_CELL) -> list[tuple[str, str]]:
@@ -59,17 +55,19 @@ class FieldDisplay:
         try:
             if field.is_relation and stored is not None:
                 return self._related_name(field, stored)
-            return display_for_field(_python_value(field, stored), field, EMPTY, avoid_link=True)
-        except (ValidationError, ValueError, TypeError, LookupError, ArithmeticError):  # the field had another type
+            return display_for_field(python_value(field, stored), field, EMPTY, avoid_link=True)
+        except CONVERSION_ERRORS:
             return stored
 
     def _related_name(self, field: Any, key: Any) -> str:
         """Return the object's present name, or its key if it is gone or the viewer may not see it."""
         if (field, key) not in self._related_names:
             model, name = field.related_model, str(key)
-            if may_view(self._request, model) and not SECRET.search(model._meta.db_table):
+            if not SECRET.search(model._meta.db_table):
                 try:
-                    name = _public_name(model._base_manager.get(**{field.target_field.name: key})) or name
+                    related = model._base_manager.get(**{field.target_field.name: key})
+                    if self._access.shows(model, related.pk):
+                        name = _public_name(related) or name
                 except (ObjectDoesNotExist, DatabaseError):
                     name = str(key)
             self._related_names[field, key] = name
@@ -90,21 +88,6 @@ def _is_automatic(field: Any) -> bool:
 
 def _is_icon(text: Any) -> bool:
     return isinstance(text, SafeString) and text.startswith("<img ")
-
-
-def _python_value(field: Any, stored: Any) -> Any:
-    """Convert a value from the form in which either database has stored it."""
-    # A custom conversion might decrypt the value.
-    if stored is None or not type(field).to_python.__module__.startswith("django.db."):
-        return stored
-    if isinstance(field, models.JSONField):
-        return json.loads(stored) if isinstance(stored, str) else stored
-    if isinstance(field, models.DurationField) and isinstance(stored, int):
-        return datetime.timedelta(microseconds=stored)
-    value = field.to_python(stored)
-    if isinstance(value, datetime.datetime) and django_settings.USE_TZ and timezone.is_naive(value):
-        return timezone.make_aware(value, connections[load_settings().database].timezone)
-    return value
 
 
 def as_cell(value: Any, limit: int = MAX_CELL) -> str:

@@ -18,7 +18,7 @@ class LogLinkMixin:
     """A `ModelAdmin` mixin that links an object's page to its entries in the Log.
 
     List it before `ModelAdmin`. The link is added to the `object-tools-items` block of the page's own template. It
-    appears if the model is replicated, the admin site has the Log, and the user may see the model's rows there.
+    appears if the model is replicated, the admin site has the Log, and the user may see the object there.
     """
 
     admin_site: Any
@@ -49,7 +49,7 @@ class LogLinkMixin:
 
 def _may_see_entries(request: HttpRequest, site: Any, obj: Model) -> bool:
     from raftlog.admin.pages import may
-    from raftlog.admin.permissions import visibility_for
+    from raftlog.admin.row_access import RowAccess
     from raftlog.conf import load_settings
     from raftlog.models import Cluster
     from raftlog.operations.inspection.secrets import has_secret_name
@@ -60,6 +60,6 @@ def _may_see_entries(request: HttpRequest, site: Any, obj: Model) -> bool:
         and site.get_model_admin(Cluster).has_view_permission(request)
         and may(request, "view_log")
         and router.db_for_write(type(obj), instance=obj) == load_settings().database
-        and visibility_for(request).rows_of(meta.db_table)
+        and RowAccess(request).shows(type(obj), obj.pk)
         and not has_secret_name(meta.db_table, meta.pk.column or "")  # the Log hides such a key, and finds nothing
     )

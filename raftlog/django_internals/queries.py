@@ -1,4 +1,4 @@
-"""Reads and writes rows without model instances."""
+"""Reads and writes rows without model instances, and inspects querysets."""
 
 from __future__ import annotations
 
@@ -7,12 +7,13 @@ from typing import Any
 
 from django.db import connections
 from django.db.models import Field, QuerySet
-from django.db.models.sql import InsertQuery
+from django.db.models.sql import InsertQuery, Query
 from django.db.models.sql.compiler import SQLCompiler
 
 from raftlog.utils.upstream import require
 
 require(InsertQuery, "insert_values", "get_compiler")
+require(Query, "has_filters", "is_sliced", "combinator")
 require(SQLCompiler, "results_iter")
 
 
@@ -29,3 +30,13 @@ def insert_raw(table: QuerySet[Any], objects: list[Any], fields: list[Field[Any,
         query = InsertQuery(table.model)
         query.insert_values(fields, objects[start : start + size], raw=True)
         query.get_compiler(table.db).execute_sql()
+
+
+def selects_all_rows(queryset: QuerySet[Any]) -> bool:
+    """Return whether a queryset certainly has every row of its model. Runs no query."""
+    everything = QuerySet[Any](queryset.model)
+    if queryset.query.has_filters() or queryset.query.is_sliced or queryset.query.combinator:
+        return False
+    # A join or DISTINCT ON can leave rows out too.
+    ours, theirs = (str(each.order_by().values("pk").query) for each in (queryset, everything))
+    return queryset.db == everything.db and ours == theirs

@@ -10,7 +10,7 @@ from django.db import models
 from django.http import Http404
 from msgspec.structs import replace
 
-from demo_site.bank.models import Account
+from demo_site.bank.models import Account, Note
 from raftlog import Actor
 from raftlog.admin import log_values
 from raftlog.apply.failures import Failure
@@ -230,7 +230,8 @@ def test_a_value_is_shown_as_the_admin_shows_its_field(pages, monkeypatch, field
     assert log_values.FieldDisplay(None).new_values(change) == [("The value", shown)]
 
 
-def test_a_related_object_is_named_only_to_those_who_may_view_it(pages):
+def test_a_related_object_is_named_only_to_those_who_may_view_it(pages, register):
+    register(Note)
     Account.objects.create(pk=3, name="<Ada>", balance=0, paid_in=0)
     pages.columns = lambda table, digest: Columns(["id", "account_id"], [0])
     pages.payloads += [entry(Updates(NOTE, [1], [[1, HASH, key]])) for key in (4, 3)]

@@ -41,7 +41,10 @@ def as_staff(with_admin, rf):
     def request(*permissions, is_superuser=False, **query):
         made = rf.get("/", query)
         made.user = SimpleNamespace(
-            is_active=True, is_superuser=is_superuser, has_perm=lambda name: is_superuser or name in permissions
+            is_active=True,
+            is_staff=True,
+            is_superuser=is_superuser,
+            has_perm=lambda name: is_superuser or name in permissions,
         )
         return made
 
@@ -134,6 +137,7 @@ def test_a_model_admin_can_deny_what_the_permission_allows(log):
         (["raftlog.run_digest", "bank.view_account"], True),
     ],
 )
+@pytest.mark.usefixtures("pages")
 def test_the_consistency_page_shows_a_row_only_to_those_who_may_view_it(as_staff, monkeypatch, permissions, is_shown):
     from raftlog.admin import consistency
 

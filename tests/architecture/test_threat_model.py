@@ -59,6 +59,7 @@ TESTS = {
         ],
     },
     "A client of the site's `ChangesConsumer`": {
+        "tests/contrib/feed/test_withdrawal.py": ["test_a_subscription_ends_when_access_is_withdrawn"],
         "tests/contrib/feed/test_consumer.py": [
             "test_a_user_without_permission_for_a_model_is_refused",
             "test_an_anonymous_visitor_follows_only_the_models_that_the_project_opens",
@@ -74,6 +75,11 @@ TESTS = {
             "test_the_log_pages_require_both_of_their_permissions",
             "test_a_search_or_a_filter_does_not_confirm_a_value_that_is_hidden",
             "test_the_consistency_page_shows_a_row_only_to_those_who_may_view_it",
+        ],
+        "tests/admin/test_row_access.py": [
+            "test_a_row_that_the_admin_hides_is_neither_shown_nor_found",
+            "test_a_field_that_the_admin_leaves_out_is_neither_shown_nor_found",
+            "test_a_comparison_shows_only_what_the_admin_shows",
         ],
         "tests/admin/test_scheduled.py": [
             "test_values_are_shown_only_with_the_permission_for_arguments",

@@ -1,0 +1,67 @@
+"""Converts the keys and values of a described change (operations/inspection/entries.py) to those of its model."""
+
+from __future__ import annotations
+
+import datetime
+import json
+from typing import Any, Final
+
+from django.conf import settings as django_settings
+from django.core.exceptions import ValidationError
+from django.db import connections, models
+from django.db.models import Model
+from django.utils import timezone
+
+from raftlog.apply.metadata.table_names import models_by_table
+from raftlog.conf import load_settings
+from raftlog.operations.inspection.secrets import is_hidden
+
+ROW_OPERATIONS: Final = ("insert", "update", "add", "delete")
+# What python_value() raises if the field had another type when the value was stored.
+CONVERSION_ERRORS: Final = (ValidationError, ValueError, TypeError, LookupError, ArithmeticError)
+
+
+def key_of(change: dict[str, Any]) -> str | None:
+    """Return the primary key of a changed row as text, or None if the key is hidden, composite or not in the entry."""
+    model = models_by_table().get(change.get("table", ""))
+    if model is None or change["operation"] not in ROW_OPERATIONS:
+        return None
+    pk = model._meta.pk
+    # The key may have had another name when the entry was written, or its name may be unknown.
+    if change["operation"] == "insert":
+        values = change["values"] or {}
+        first = next(iter(values.values()), None)
+        value = values.get(pk.column, first if model._meta.local_concrete_fields[0] is pk else None)
+    elif len(key := change["key"] or {}) != 1:
+        return None
+    elif change["operation"] == "add":
+        parameters = key.get(f"{pk.column} = ?")
+        value = parameters[0] if isinstance(parameters, list) else None
+    else:
+        (value,) = key.values()
+    return None if value is None or is_hidden(value) else key_as_text(model, value)
+
+
+def key_as_text(model: type[Model], value: Any) -> str | None:
+    """Return the same text for each form of a primary key, or None if the model cannot have that key."""
+    try:
+        return str(model._meta.pk.to_python(value))
+    except (ValidationError, ValueError, TypeError):
+        return None
+
+
+def python_value(field: Any, stored: Any) -> Any:
+    """Convert a value from the form in which either database has stored it."""
+    while field.is_relation:
+        field = field.target_field
+    # A custom conversion might decrypt the value.
+    if stored is None or not type(field).to_python.__module__.startswith("django.db."):
+        return stored
+    if isinstance(field, models.JSONField):
+        return json.loads(stored) if isinstance(stored, str) else stored
+    if isinstance(field, models.DurationField) and isinstance(stored, int):
+        return datetime.timedelta(microseconds=stored)
+    value = field.to_python(stored)
+    if isinstance(value, datetime.datetime) and django_settings.USE_TZ and timezone.is_naive(value):
+        return timezone.make_aware(value, connections[load_settings().database].timezone)
+    return value
