@@ -90,7 +90,7 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
         context |= {"found": found, "sentence": sentence(found), "lines": lines}
     response = render(request, "consistency", context)
     if _comparison.is_running:
-        response["Refresh"] = "1"
+        response["Refresh"] = "1; url=?refresh"  # with this parameter, it does not extend the session
     return response
 
 

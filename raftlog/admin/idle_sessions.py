@@ -1,28 +1,30 @@
-"""Keeps the requests of a live page's script from extending the Django session, so that an idle logout still works."""
+"""Keeps the requests that an open page makes by itself from extending the session, so that an idle logout works."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import wraps
-from typing import Any
+from typing import Any, Final
 
 from django.conf import settings
 from django.http import HttpRequest, HttpResponseBase
 
+_AUTOMATIC_PARAMETERS: Final = ("since", "ticket", "refresh")
 
-def is_from_script(request: HttpRequest) -> bool:
-    return request.method == "GET" and ("since" in request.GET or "ticket" in request.GET)
+
+def is_automatic(request: HttpRequest) -> bool:
+    return request.method == "GET" and any(name in request.GET for name in _AUTOMATIC_PARAMETERS)
 
 
 def without_extending_session(view: Callable[..., HttpResponseBase]) -> Callable[..., HttpResponseBase]:
-    """Wrap a live page's view outside admin_view(), because a refused script keeps asking too."""
+    """Wrap a page's view outside admin_view(), because a refused script keeps asking too."""
 
     @wraps(view)
     def wrapper(request: HttpRequest, **parameters: Any) -> HttpResponseBase:
         try:
             return view(request, **parameters)
         finally:
-            if is_from_script(request):
+            if is_automatic(request):
                 _discard_session_changes(request)
 
     return wrapper

@@ -48,8 +48,7 @@ class ClusterAdmin(ReadOnlyAdmin):
 
     def _view(self, page: Page, module: str = "") -> Callable[..., HttpResponseBase]:
         view = despite_outage(self.admin_site.admin_view(partial(self.show, page, module=module)))
-        if page.live:
-            view = without_extending_session(view)
+        view = without_extending_session(view)
         # With ATOMIC_REQUESTS, the history row would commit after the change, or be rolled back on failure.
         for alias in connections:
             view = transaction.non_atomic_requests(using=alias)(view)

@@ -1,4 +1,4 @@
-"""The requests of a live page's script neither extend the Django session nor end it."""
+"""The requests that an open page makes by itself neither extend the Django session nor end it."""
 
 import pytest
 from django.contrib.auth import logout
@@ -64,3 +64,17 @@ def test_a_refused_request_does_not_extend_it_either(settings, client, saves, wi
 def test_a_logout_still_reaches_the_browser(settings, client):
     settings.MIDDLEWARE = [*settings.MIDDLEWARE, f"{__name__}.log_out_idle_user"]
     assert client.get(PAGE + "?ticket").cookies["sessionid"].value == ""
+
+
+def test_the_refresh_during_a_comparison_does_not_extend_the_session(settings, client, saves, monkeypatch):
+    from raftlog.admin import consistency
+
+    settings.SESSION_SAVE_EVERY_REQUEST = True
+    monkeypatch.setattr(consistency.Comparison, "is_running", True)
+    monkeypatch.setattr(consistency, "hashes", dict)
+    monkeypatch.setattr(consistency, "runs_without_node", lambda settings: False)
+    refresh = client.get(PAGE + "consistency/")["Refresh"]
+    assert saves
+    saves.clear()
+    response = client.get(PAGE + "consistency/" + refresh.partition("url=")[2])
+    assert (response["Refresh"], "sessionid" in response.cookies, saves) == (refresh, False, [])
