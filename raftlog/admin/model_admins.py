@@ -27,6 +27,8 @@ _PER_OBJECT_METHODS: Final = (
     "get_readonly_fields",
     "get_form",
 )
+# Django's own versions of those only tell adding an object from changing one.
+_UNIFORM_MODULES: Final = ("django.contrib.admin.options", "django.contrib.auth.admin")
 
 
 class ShownObject(NamedTuple):
@@ -140,6 +142,9 @@ def _has_url(admin: ModelAdmin[Any]) -> bool:
 
 
 def _overrides_per_object_method(admin: ModelAdmin[Any]) -> bool:
-    return any(
-        getattr(getattr(admin, name), "__func__", None) is not getattr(ModelAdmin, name) for name in _PER_OBJECT_METHODS
-    )
+    return any(_module_of(getattr(admin, name)) not in _UNIFORM_MODULES for name in _PER_OBJECT_METHODS)
+
+
+def _module_of(method: Any) -> str | None:
+    """Not `__module__`, which a decorator copies from the function that it wraps."""
+    return getattr(method, "__globals__", {}).get("__name__")

@@ -1,5 +1,7 @@
 """The Log, its search and a comparison show no more than the model's own admin (rule: secrets)."""
 
+import functools
+
 import pytest
 from django import forms
 from django.apps import apps
@@ -12,7 +14,7 @@ from raftlog import Actor
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.apply.transactions.write_set import Addition, Deletes, Inserts, Updates
 from raftlog.operations.inspection.entries import Columns
-from tests.admin.log_pages import ACCOUNT, COLUMNS, NOTE, RAW, RELATION, entry
+from tests.admin.log_pages import ACCOUNT, COLUMNS, NOTE, RAW, RELATION, USER, entry
 
 HASH = b"h" * 16
 CLERK = ["bank.view_account", "bank.view_note"]
@@ -240,3 +242,22 @@ def test_a_comparison_shows_only_what_the_admin_shows(log, register, monkeypatch
     monkeypatch.setattr("tests.admin.log_pages.URL", "/admin/raftlog/cluster/consistency/")
     lines = str(log.get("", [*CLERK, "raftlog.run_digest"]).context_data["lines"])
     assert [value for value in ("own-name", "737373", "626262", "other-") if value in lines] == ["own-name"]
+
+
+def test_djangos_own_user_admin_treats_all_users_alike(log, register, django_assert_num_queries, monkeypatch):
+    from django.contrib.auth.admin import UserAdmin
+
+    monkeypatch.setattr("raftlog.admin.visible_rows.MAX_LOOKUPS", 1)
+    log.site.unregister(User)
+    log.site.register(User, UserAdmin)
+    users = User.objects.bulk_create(User(pk=key, username=f"name-{key}") for key in (1, 2))
+    log.payloads[:] = [entry(Inserts(USER, [[user.pk, "", user.username] for user in users]))]
+    with django_assert_num_queries(0):
+        assert revealed(log, "name-1", "name-2", permissions=None) == ["name-1", "name-2"]
+
+    @functools.wraps(UserAdmin.get_fieldsets)
+    def get_fieldsets(self, request, obj=None):
+        return [(None, {"fields": ["email" if obj.pk == 1 else "username"]})]
+
+    register(User, get_fieldsets=get_fieldsets)
+    assert revealed(log, "name-1", permissions=["auth.view_user"]) == []
