@@ -3,23 +3,24 @@
 from __future__ import annotations
 
 import inspect
-import sys
 from collections.abc import Callable, Collection
-from typing import Any
+from typing import Any, Final
+
+from django.views.decorators import debug
 
 from raftlog.utils.upstream import require_use
+
+require_use(debug, "sensitive_variables")
+
+_WRAPPER_CODE: Final = debug.sensitive_variables()(print).__code__
 
 
 def sensitive_parameters(function: Callable[..., Any], parameters: Collection[str]) -> frozenset[str]:
     """Return those of the parameters that the decorator marks, also from beneath other decorators."""
-    debug = sys.modules.get("django.views.decorators.debug")  # importing it would load Django's views
-    if debug is None or not hasattr(function, "__wrapped__"):
-        return frozenset()
-    require_use(debug, "sensitive_variables")
-    wrapper_code, marked = debug.sensitive_variables()(print).__code__, set[str]()
+    marked: set[str] = set()
 
     def collect(layer: Any) -> bool:
-        if getattr(layer, "__code__", None) is wrapper_code:
+        if getattr(layer, "__code__", None) is _WRAPPER_CODE:
             marked.update(inspect.getclosurevars(layer).nonlocals["variables"] or parameters)
         return False
 
