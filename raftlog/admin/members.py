@@ -127,7 +127,7 @@ class MembershipChange:
     def begin(self, asked_by: str) -> None:
         """Start the change. Raises RaftlogError."""
         if self.action == "transfer":
-            self.cluster.hand_over(self.node_id, f"{asked_by} in the admin")
+            self.cluster.hand_over(self.node_id)
         elif self.action == "abandon":
             self.cluster.send(AbandonChange())
         elif self.target is not None:

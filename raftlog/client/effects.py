@@ -9,7 +9,7 @@ Rule: retries.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -21,6 +21,7 @@ from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.database import ReadNotConfirmed, TransactionConflict
 
 ATTEMPTS: Final = 10
+SHORT_TIMEOUT: Final = 0.5  # seconds
 
 
 @dataclass
@@ -61,6 +62,8 @@ class Effects:
         self.failure: BaseException | None = None
         # Whether that failure, or an earlier one, may have taken effect.
         self.has_unknown_outcome = False
+        # Returns whether the cluster is known to be unavailable, so that a long wait for it would be in vain.
+        self.expects_outage: Callable[[], bool] = lambda: False
 
     def __enter__(self) -> Self:
         self.outer = _effects.get()
@@ -70,6 +73,7 @@ class Effects:
     def __exit__(self, *_: object) -> None:
         _effects.reset(self._token)
         self._can_restart = False  # an asyncio task that the work has started may outlive the work
+        self.expects_outage = lambda: False
 
     def record_failure(self, error: BaseException) -> None:
         self.failure = error
@@ -106,6 +110,11 @@ def _enclosing() -> Iterator[Effects]:
     while effects is not None:
         yield effects
         effects = effects.outer
+
+
+def timeout(usual: float) -> float:
+    """Return the seconds for which the current work waits for the cluster."""
+    return min(usual, SHORT_TIMEOUT) if any(effects.expects_outage() for effects in _enclosing()) else usual
 
 
 def note_final_effect() -> None:

@@ -68,14 +68,22 @@ class NodeLog:
     is_inline = False
 
     def __init__(self) -> None:
-        # Seconds that a commit waits for its apply result.
-        self.timeout = (settings := load_settings()).proposal_timeout
+        self._timeout = (settings := load_settings()).proposal_timeout
         self.node_id = settings.node_id
         self._data_dir = settings.data_dir.absolute()
         self._write_locks = ClusterWriteLocks()
         self._committed_at = -inf  # when a commit last returned that this host may not have applied
         self._start_over()
         forks.in_child(self._start_over)
+
+    @property
+    def timeout(self) -> float:
+        """The seconds that a read or a commit waits for the cluster."""
+        return effects.timeout(self._timeout)
+
+    @timeout.setter
+    def timeout(self, seconds: float) -> None:
+        self._timeout = seconds
 
     def _start_over(self) -> None:
         self._allocating = threading.BoundedSemaphore(MAX_ALLOCATING)

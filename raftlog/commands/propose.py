@@ -151,7 +151,7 @@ def _entry(
 def _timeout_of(command: CommandFunction, given: float | None) -> float:
     """Return the seconds for which a call may wait. Raises ValueError."""
     if given is None:
-        return min(limits().timeout + max(command.time_limit - DEFAULT_TIME_LIMIT, 0), MAX_TIMEOUT)
+        return min(effects.timeout(limits().timeout) + max(command.time_limit - DEFAULT_TIME_LIMIT, 0), MAX_TIMEOUT)
     if not 0 < given <= MAX_TIMEOUT:
         raise ValueError(f"timeout is {given!r}; it must be above 0 and at most {MAX_TIMEOUT} seconds")
     return given

@@ -52,6 +52,9 @@ class Registry:
         self._name_all()
         return sorted(self._commands)
 
+    def longest_time_limit(self) -> float:
+        return max((command.time_limit for name in self.known() if (command := self.get(name))), default=0.0)
+
     def schedules(self) -> dict[str, Cron]:
         """Return the schedules by the names of their commands, apart from invalid ones, which a check reports."""
         self._name_all()

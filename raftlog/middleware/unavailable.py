@@ -9,9 +9,10 @@ from __future__ import annotations
 import json
 import logging
 import sys
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from asgiref.sync import sync_to_async
+from django.apps import apps
 from django.conf import settings
 from django.core.exceptions import BadRequest, PermissionDenied, SuspiciousOperation
 from django.core.signals import got_request_exception
@@ -26,13 +27,19 @@ from django.utils.translation import gettext as _
 
 from raftlog.client import waits
 from raftlog.client.effects import Effects
-from raftlog.client.handling import is_unavailable
+from raftlog.client.handling import is_retried, is_unavailable
 from raftlog.client.request_name import name_of
 from raftlog.client.retry import awrites_watched, writes_watched
 from raftlog.middleware.base import Middleware
 from raftlog.middleware.event_streams import end_when_drained
 from raftlog.operations.status.probe_paths import PING
+from raftlog.utils.lazy import LazyModule
 from raftlog.utils.log_fields import log_fields
+
+if TYPE_CHECKING:
+    from raftlog.admin import outage as admin_outage
+else:  # a project may have no admin
+    admin_outage = LazyModule("raftlog.admin.outage")
 
 logger = logging.getLogger("raftlog.middleware")
 
@@ -45,7 +52,8 @@ _CLIENT_ERRORS: Final = (BadRequest, Http404, PermissionDenied, SuspiciousOperat
 
 PAGE: Final = """<!doctype html>
 <html lang="{language}">
-<head><meta charset="utf-8"><meta name="viewport" content="width=device-width"><title>{title}</title></head>
+<head><meta charset="utf-8"><meta name="viewport" content="width=device-width">
+<meta name="color-scheme" content="light dark"><title>{title}</title></head>
 <body><h1>{title}</h1><p>{detail}</p></body>
 </html>
 """
@@ -67,26 +75,26 @@ class ServiceUnavailableMiddleware(Middleware):
         if request.path_info == PING:
             return HttpResponse(status=204)
         with Effects(can_restart=False) as effects, writes_watched(effects), waits.timed() as seconds:
-            request.raftlog_effects = effects  # type: ignore[attr-defined]
+            watch(request, effects)
             try:
                 response = self.respond(request)
             except Error as error:  # the project's error page has run a query too
                 if not (failure := as_outage(error, effects)):
                     raise
                 response = without_error_page(request, failure, effects)
-        if failure := explaining_failure(request, response, effects):
-            response = unavailable(request, failure, effects)
+            if failure := explaining_failure(request, response, effects):
+                response = unavailable(request, failure, effects)
         add_server_timing(response, seconds)
         end_when_drained(response)
         if balancer_asks_for_retry_status(request, response):
-            use_retry_status(request, response)
+            use_retry_status(response)
         return response
 
     async def ahandle(self, request: HttpRequest) -> HttpResponse:
         if request.path_info == PING:
             return HttpResponse(status=204)
         with Effects(can_restart=False) as effects, waits.timed() as seconds:
-            request.raftlog_effects = effects  # type: ignore[attr-defined]
+            watch(request, effects)
             async with awrites_watched(effects):
                 try:
                     response = await self.arespond(request)
@@ -94,12 +102,12 @@ class ServiceUnavailableMiddleware(Middleware):
                     if not (failure := as_outage(error, effects)):
                         raise
                     response = await sync_to_async(without_error_page)(request, failure, effects)
-        if failure := explaining_failure(request, response, effects):
-            response = await sync_to_async(unavailable)(request, failure, effects)  # unavailable() renders a template
+            if failure := explaining_failure(request, response, effects):
+                response = await sync_to_async(unavailable)(request, failure, effects)  # it renders a template
         add_server_timing(response, seconds)
         end_when_drained(response)
         if balancer_asks_for_retry_status(request, response):
-            await sync_to_async(use_retry_status)(request, response)  # it logs
+            use_retry_status(response)
         return response
 
     def respond(self, request: HttpRequest) -> HttpResponse:
@@ -119,6 +127,23 @@ class ServiceUnavailableMiddleware(Middleware):
         return None
 
 
+def watch(request: HttpRequest, effects: Effects) -> None:
+    request.raftlog_effects = effects  # type: ignore[attr-defined]
+    effects.expects_outage = lambda: is_in_admin(request) and admin_outage.lacks_majority(request)
+
+
+def is_in_admin(request: HttpRequest) -> bool:
+    match = request.resolver_match
+    return match is not None and "admin" in match.app_names and apps.is_installed("django.contrib.admin")
+
+
+def give_up(effects: Effects, failure: BaseException) -> None:
+    """The request has waited once. A log handler or an error page that uses the database must not wait again."""
+    effects.record_failure(failure)
+    if not is_retried(failure):
+        effects.expects_outage = lambda: True
+
+
 @receiver(got_request_exception)
 def note_exception(request: HttpRequest | None = None, **kwargs: Any) -> None:
     """Django turns the exception of another middleware into a response without calling process_exception()."""
@@ -126,7 +151,7 @@ def note_exception(request: HttpRequest | None = None, **kwargs: Any) -> None:
     if effects is None or not isinstance(error, Exception):
         return
     if failure := as_outage(error, effects):
-        effects.record_failure(failure)
+        give_up(effects, failure)
     else:
         vars(request).setdefault("raftlog_own_error", error)
 
@@ -150,9 +175,8 @@ def balancer_asks_for_retry_status(request: HttpRequest, response: HttpResponse)
     return is_refusal and request.headers.get("X-Raftlog-Retry-Status") == str(RETRY_STATUS)
 
 
-def use_retry_status(request: HttpRequest, response: HttpResponse) -> None:
+def use_retry_status(response: HttpResponse) -> None:
     """Let HAProxy, which retries by the status alone, tell this 503 from a view's own. Its client still gets 503."""
-    log_response("%s: %s", response.reason_phrase, request.path, response=response, request=request)
     response.status_code = RETRY_STATUS
     response["X-Raftlog-Status"] = "503"
 
@@ -188,7 +212,7 @@ def without_error_page(request: HttpRequest, failure: BaseException, effects: Ef
 
 def unavailable(request: HttpRequest, error: BaseException, effects: Effects) -> HttpResponse:
     """Return the response to a request that failed with an error for which is_unavailable() is true."""
-    effects.record_failure(error)
+    give_up(effects, error)
     is_undone = not (effects.has_unknown_outcome or effects.count)
     if is_undone:
         title, detail = _("Service temporarily unavailable"), _("Nothing was changed. Please try again.")
@@ -201,19 +225,21 @@ def unavailable(request: HttpRequest, error: BaseException, effects: Effects) ->
     name = name_of(request)
     fields = log_fields("request_refused", about=name, reason=str(error))
     logger.warning("%s failed with status %d: %s", name, status, error, extra=fields)
-    if settings.DEBUG:
-        detail = f"{detail} ({type(error).__name__}: {error})"
+    shown = f"{detail} ({type(error).__name__}: {error})" if settings.DEBUG else detail
     if request.get_preferred_type(["application/problem+json", "application/json", "text/html"]) != "text/html":
-        response = _problem(status, title, detail, retry=status == 503)
+        response = _problem(status, title, shown, retry=status == 503)
     else:
-        response = page(status, title, detail)
+        explained = admin_outage.explain(request, title, detail) if is_in_admin(request) else None
+        response = page(status, title, shown, explained)
     response.raftlog_reports_outage = True  # type: ignore[attr-defined]
+    # Django would log it after the middleware has returned, with the whole timeout.
+    log_response("%s: %s", response.reason_phrase, request.path, response=response, request=request)
     return response
 
 
-def page(status: int, title: str, detail: str) -> HttpResponse:
+def page(status: int, title: str, detail: str, content: str | None = None) -> HttpResponse:
     """Return an HTML error page."""
-    content = project_page({"title": title, "detail": detail, "status": status}) or plain_page(title, detail)
+    content = content or project_page({"title": title, "detail": detail, "status": status}) or plain_page(title, detail)
     headers = {"Retry-After": "1"} if status == 503 else {}
     return HttpResponse(content, status=status, headers={"Cache-Control": "no-store", **headers})
 

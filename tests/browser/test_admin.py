@@ -4,16 +4,20 @@ The project is the one of docs/tutorial.md. All nodes have every change that the
 """
 
 import re
+import time
 
 import pytest
 
+from raftlog.utils.users import user_name
 from tests import services
+from tests.browser.pages import TOO_WIDE
 from tests.processes.tutorial import NODES, Tutorial
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.long("browser")
 
 TIMEOUT = 90_000  # ms until what a click leads to must be there
+PROPOSAL_TIMEOUT = 10  # the default
 
 
 @pytest.fixture(scope="module")
@@ -97,6 +101,54 @@ def test_stock_admin_on_three_nodes_with_the_leader_killed_between_two_clicks(pa
     kept = [f"Ale of {node_id}" for node_id in NODES]
     wait_until(lambda: all(admin.names() == kept for admin in admins.values()), "every node shows what the others did")
     assert lost_nothing_when_the_leader_is_killed(page, tutorial, admins, kept)
+
+
+def look_at(page, path):
+    """Take a picture on a desktop, and one on a phone in the dark theme."""
+    page.screenshot(path=path.with_suffix(".png"))
+    page.set_viewport_size({"width": 390, "height": 800})
+    page.emulate_media(color_scheme="dark")
+    assert page.evaluate(TOO_WIDE) == 0
+    page.screenshot(path=path.with_suffix(".phone.png"), full_page=True)
+    page.set_viewport_size({"width": 1280, "height": 720})
+    page.emulate_media(color_scheme="light")
+
+
+def test_the_history_names_who_changed_the_members_and_an_outage_page_leads_to_the_cluster(page, tutorial, tmp_path):
+    here = tutorial.leader()
+    second, third = (node_id for node_id in NODES if node_id != here)
+    admin = Admin(page, tutorial.address(here))
+    admin.log_in()
+    tutorial.manage(second, "raft", "demote", third, "--noinput")
+    members = f"{tutorial.address(here)}/admin/raftlog/cluster/members/"
+    page.goto(members)
+    page.click("button[value=promote]")
+    page.click("input[type=submit]")
+
+    def changes():
+        page.goto(members)
+        return [" ".join(row.split()) for row in page.locator("#rl-history tbody tr").all_inner_texts()]
+
+    wait_until(lambda: len(changes()) == 3)
+    promoted, demoted, formed = changes()
+    assert re.fullmatch(rf"Make {third} a voter \d{{4}}-.* admin in the admin on \S+", promoted)
+    assert re.fullmatch(rf"Make {third} a learner \d{{4}}-.* {user_name()} on \S+", demoted)
+    assert formed.startswith("Form the cluster with a, b, c")
+    look_at(page, tmp_path / "history")
+
+    tutorial.kill(second)
+    tutorial.kill(third)
+    wait_until(lambda: "No leader" in page.request.get(members.removesuffix("members/")).text())
+    began_at = time.monotonic()
+    assert page.goto(admin.products).status == 503
+    assert time.monotonic() - began_at < PROPOSAL_TIMEOUT
+    text = page.inner_text("#content")
+    assert "Most hosts of the cluster are unreachable" in text
+    assert "raft dashboard-url" in text
+    assert "max_staleness" not in text
+    look_at(page, tmp_path / "outage")
+    page.click("text=Cluster page")
+    assert "no majority" in page.inner_text(".rl-health")
 
 
 def change_act_and_delete(page, admin, name):

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import logging
 
 import pytest
 from asgiref.sync import sync_to_async
@@ -15,6 +16,7 @@ from django.urls import path
 from django.utils import translation
 from django.utils.translation import trans_real
 
+from raftlog.client.effects import SHORT_TIMEOUT
 from raftlog.client.node_log import log_for
 from raftlog.commands.decorator import command
 from raftlog.exceptions import CommandNotSupported, NotProposed, OutcomeUnknown
@@ -193,6 +195,18 @@ def test_a_write_without_a_node_gets_503_with_retry_after(node, client, path):
     assert json.loads(response.content)["detail"] == "Nothing was changed. Please try again."
     node.unavailable = False
     assert client.post(path).status_code == 200
+
+
+@pytest.mark.parametrize("logger", ["django.request", "raftlog.middleware"])
+@pytest.mark.parametrize("path", ["/write/", "/write_async/"])
+def test_a_log_handler_does_not_wait_for_the_cluster_again(node, client, monkeypatch, path, logger):
+    timeouts, handler = [], logging.Handler()
+    handler.emit = lambda record: timeouts.append(log_for("default").timeout)
+    monkeypatch.setattr(logging.getLogger(logger), "handlers", [handler])
+    node.unavailable = True
+    assert client.post(path).status_code == 503
+    assert timeouts == [SHORT_TIMEOUT]
+    assert log_for("default").timeout > SHORT_TIMEOUT
 
 
 def test_a_commit_without_a_node_gets_503(node, client, monkeypatch):

@@ -2,6 +2,7 @@
 
 import datetime
 import threading
+import time
 
 import pytest
 import time_machine
@@ -210,6 +211,27 @@ def test_a_pause_lasts_through_a_failover_and_is_in_the_status(raft_cluster, dec
     cluster.kill(cluster.leader())
     wait_until(lambda: node_of(cluster, cluster.leader()).status().paused_schedules == [command.name])
     assert not node_of(cluster, cluster.leader()).status().warnings
+
+
+@pytest.mark.parametrize("action", ["pause", "reset", "run_now"])
+def test_an_operators_action_waits_for_the_running_call(raft_cluster, declare, action):
+    has_begun = threading.Event()
+
+    def slow() -> None:
+        has_begun.set()
+        time.sleep(0.5)
+
+    command = declare(slow, cron="0 3 * * *")
+    raft_cluster(nodes=1, schedules=[command])
+    add_item.using(run_after=LATER).schedule(name="wakes the scheduler")
+    wait_until(Schedule.objects.exists)
+    periodic.run_now("default", command.name, cluster_time())
+    wait_until(has_begun.is_set)
+    if action == "run_now":
+        assert schedule_table.run_now(ScheduledCall.objects.filter(command=add_item.name), cluster_time()) == 1
+    else:
+        arguments = [cluster_time(), "ada"] if action == "pause" else []
+        assert getattr(periodic, action)(Schedule.objects.all(), *arguments) == 1
 
 
 def test_a_scheduled_call_does_not_make_the_leader_read_the_schedules_again(raft_cluster, declare, monkeypatch):

@@ -128,7 +128,7 @@ def _state_of(record: Schedule, now: int) -> State:
 
 def run_now(alias: str, command: str, now: int) -> None:
     """Make the schedule's waiting call due, or else store an additional call. A paused schedule stays paused."""
-    with transaction.atomic(using=alias):
+    with schedule_table.operator_transaction(alias):
         waiting = schedule_table.waiting_periodic(alias, command)
         if not schedule_table.run_now(waiting, now):
             waiting.bulk_create([_new_call(command, now, now)], ignore_conflicts=True)
@@ -136,7 +136,7 @@ def run_now(alias: str, command: str, now: int) -> None:
 
 def pause(records: QuerySet[Schedule], now: int, user: str) -> int:
     """Pause those schedules that are not paused yet, cancel their waiting calls, and return their number."""
-    with transaction.atomic(using=records.db):
+    with schedule_table.operator_transaction(records.db):
         commands = list(records.filter(paused_at=0).select_for_update().values_list("pk", flat=True))
         for command in commands:
             schedule_table.delete_waiting_periodic(records.db, command)
@@ -145,7 +145,7 @@ def pause(records: QuerySet[Schedule], now: int, user: str) -> int:
 
 def resume(records: QuerySet[Schedule], now: int) -> int:
     """Let those schedules that are paused begin with their next time, and return their number."""
-    with transaction.atomic(using=records.db):
+    with schedule_table.operator_transaction(records.db):
         paused = list(records.filter(paused_at__gt=0).select_for_update())
         for record in paused:
             cron = parse_cron(record.expression, record.time_zone) if record.expression else None
@@ -155,7 +155,7 @@ def resume(records: QuerySet[Schedule], now: int) -> int:
 
 def reset(records: QuerySet[Schedule]) -> int:
     """Delete schedules' records and calls, and return their number. The leader takes them for new ones."""
-    with transaction.atomic(using=records.db), connections[records.db].cursor() as cursor:
+    with schedule_table.operator_transaction(records.db), connections[records.db].cursor() as cursor:
         commands = list(records.values_list("pk", flat=True))
         for command in commands:
             schedule_table.delete_periodic(records.db, command)

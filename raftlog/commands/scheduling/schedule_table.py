@@ -9,7 +9,8 @@ The functions use the calling thread's connection. Times are microseconds since 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from math import inf
 from typing import Final, NamedTuple
 
@@ -19,9 +20,12 @@ from django.db.models import QuerySet
 
 from raftlog.apply.failures import read_failure
 from raftlog.apply.metadata.tables import Schedule, ScheduledCall
+from raftlog.commands.registry import registry
 from raftlog.commands.values import codec
+from raftlog.exceptions.database import DatabaseLocked
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, NO_SESSION, TRANSACTION, client_header, client_payload
 from raftlog.raft.server.commands.calls import Call
+from raftlog.utils import clock
 
 # Seconds before each retry after a transient failure, an hour in all. Attempts are counted instead of the time since
 # the first failure, so that neither an outage nor a wait for a lock uses any of them up.
@@ -69,9 +73,34 @@ def _delete(alias: str, condition: str, *parameters: str | int) -> int:
         return int(cursor.rowcount)
 
 
+@contextmanager
+def operator_transaction(alias: str) -> Iterator[None]:
+    """An atomic() block that begins once the running call has ended, which is when an operator is likely to act.
+
+    On SQLite, a transaction that had read first would conflict with that call, which may also outlast the `timeout`.
+    """
+    deadline = clock.monotonic() + registry.longest_time_limit()
+    while True:
+        try:
+            block = _begin_writing(alias)
+            break
+        except DatabaseLocked:
+            if connections[alias].in_atomic_block or clock.monotonic() > deadline:
+                raise
+    with block:
+        yield
+
+
+def _begin_writing(alias: str) -> ExitStack:
+    with ExitStack() as block:
+        block.enter_context(transaction.atomic(using=alias))
+        _delete(alias, "id = 0")  # there is no such row, but any write takes the lock
+        return block.pop_all()
+
+
 def run_now(rows: QuerySet[ScheduledCall], now: int) -> int:
     """Make waiting or failed calls due, and return their number."""
-    with transaction.atomic(using=rows.db):
+    with operator_transaction(rows.db):
         # A schedule has only one waiting call, so its failed call gives way to a newer one, which runs instead.
         waiting = ScheduledCall.objects.using(rows.db).filter(due_at__isnull=False, failed_at=0)
         failed = rows.filter(due_at__isnull=False, failed_at__gt=0, command__in=waiting.values("command"))

@@ -9,7 +9,8 @@ Streams of server-sent events never finish, so raftlog's middleware ends them af
 then reconnect to another host.
 
 Draining is refused if the other hosts could not continue without this one. With --undo, the command returns once the
-host is ready and the balancer has had time to notice, so that you can continue with the next host.
+host is ready and the balancer has had time to notice, so that you can continue with the next host. That is refused
+while this host's code has migrations that the replicated database lacks.
 
 examples:
   manage.py raft drain
@@ -25,6 +26,7 @@ exit codes:
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -32,6 +34,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from raftlog.client.in_flight import has_requests
 from raftlog.client.open_requests import OpenRequest, collect_open_requests
+from raftlog.client.reads import linearizable
 from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
@@ -39,6 +42,7 @@ from raftlog.management.output import Output
 from raftlog.operations.ask import fetch_status, send
 from raftlog.operations.membership.majority import has_majority, members_up, voters_of
 from raftlog.operations.membership.members import poll
+from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
 from raftlog.operations.status.requests import (
     FollowDrainMarker,
     GetNotReadyReasons,
@@ -66,7 +70,11 @@ def add_arguments(parser: CommandParser) -> None:
         help="further seconds until streams of server-sent events are ended (default: 10, at most half of --timeout)",
     )
     parser.add_argument("--timeout", type=float, default=60.0, help="seconds to wait for each step (default: 60)")
-    parser.add_argument("--force", action="store_true", help="drain even if the other hosts need this one")
+    parser.add_argument(
+        "--force",
+        action="store_true",
+        help="drain a host that the others need, or bring one back without its migrations",
+    )
 
 
 def run(options: dict[str, Any], output: Output) -> None:
@@ -76,6 +84,8 @@ def run(options: dict[str, Any], output: Output) -> None:
     wait_until = partial(_wait_until, options["timeout"])
     (settings.data_dir / END_STREAMS).unlink(missing_ok=True)  # of a command that was killed
     if options["undo"]:
+        if not options["force"]:
+            _refuse_unapplied(settings)
         unmark(RealFileSystem(), str(settings.data_dir), DRAINED)
         output.line(f"waiting until {settings.node_id} is ready; if it takes long, `manage.py raft status` says why")
         wait_until(partial(_why_not_ready, settings))
@@ -92,6 +102,19 @@ def run(options: dict[str, Any], output: Output) -> None:
         _wait_for_requests(settings, options["timeout"], min(options["stream_grace"], options["timeout"] / 2), output)
         output.line(f"{settings.node_id} is drained. To bring it back: manage.py raft drain --undo", style="green")
     output.result({"node_id": settings.node_id, "drained": not options["undo"]})
+
+
+def _refuse_unapplied(settings: Settings) -> None:
+    """A host that has just restarted may have yet to apply the entries of a `migrate` that ran elsewhere."""
+    alias = settings.database
+    if not (is_marked(settings.data_dir, DRAINED) and unapplied_migrations(alias)):
+        return
+    with suppress(RaftlogError), linearizable():
+        pass
+    if text := describe_unapplied(alias, unapplied_migrations(alias)):
+        raise CommandError(
+            f"{settings.node_id} stays drained, because its requests could fail. {text} Or pass --force."
+        )
 
 
 def _why_needed(settings: Settings) -> str:

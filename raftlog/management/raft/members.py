@@ -26,7 +26,6 @@ from raftlog.conf import load_settings
 from raftlog.management.confirm import add_noinput_argument
 from raftlog.management.output import PERCENT, Output, table
 from raftlog.operations.membership.members import Cluster, describe, tolerance
-from raftlog.operations.membership.requests import AbandonChange
 from raftlog.raft.consensus.configuration import Configuration
 
 COLUMNS = ("node", "role", "leader", "priority", "may lead", "connected", "lag", "address")
@@ -64,7 +63,7 @@ def apply_configurations(cluster: Cluster, steps: list[Configuration], options: 
 def run(options: dict[str, Any], output: Output) -> None:
     cluster = Cluster(load_settings())
     if options["abandon"]:
-        cluster.send(AbandonChange())
+        cluster.abandon()
         cluster.refresh()
     configuration = cluster.configuration
     rows = []

@@ -38,10 +38,10 @@ from raftlog.commands.values import codec, named
 from raftlog.conf import load_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table, utc
-from raftlog.management.raft.transfer import user_name
 from raftlog.operations.inspection.entries import plain
 from raftlog.operations.inspection.secrets import failure_without_secrets, without_secrets
 from raftlog.utils import clock
+from raftlog.utils.users import user_name
 
 MAX_LIMIT = 10_000  # each ID is a parameter of the statement that runs or cancels the calls
 

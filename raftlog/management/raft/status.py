@@ -40,6 +40,7 @@ exit codes:
   1  there is no leader or no majority, or no majority can commit on PostgreSQL's primary
   2  no member responds, unless there is only one and it needs no node process
   3  the cluster works, but its backups are missing, its archive is stuck, or one of raftlog's tables is unreadable
+  4  unknown: too few members answered in time, although those that did are in contact with them
 """
 
 from __future__ import annotations

@@ -14,8 +14,6 @@ examples:
 
 from __future__ import annotations
 
-import getpass
-import os
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
@@ -23,14 +21,6 @@ from django.core.management.base import CommandError, CommandParser
 from raftlog.conf import load_settings
 from raftlog.management.output import Output
 from raftlog.operations.membership.members import Cluster, poll
-
-
-def user_name() -> str:
-    """Return the name of the user who runs the command, or the UID in a container without user names."""
-    try:
-        return getpass.getuser()
-    except (KeyError, OSError):
-        return f"user {os.getuid()}"
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -42,7 +32,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     cluster = Cluster(load_settings())
     before, timeout = cluster.leader_id, options["timeout"]
     changes = options["node_id"] != before
-    to = cluster.hand_over(options["node_id"], user_name()) if changes else before
+    to = cluster.hand_over(options["node_id"]) if changes else before
 
     def why_unfinished() -> str:
         cluster.refresh()

@@ -23,7 +23,7 @@ def has_majority(voters: Collection[str], counted: Collection[str]) -> bool:
     return 2 * len(set(voters) & set(counted)) > len(voters)
 
 
-def why_no_majority(report: ClusterReport, voters: Collection[str], joining: Collection[str]) -> str:
+def why_unable(report: ClusterReport, voters: Collection[str], joining: Collection[str]) -> str:
     """Return why a change to these voters would stop all writes, with what to do instead, or "" if it would not.
 
     Args:
@@ -32,7 +32,7 @@ def why_no_majority(report: ClusterReport, voters: Collection[str], joining: Col
     up = members_up(report)
     counted = up | set(joining)
     if has_majority(voters, counted):
-        return ""
+        return _why_no_leader(report, voters, counted)
     missing = sorted(set(voters) - counted)
     present = voters_of(report)
     advice = "`manage.py raft status` shows why, and the fix"
@@ -41,4 +41,15 @@ def why_no_majority(report: ClusterReport, voters: Collection[str], joining: Col
     return (
         f"The voters would be {', '.join(sorted(voters))}, but {' and '.join(missing)} "
         f"{'is' if len(missing) == 1 else 'are'} not up, so the cluster could no longer accept writes. {advice}."
+    )
+
+
+def _why_no_leader(report: ClusterReport, voters: Collection[str], counted: set[str]) -> str:
+    """A drained voter does not take over, so the leader could not leave."""
+    drained = sorted(row.node_id for row in report.members if row.drained and row.node_id in voters)
+    if set(voters) == voters_of(report) or counted.intersection(voters).difference(drained):
+        return ""
+    return (
+        f"The voters would be {', '.join(sorted(voters))}, but none could lead, because {' and '.join(drained)} "
+        f"{'is' if len(drained) == 1 else 'are'} drained. First run `manage.py raft drain --undo` there."
     )

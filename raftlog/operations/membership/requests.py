@@ -1,4 +1,4 @@
-"""The changes that only the leader can make.
+"""The changes that only the leader can make, and their history.
 
 A refusal is a RequestFailed that names a NotInLog, such as NotLeader or ConfigurationChangeRefused, or InvalidEntry.
 """
@@ -20,10 +20,29 @@ class ChangeMembers(NodeRequest[StartedChange], frozen=True, tag="change_members
 
     target: ConfigurationStatus
     based_on: int  # the index of the configuration from which `target` was derived
+    asked_by: str = ""  # a person, for display
 
 
 class AbandonChange(NodeRequest[Acknowledgement], frozen=True, tag="abandon_change"):
-    pass
+    asked_by: str = ""
+
+
+class PastChange(msgspec.Struct, frozen=True):
+    index: int  # of its first entry
+    text: str
+    asked_by: str  # "" if the cluster has made the change by itself, or release 0.1.0 has
+    log_time: int = 0
+
+
+class PastChanges(msgspec.Struct, frozen=True):
+    changes: list[PastChange]  # the newest first
+    is_complete: bool  # False if there were earlier ones, or the log has been compacted
+
+
+class ListPastChanges(NodeRequest[PastChanges], frozen=True, tag="past_changes"):
+    """Any node answers, with the committed changes of the members that its log has."""
+
+    limit: int
 
 
 class TimeCorrection(msgspec.Struct, frozen=True):

@@ -13,8 +13,8 @@ from typing import Any, Final, NamedTuple
 from raftlog.operations.status.sections import Found, Step
 from raftlog.raft.server.problems import WarningCode
 
-# The exit codes of `raft status`. With the last, the cluster works, but a background job such as a backup does not.
-HAS_LEADER, NO_LEADER, UNREACHABLE, JOB_FAILING = 0, 1, 2, 3
+# The exit codes of `raft status`. With JOB_FAILING, the cluster works, but a background job such as a backup does not.
+HAS_LEADER, NO_LEADER, UNREACHABLE, JOB_FAILING, UNCONFIRMED = 0, 1, 2, 3, 4
 
 # A step that is not a command: stop the `raft run` process with SIGTERM or, if that has no effect, SIGKILL.
 STOP: Final = "stop the node"
@@ -224,7 +224,7 @@ CONDITIONS: Final[dict[str, Condition]] = {
     ),
     # lost_majority.py adds the steps of these two.
     "no_majority": Condition(
-        "No majority: bring back {detail}. If that is impossible, run `raft recover` on {member}.",
+        "No majority: bring back {needed}. If that is impossible, run `raft recover` on {member}.",
         'If hosts have new addresses, update RAFTLOG["MEMBERS"] on each host and restart the nodes. '
         "Only if {detail} will never come back, continue without them as a new cluster:",
     ),
@@ -263,6 +263,11 @@ CONDITIONS: Final[dict[str, Condition]] = {
         is_up=True,
     ),
     "calls_unknown": Condition("The scheduled calls cannot be read: {detail}.", is_up=True),
+    "unconfirmed": Condition(
+        "{member} is in contact with {detail}, which did not answer this process in time.",
+        "Either this host is busy, or its connections are slow. Ask again with a longer --timeout, or on another host.",
+        is_up=True,
+    ),
     "election": Condition("An election is in progress.", "It takes a second or two.", is_up=True),
 }
 

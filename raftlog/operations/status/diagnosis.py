@@ -17,13 +17,12 @@ from raftlog.operations.status.lost_majority import missing_majority, without_st
 from raftlog.operations.status.reach import Errors
 from raftlog.operations.status.report import ClusterReport, HeldEntry, MemberReport
 from raftlog.operations.status.sections import Found
+from raftlog.operations.status.witness import vouched_for
 from raftlog.raft.consensus import extension
 from raftlog.raft.consensus.durations import describe_clock_error, format_duration
 from raftlog.raft.server.problems import Problem, ProblemCode, WarningCode
 from raftlog.raft.transport.connection_failures import ConnectionFailure, FailureCause
 
-# Seconds without contact to the leader after which a member is not up, even if it responds to us.
-SILENT: Final = 2.0
 FAR_BEHIND: Final = 1_000  # entries
 FREQUENT_ELECTIONS: Final = 5  # in an hour
 LIKELY_CAUSES: Final[dict[str, str]] = {
@@ -263,7 +262,9 @@ def _of_cluster(report: ClusterReport) -> Iterator[Found]:
     releases = {row.node_id: row.database for row in report.members if row.database}
     if len(set(releases.values())) > 1:
         yield describe_condition("mixed_releases", detail=", ".join(map(" has ".join, sorted(releases.items()))))
-    if report.leader_id is not None or not report.voters:
+    if witness := report.witness_id:
+        yield describe_condition("unconfirmed", member=witness, detail=" and ".join(vouched_for(report, witness)))
+    if report.leader_id is not None or witness or not report.voters:
         return
     voters = [row for row in report.members if row.kind in ("voter", "leaving", "")]
     reachable = [row.node_id for row in voters if row.reachable]

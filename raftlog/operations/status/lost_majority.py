@@ -54,7 +54,7 @@ def _is_emptied(row: MemberReport) -> bool:
 
 def missing_majority(report: ClusterReport) -> Found | None:
     """Return `majority_lost` if too few voters have their data, `no_majority` if too few of those respond, or None."""
-    if report.leader_id is not None or not report.cluster_id:
+    if report.leader_id is not None or report.witness_id or not report.cluster_id:
         return None
     voters = [row for row in report.members if row.kind in ("voter", "leaving", "")]
     emptied = [row.node_id for row in voters if _is_emptied(row)]
@@ -72,7 +72,16 @@ def missing_majority(report: ClusterReport) -> Found | None:
         name, hosts = "no_majority", down
     member = survivors[0] if survivors else report.here  # whose data directory has provided the member list
     catalog = {name: CONDITIONS[name]._replace(steps=_recovery_steps(member, survivors))}
-    return describe_condition(name, catalog=catalog, member=member, detail=" and ".join(hosts))
+    lacking = len(voters) // 2 + 1 - (len(voters) - len(emptied) - len(down))
+    return describe_condition(
+        name, catalog=catalog, member=member, detail=" and ".join(hosts), needed=_some(lacking, hosts)
+    )
+
+
+def _some(count: int, hosts: list[str]) -> str:
+    if count == 1:
+        return " or ".join(hosts)
+    return " and ".join(hosts) if count >= len(hosts) else f"{count} of {', '.join(hosts)}"
 
 
 def _recovery_steps(member: str, running: list[str]) -> tuple[str, ...]:

@@ -207,6 +207,8 @@ class ClusterReport(Struct, kw_only=True):
 
     here: str = ""  # the ID of this host's node
     leader_id: str | None = None
+    # A node that is in contact with a leader or a majority which has not answered in time. The verdict is then unknown.
+    witness_id: str = ""
     term: int | None = None
     cluster_id: str | None = None  # "" until the cluster is formed, and None if no member list was found
     voters: int = 0

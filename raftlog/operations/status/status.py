@@ -17,13 +17,13 @@ from raftlog.operations.recovery.cluster_ids import is_drill
 from raftlog.operations.status.conditions import (
     HAS_LEADER,
     NO_LEADER,
+    UNCONFIRMED,
     UNREACHABLE,
     steps_for_temporary_learner,
 )
 from raftlog.operations.status.dates import first_expiry
 from raftlog.operations.status.diagnosis import (
     FAR_BEHIND,
-    SILENT,
     diagnose,
     merge_diverged,
     shows_process,
@@ -41,6 +41,7 @@ from raftlog.operations.status.report import (
 )
 from raftlog.operations.status.sections import ConfigurationStatus, PrimaryStatus
 from raftlog.operations.status.without_node import NO_NODE_NEEDED, runs_without_node, status_without_node
+from raftlog.operations.status.witness import SILENT, find_witness, is_timeout
 from raftlog.raft.consensus.entries import FIRST_WRITE
 from raftlog.raft.consensus.state import LeaseState
 from raftlog.raft.log.data_directory import read_last_end
@@ -126,6 +127,14 @@ def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | N
         owner = known.node_id or here  # the settings may belong to another host
         silent = answers.get(owner, StatusAnswer(None, None, settings.address))
         answers[owner] = silent._replace(last_end=(last_end.condition, last_end.reason))
+    # The first answers are from before the wait, which a leader that has just died does not outlast (witness.py).
+    if (
+        any(is_timeout(each.error) for each in answers.values())
+        and summarize(answers, here, known, settings).witness_id
+    ):
+        end = partial(_end, clock.monotonic() + LOCAL_TIMEOUT)
+        again = {node_id: begin(node_id, each.address or None) for node_id, each in answers.items() if each.status}
+        answers |= {node_id: answer for node_id, question in again.items() if (answer := end(question)).status}
     if probe is not None:
         found = probe({node_id: answer.address or None for node_id, answer in answers.items() if answer.status})
         answers = {node_id: answer._replace(reaches=found.get(node_id)) for node_id, answer in answers.items()}
@@ -142,6 +151,7 @@ def _adapt_steps(report: ClusterReport, settings: Settings) -> None:
     for condition in report.conditions:
         if settings.is_temporary and condition.node_id == settings.node_id:
             condition.steps = steps_for_temporary_learner(condition.steps)
+        condition.text = hints.for_playground(condition.text, condition.node_id)
         for step in condition.steps:
             step["run"] = hints.for_playground(step["run"], step["on"])
 
@@ -278,6 +288,7 @@ def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, se
         feature_version=max(filter(None, (row.feature_version for row in rows)), default=None),
         first_expiry=first_expiry(rows),
     )
+    report.witness_id = "" if abandoned else find_witness(report)
     for module in PART_SUMMARY.modules(settings, reported=reported_parts(report)):
         report.parts |= module.summary(report)
     found = diagnose(report, here, settings)
@@ -293,6 +304,8 @@ def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, se
     report.exit_code = UNREACHABLE if not statuses else HAS_LEADER if is_healthy else NO_LEADER
     if is_healthy:
         report.exit_code = max((condition.exit_code for condition in found), default=HAS_LEADER)
+    elif report.witness_id:
+        report.exit_code = UNCONFIRMED
     report.health = health(report)
     return report
 
@@ -380,6 +393,8 @@ def health(report: ClusterReport) -> str:
     """Say in one sentence whether the cluster accepts writes and how many more failures it tolerates."""
     voters, up = report.voters, report.voters_up
     spare = up - (voters // 2 + 1)
+    if report.witness_id:
+        return f"Only {report.voters_answering} of {voters} answered in time, so the state of the cluster is unknown."
     if primary := _failing_primary(report):
         return f"{up} of {voters} up, but no majority can commit on the primary, {primary}."
     if not up and report.can_write:
@@ -399,10 +414,13 @@ def health(report: ClusterReport) -> str:
         return f"{up} of {voters} up: no majority, nothing can be written; {remedy}."
     if report.leader_id is None:
         return f"{up} of {voters} up, and an election is in progress."
-    loss = "none may fail" if spare == 0 else "one more may fail" if spare == 1 else f"{spare} more may fail"
+    return f"{up} of {voters} up; {_margin(voters, spare)}."
+
+
+def _margin(voters: int, spare: int) -> str:
     if voters == 1:
-        loss = "it is the only one: nothing is replicated"
-    return f"{up} of {voters} up; {loss}."
+        return "it is the only one: nothing is replicated"
+    return "none may fail" if spare == 0 else "one more may fail" if spare == 1 else f"{spare} more may fail"
 
 
 def sentence(report: ClusterReport) -> str:
@@ -413,6 +431,9 @@ def sentence(report: ClusterReport) -> str:
         return NO_NODE_NEEDED
     if report.exit_code == UNREACHABLE:
         return "No member answers: is `manage.py raft run` running anywhere?"
+    if report.leader_id is None and report.witness_id:
+        [witness] = [row for row in report.members if row.node_id == report.witness_id]
+        return f"{witness.node_id} follows {witness.leader_id} in term {report.term}."
     if report.leader_id is None:
         return "No leader."
     return f"{report.leader_id} leads in term {report.term}."

@@ -60,6 +60,7 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     shared_index: int = 0
     temporary_learners: dict[str, Server] = {}  # only temporary_learners.py changes these
     is_adopted: bool = False
+    changed_by: str = ""  # who has asked for this change, for display. Its later steps and release 0.1.0 have no name
 
     @property
     def is_joint(self) -> bool:
@@ -81,8 +82,9 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
 
     @property
     def permanent_part(self) -> Configuration:
-        """What an operator sees and changes. It lacks the temporary learners, and how the cluster began."""
-        return msgspec.structs.replace(self, temporary_learners={}, recovered_from="", shared_index=0, is_adopted=False)
+        """What an operator sees and changes. It lacks the temporary learners, and how it came about."""
+        origin = {"recovered_from": "", "shared_index": 0, "is_adopted": False, "changed_by": ""}
+        return msgspec.structs.replace(self, temporary_learners={}, **origin)
 
     def find(self, node_id: str) -> Server | None:
         """The permanent member or temporary learner with this ID, or None."""

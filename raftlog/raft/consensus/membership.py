@@ -61,10 +61,10 @@ def change_configuration(state: ServerState, target: Configuration, based_on: in
     current = state.configuration
     joining = set(target.voters) - set(current.voters)
     if joining:
-        return _append(state, _with_learners(current, target), now)
+        return _append(state, _with_learners(current, target), now, target.changed_by)
     if set(target.voters) == set(current.voters):
-        return _append(state, target, now)
-    return _append(state, _joint(current, target), now)
+        return _append(state, target, now, target.changed_by)
+    return _append(state, _joint(current, target), now, target.changed_by)
 
 
 def _postpone_temporary_learners(state: ServerState, now: float) -> None:
@@ -146,10 +146,11 @@ def _joint(current: Configuration, target: Configuration) -> Configuration:
     return msgspec.structs.replace(step, goal_voters=target.voters, goal_members=tuple(sorted(target.servers)))
 
 
-def _append(state: ServerState, configuration: Configuration, now: float) -> EntryId:
+def _append(state: ServerState, configuration: Configuration, now: float, changed_by: str = "") -> EntryId:
     """Append a change of the permanent members, which keeps the temporary learners."""
     learners = state.configuration.temporary_learners
-    return append_configuration(state, msgspec.structs.replace(configuration, temporary_learners=learners), now)
+    complete = msgspec.structs.replace(configuration, temporary_learners=learners, changed_by=changed_by)
+    return append_configuration(state, complete, now)
 
 
 def append_configuration(state: ServerState, configuration: Configuration, now: float) -> EntryId:
@@ -216,7 +217,7 @@ def _is_caught_up(state: ServerState, progress: Progress, now: float) -> bool:
     return progress.is_caught_up
 
 
-def abandon_change(state: ServerState, now: float) -> None:
+def abandon_change(state: ServerState, now: float, asked_by: str = "") -> None:
     """Abandon a change whose new voters are still learners. Raises NotLeader or ConfigurationChangeRefused."""
     state.latest_now = now
     state.must_lead()
@@ -228,16 +229,16 @@ def abandon_change(state: ServerState, now: float) -> None:
         )
     if not can_append(state):
         raise ConfigurationChangeRefused("its first step is not committed yet: try again")
-    _abandon(state, "requested by an operator", now)
+    _abandon(state, "requested by an operator", now, asked_by)
 
 
-def _abandon(state: ServerState, reason: str, now: float) -> None:
+def _abandon(state: ServerState, reason: str, now: float, asked_by: str = "") -> None:
     """Return to the current voters. Servers that joined for this change leave, and earlier members stay."""
     current = state.configuration
     joining = set(current.goal_voters) - set(current.voters)
     servers = {node_id: server for node_id, server in current.servers.items() if node_id not in current.newcomers}
     state.events.append(ChangeAbandoned(state.current_term, tuple(sorted(joining)), reason))
-    _append(state, current.with_members(servers, current.voters), now)
+    _append(state, current.with_members(servers, current.voters), now, asked_by)
 
 
 def change_deadline(state: ServerState) -> float:

@@ -7,7 +7,6 @@ import pytest
 from django.core.management import CommandError, call_command
 
 from raftlog.management.raft import members
-from raftlog.operations.membership.requests import AbandonChange
 from raftlog.operations.status.report import MemberStatus, NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server
 
@@ -33,7 +32,7 @@ def test_the_table_says_who_is_to_leave_and_who_is_to_vote(cluster):
 
 def test_abandon_asks_the_leader_and_then_reads_the_members_again(cluster):
     call_command("raft", "members", "--abandon", stdout=io.StringIO())
-    assert cluster.mock_calls == [mock.call.send(AbandonChange()), mock.call.refresh()]
+    assert cluster.mock_calls == [mock.call.abandon(), mock.call.refresh()]
 
 
 def test_update_writes_no_impossible_address_into_the_log(cluster):

@@ -20,7 +20,7 @@ class ScriptedCluster:
     def __init__(self, primaries):
         self.leader_id, self.primaries = "a", primaries
 
-    def hand_over(self, to, asked_by):
+    def hand_over(self, to):
         return to
 
     def refresh(self):

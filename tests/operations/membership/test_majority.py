@@ -12,10 +12,11 @@ from raftlog.admin.member_actions import possible_actions
 from raftlog.conf import load_settings
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.membership import members
+from raftlog.operations.membership.majority import why_unable
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.consensus.configuration import Configuration, Server, configuration_as_data
 from raftlog.raft.server.problems import ProblemCode
-from tests.operations.status.reports import REFUSED, status
+from tests.operations.status.reports import REFUSED, report_of, settings, status
 
 ADDRESSES = {name: f"ws://127.0.0.1:{port}" for port, name in enumerate("abcde", 1)}
 SERVERS = {name: Server(ADDRESSES[name], f"directory-{name}") for name in "abcd"}
@@ -100,3 +101,9 @@ def test_the_members_page_offers_the_same_changes(made):
     offered = {f"{action} {row.node_id}" for row in report.members for action in possible_actions(row, report)}
     simple = {change: is_made for change, is_made in CHANGES.items() if len(change.split()) == 2}
     assert {change: change in offered for change in simple} == simple
+
+
+@pytest.mark.parametrize(("voters", "is_refused"), [("c", True), ("ac", False), ("abc", False)])
+def test_a_change_must_leave_a_voter_that_is_not_drained(voters, is_refused):
+    report = report_of(settings(), a=status("a"), b=status("b", role="leader"), c=status("c", drained=True))
+    assert ("raft drain --undo" in why_unable(report, voters, joining=())) == is_refused

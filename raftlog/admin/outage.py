@@ -1,0 +1,66 @@
+"""Tells the staff why a page of the admin cannot be served, without the usual wait for a leader."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any, Final
+
+from django.conf import settings
+from django.contrib.admin.sites import all_sites
+from django.db import DatabaseError
+from django.http import HttpRequest
+from django.template.loader import render_to_string
+from django.urls import NoReverseMatch, reverse
+
+from raftlog.admin.pages import may, report_of_cluster
+from raftlog.conf import load_settings
+from raftlog.exceptions import RaftlogError
+from raftlog.operations.ask import fetch_status
+from raftlog.operations.membership.majority import has_majority
+from raftlog.utils import hints
+from raftlog.utils.staleness import local_reads
+
+TIMEOUT: Final = 0.5  # seconds for the answer of this host's node
+
+
+def lacks_majority(request: HttpRequest) -> bool:
+    """Return whether this host's node has no leader, and too few connections to elect one. Asks once for a request."""
+    if "raftlog_lacks_majority" not in vars(request):
+        vars(request)["raftlog_lacks_majority"] = _node_lacks_majority()
+    return bool(vars(request)["raftlog_lacks_majority"])
+
+
+def _node_lacks_majority() -> bool:
+    try:
+        status = fetch_status(load_settings(), timeout=TIMEOUT)
+    except (RaftlogError, OSError):
+        return False
+    voters = [node_id for node_id, member in status.members.items() if member.voter]
+    connected = [node_id for node_id, member in status.members.items() if member.connected]
+    return not status.leader_id and not has_majority(voters, [status.node_id, *connected])
+
+
+def explain(request: HttpRequest, title: str, detail: str) -> str | None:
+    """Return the page for the site's staff, or with DEBUG for anybody. A stranger learns nothing about the hosts."""
+    namespaces = request.resolver_match.namespaces if request.resolver_match else []
+    site = next((each for each in all_sites if each.name in namespaces), None)
+    # The project's templates and context processors may need the database, which leaves the plain page.
+    with suppress(DatabaseError), local_reads():
+        if site is not None and hasattr(request, "user") and (settings.DEBUG or site.has_permission(request)):
+            request.current_app = site.name
+            context = site.each_context(request) | {"title": title, "detail": detail} | _cause(request, site)
+            return render_to_string("admin/raftlog/outage.html", context, request)
+    return None
+
+
+def _cause(request: HttpRequest, site: Any) -> dict[str, Any]:
+    report, cluster_url = report_of_cluster(), ""
+    if may(request, "view_cluster"):
+        with suppress(NoReverseMatch):  # the site may lack raftlog's pages
+            cluster_url = reverse("admin:raftlog_cluster_changelist", current_app=site.name)
+    return {
+        "has_node": any(row.reachable and row.node_id == report.here for row in report.members),
+        "lacks_majority": 2 * report.voters_answering <= report.voters and not report.witness_id,
+        "cluster_url": cluster_url,
+        "command": hints.for_playground("manage.py raft dashboard-url"),
+    }

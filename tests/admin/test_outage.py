@@ -1,0 +1,64 @@
+"""Without a majority, the admin's 503 comes quickly, and tells only the staff why."""
+
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+from django.contrib.admin import AdminSite
+from django.contrib.auth.models import AnonymousUser, User
+from django.urls import path, resolve
+
+from raftlog.client.effects import SHORT_TIMEOUT, Effects, timeout
+from raftlog.exceptions import ReadNotConfirmed
+from raftlog.middleware.unavailable import unavailable, watch
+from raftlog.operations.status.report import NodeStatus
+from tests.operations.status import reports
+
+ALONE = reports.status("a", leader_id="")
+urlpatterns = []
+
+
+@pytest.fixture
+def outage(with_admin, settings, monkeypatch):
+    from raftlog.admin import outage
+
+    site = AdminSite("office")
+    monkeypatch.setitem(globals(), "urlpatterns", [path("office/", site.urls), path("shop/", print)])
+    settings.ROOT_URLCONF, settings.STATIC_URL = __name__, "/static/"
+    monkeypatch.setattr(outage, "report_of_cluster", lambda: reports.report_of(reports.settings(), a=ALONE))
+    return SimpleNamespace(module=outage, site=site)
+
+
+def request_for(rf, url, user):
+    request = rf.get(url, headers={"accept": "text/html"})
+    request.resolver_match, request.user = resolve(url), user
+    return request
+
+
+@pytest.mark.parametrize(
+    ("url", "user", "is_told"),
+    [
+        ("/office/", User(is_staff=True, is_superuser=True), True),
+        ("/office/", User(), False),
+        ("/office/login/", AnonymousUser(), False),
+        ("/shop/", User(is_staff=True, is_superuser=True), False),
+    ],
+)
+def test_only_the_staff_learn_that_most_hosts_are_unreachable(outage, rf, url, user, is_told):
+    response = unavailable(request_for(rf, url, user), ReadNotConfirmed("use max_staleness()"), Effects())
+    text = response.content.decode()
+    assert response.status_code == 503
+    assert [each in text for each in ("Most hosts", "dashboard-url", "max_staleness")] == [is_told, is_told, False]
+
+
+@pytest.mark.parametrize(
+    ("url", "connected", "expected"),
+    [("/office/", False, SHORT_TIMEOUT), ("/office/", True, 10), ("/shop/", False, 10)],
+)
+def test_the_admin_waits_only_for_an_election_that_can_succeed(outage, rf, monkeypatch, url, connected, expected):
+    status = msgspec.convert(ALONE, NodeStatus)
+    status.members["b"].connected = connected
+    monkeypatch.setattr(outage.module, "fetch_status", lambda settings, timeout: status)
+    with Effects() as effects:
+        watch(request_for(rf, url, AnonymousUser()), effects)
+        assert timeout(10) == expected
