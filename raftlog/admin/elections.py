@@ -14,6 +14,7 @@ from raftlog.admin.pages import TIMEOUT, render, report_of_cluster
 from raftlog.conf import load_settings
 from raftlog.operations.ask import in_parallel, send
 from raftlog.operations.inspection.requests import (
+    ELECTION_CAUSES,
     ElectionEvent,
     ListElectionEvents,
 )
@@ -25,7 +26,6 @@ SHOWN_EVENTS: Final = 200
 SHOWN_TERMS: Final = 50
 BAR: Final = 600  # width of the timeline
 SHARED: Final = 1.0  # seconds for which all viewers share the nodes' responses
-REASONS: Final = ("pre-candidate", "stepped-down", "transfer", "transfer-abandoned")
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
@@ -85,7 +85,7 @@ def _ask_all(report: ClusterReport) -> list[dict[str, Any]]:
 
     def asked(node_id: str) -> list[ElectionEvent]:
         target = None if node_id == report.here else targets[node_id]
-        return send(settings, ListElectionEvents(SHOWN_EVENTS), target=target, timeout=TIMEOUT)
+        return send(settings, ListElectionEvents(SHOWN_EVENTS, SHOWN_TERMS), target=target, timeout=TIMEOUT)
 
     # A node that has just gone down is left out, which loses little because the other nodes have the events too.
     answers = in_parallel(asked, targets)
@@ -99,7 +99,7 @@ def terms_of(events: list[dict[str, Any]]) -> list[dict[str, Any]]:
     for event in sorted(events, key=lambda event: event["at"]):
         if event["leader_id"] and event["term"] not in first:
             first[event["term"]] = event
-    causes = [event for event in events if event["kind"] in REASONS]
+    causes = [event for event in events if event["kind"] in ELECTION_CAUSES]
     terms: list[dict[str, Any]] = []
     until = clock.wall_microseconds() / 1_000_000
     for term in sorted(first, reverse=True)[:SHOWN_TERMS]:

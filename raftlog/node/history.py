@@ -8,6 +8,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from raftlog.operations.inspection.requests import (
+    ELECTION_CAUSES,
     AppliedBatch,
     AppliedEntries,
     AppliedOutcome,
@@ -20,6 +21,7 @@ from raftlog.raft.server.ports import Outcome
 from raftlog.utils import clock
 
 KEPT_EVENTS: Final = 1_000
+KEPT_TERMS: Final = 100
 KEPT_ENTRIES: Final = 20_000  # outcomes and batches together
 KEPT_BYTES: Final = 8 << 20  # of results
 
@@ -65,6 +67,10 @@ class EventHistory:
         self._node_id = node_id
         self._lock = threading.Lock()  # guards updates to the counters and to all fields below
         self._events: deque[ElectionEvent] = deque(maxlen=KEPT_EVENTS)
+        # Failed elections soon fill _events during an outage. So for each term with a leader, the event that revealed
+        # the leader is kept here too, after the latest events that may explain the election.
+        self._terms: deque[list[ElectionEvent]] = deque(maxlen=KEPT_TERMS)
+        self._causes: deque[ElectionEvent] = deque(maxlen=2)  # a transfer makes the leader step down
         self._leader = ("", 0)  # the latest known leader, if any, and its term
         self._batches: deque[Batch] = deque()  # the most recent ones, in order and without gaps
         # The number of outcomes in _batches, plus one per batch so that batches without outcomes are evicted too.
@@ -79,6 +85,10 @@ class EventHistory:
                 if leader and (leader, event.term) != self._leader:
                     self._leader = (leader, event.term)
                     self.counts["leader_changes"] += 1
+                    self._terms.append([*self._causes, noted])
+                    self._causes.clear()
+                if kind in ELECTION_CAUSES:
+                    self._causes.append(noted)
                 self._events.append(noted)
         self.on_event()
 
@@ -100,7 +110,9 @@ class EventHistory:
     @ListElectionEvents.handler
     def newest_events(self, request: ListElectionEvents) -> list[ElectionEvent]:
         with self._lock:
-            return list(self._events)[: -request.count - 1 : -1]
+            newest = list(reversed(self._events))[: request.count]
+            terms = list(reversed(self._terms))[: request.terms]
+        return list(dict.fromkeys([*newest, *(event for term in terms for event in reversed(term))]))
 
     @GetAppliedEntries.handler
     def applied_between(self, request: GetAppliedEntries) -> AppliedEntries:

@@ -3,8 +3,12 @@
 import re
 
 import pytest
+from msgspec.structs import asdict
 
+from raftlog.node.history import KEPT_EVENTS, EventHistory
+from raftlog.operations.inspection.requests import ListElectionEvents
 from raftlog.operations.status.report import ClusterReport
+from raftlog.raft.consensus import events as raft_events
 
 
 @pytest.fixture
@@ -71,3 +75,20 @@ def test_the_first_sentence_says_who_leads_and_why(page):
     assert re.fullmatch(r"Node b has been the leader for .+, since node c stopped responding\.", sentence)
     assert page.summary(ClusterReport(leader_id="a", term=4), terms) == "Node a is the leader."
     assert "has no leader" in page.summary(ClusterReport(term=3), terms)
+
+
+def test_the_failed_elections_of_an_outage_do_not_displace_earlier_terms(page):
+    history = EventHistory("a")
+    history.note_event(raft_events.LeaderFound(term=1, leader_id="b"))
+    history.note_event(raft_events.BecamePreCandidate(term=1))
+    history.note_event(raft_events.LeaderFound(term=2, leader_id="c"))
+    for _ in range(KEPT_EVENTS):
+        history.note_event(raft_events.BecamePreCandidate(term=2))
+    history.note_event(raft_events.BecameLeader(term=3))
+    answer = history.newest_events(ListElectionEvents(page.SHOWN_EVENTS, page.SHOWN_TERMS))
+    terms = page.terms_of([asdict(each) | {"node_id": "a"} for each in answer])
+    assert [(term["leader_id"], term["reason"]) for term in terms] == [
+        ("a", "node c stopped responding"),
+        ("c", "node b stopped responding"),
+        ("b", ""),
+    ]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -32,6 +32,10 @@ class DescribeEntry(NodeRequest[LogBase], frozen=True, tag="describe_entry"):
     index: int
 
 
+# The kinds of events that can explain an election.
+ELECTION_CAUSES: Final = ("pre-candidate", "stepped-down", "transfer", "transfer-abandoned")
+
+
 class ElectionEvent(msgspec.Struct, frozen=True):
     at: float  # Unix time
     term: int
@@ -44,6 +48,7 @@ class ListElectionEvents(NodeRequest[list[ElectionEvent]], frozen=True, tag="ele
     """The newest event comes first."""
 
     count: int = 200
+    terms: int = 0  # also the events that began this many of the latest terms with a leader, however old they are
 
 
 class AppliedBatch(NamedTuple):
