@@ -13,7 +13,7 @@ from raftlog.operations.recovery.cluster_ids import DRILL_NOTICE, is_drill
 from raftlog.operations.status.report import MemberStatus, NodeStatus, TemporaryLearnerStatus, WithheldLease
 from raftlog.operations.status.sections import ConfigurationStatus, ThreadStatus, WriteLockRequest, WriteLockStatus
 from raftlog.raft.consensus.configuration import Configuration
-from raftlog.raft.consensus.progress import ProgressState
+from raftlog.raft.consensus.progress import Progress, ProgressState
 from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.consensus.read_leases import follower_lease_state, holds_lease, own_lease_state
 from raftlog.raft.consensus.state import LeaseState, Role
@@ -158,6 +158,12 @@ def _temporary_learners(raft: Raft, now: float) -> dict[str, TemporaryLearnerSta
     return learners
 
 
+def _missing_entries(raft: Raft, progress: Progress) -> int | None:
+    """A new leader starts with a match_index of 0, and so cannot tell until the follower has responded."""
+    is_known = progress.match_index > 0 or progress.acked_round > 0
+    return raft.log.last_index - progress.match_index if is_known else None
+
+
 def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now: float) -> MemberStatus:
     """Describe one member as this node sees it. The caller must hold the monitor."""
     raft = state.raft
@@ -190,7 +196,7 @@ def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now:
         has_wrong_clock=node_id in clock_errors and node_id in wrong_clocks,
         match_index=progress.match_index if progress else None,
         next_index=progress.next_index if progress else None,
-        lag=raft.log.last_index - progress.match_index if progress else None,
+        lag=_missing_entries(raft, progress) if progress else None,
         lease=lease.value if lease else "",
         lease_withheld=withheld,
     )
