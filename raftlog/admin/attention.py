@@ -34,6 +34,7 @@ SCHEDULES: Final = PageLink("../schedule/", _("View the schedules"), "view_sched
 
 BY_CONDITION: Final = {
     "election": ELECTIONS,
+    "frequent_elections": ELECTIONS,
     "write_lock_held": ACTIVITY,
     "apply_fails": LOG,
     "entry_held": LOG,

@@ -9,7 +9,7 @@ from django.http import HttpRequest, HttpResponseBase
 from raftlog.admin.attention import link_for
 from raftlog.admin.diagram import picture
 from raftlog.admin.pages import render, report_of_cluster, rights_of
-from raftlog.operations.status.conditions import HAS_LEADER, JOB_FAILING
+from raftlog.operations.status.conditions import HAS_LEADER
 from raftlog.operations.status.notices import held_back_feature_version, long_held_lock, withheld_leases
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.status import (
@@ -45,5 +45,6 @@ def fragment_context(report: ClusterReport) -> dict[str, Any]:
 
 
 def colours(report: ClusterReport) -> dict[str, bool]:
-    can_write = report.exit_code in (HAS_LEADER, JOB_FAILING)
+    # A voter that is not up may still acknowledge entries, but some host has to serve the request.
+    can_write = report.can_write and report.voters_up > 0
     return {"is_well": report.exit_code == HAS_LEADER and report.voters_up == report.voters, "can_write": can_write}

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.usefixtures("with_admin")
 
 
 def above_the_diagram(*conditions, rights=LIVE_PERMISSIONS):
-    report = ClusterReport(voters=3, voters_up=3, conditions=list(conditions))
+    report = ClusterReport(voters=3, voters_up=3, can_write=True, conditions=list(conditions))
     return fragment("cluster", report, set(rights)).partition("<svg")[0]
 
 
@@ -69,3 +69,15 @@ def test_a_reworded_warning_keeps_its_link(text):
 def test_a_warning_without_a_known_code_links_to_the_members():
     text = "2 scheduled calls have failed"
     assert links_for_status(warnings=[{"code": "of a later release", "text": text}]) == [MEMBERS]
+
+
+def test_frequent_elections_link_to_the_elections():
+    assert links_in(above_the_diagram(describe_condition("frequent_elections", detail="9"))) == ["elections/"]
+
+
+@pytest.mark.parametrize("page", ["cluster", "members"])
+def test_the_banner_is_amber_while_writes_still_succeed(page):
+    diverged = status("a", problems=[{"code": "diverged", "text": "row 7 differs"}])
+    markup = fragment(page, report_of(settings(), a=diverged, b=status("b", role="leader")), set())
+    assert "writes still succeed" in markup
+    assert "rl-health rl-warned" in markup
