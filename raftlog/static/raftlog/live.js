@@ -66,6 +66,32 @@
     document.addEventListener("pointermove", () => { movedAt = performance.now(); });
     const isAimedAt = () => fragment.querySelector("button:hover, button:active") && performance.now() - movedAt < STILL;
 
+    // What a page shows is only known while updates arrive. The next update undoes all that showUnknown() changes.
+    const OUTDATED = 8000; // ms without an update. A poll takes several seconds if it has to wait for a node
+    let shownAt = Date.now(); // unlike performance.now(), this advances while the computer sleeps
+
+    const formatAge = (seconds) => {
+        const [unit, length] = seconds < 120 ? ["second", 1] : seconds < 7200 ? ["minute", 60] : ["hour", 3600];
+        return new Intl.RelativeTimeFormat(document.documentElement.lang || "en").format(-Math.floor(seconds / length), unit);
+    };
+
+    const showUnknown = () => {
+        const text = status.dataset.lastSeen.replace("{age}", formatAge((Date.now() - shownAt) / 1000));
+        fragment.classList.add("rl-outdated");
+        Object.assign(fragment.querySelector("[data-verdict]"), {className: "rl-health rl-unknown", textContent: text});
+        fragment.querySelector(".rl-picture")?.setAttribute("aria-label", text);
+        for (const each of fragment.querySelectorAll("[data-current]")) each.textContent = status.dataset.unknown;
+        for (const each of document.querySelectorAll(".rl-charts output")) each.textContent = "–";
+        if (status.classList.contains("rl-on") && !isAimedAt()) setStatus(`${status.dataset.off} ${status.dataset.retrying}`, false);
+    };
+
+    const isOutdated = () => fragment.classList.contains("rl-outdated") || Date.now() - shownAt > OUTDATED;
+    const checkAge = () => {
+        if (isOutdated()) showUnknown();
+    };
+    setInterval(checkAge, 1000);
+    document.addEventListener("visibilitychange", checkAge);
+
     const show = (html) => {
         if (isAimedAt()) return; // the next update comes soon
         const made = document.createElement("template");
@@ -75,6 +101,8 @@
             if (token) input.setAttribute("value", token.value);
         });
         updateChildren(fragment, made.content);
+        fragment.classList.remove("rl-outdated");
+        shownAt = Date.now();
     };
 
     // One polyline per run of consecutive values, so that gaps in the measurements stay blank.
@@ -153,7 +181,7 @@
         // The node's samples lack the lag, so those that are about as new as the table get it from there.
         if (message.html) for (const each of added.slice(-3)) each.lag = lag();
         samples = samples.concat(added).sort((a, b) => a.at - b.at).slice(-KEPT);
-        drawAll();
+        if (!isOutdated()) drawAll();
     };
 
     let pushedAt = -Infinity; // when the WebSocket last brought a report
@@ -184,6 +212,7 @@
                 // The WebSocket has brought something newer.
             } else if (message.error) {
                 setStatus(`${status.dataset.off} ${status.dataset.retrying} ${message.error.message}`, false);
+                showUnknown();
             } else {
                 receive(message);
                 setStatus(`${status.dataset.polling} ${message.off || whyNotPushed}`.trim(), !message.off);
