@@ -28,6 +28,7 @@ class ConfirmedActionsAdmin(ReadOnlyAdmin):
 
     class Media:
         css: ClassVar = {"all": ["raftlog/scheduled.css"]}
+        js = ("raftlog/submit_once.js",)
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         return super().get_queryset(request).using(load_settings().database)

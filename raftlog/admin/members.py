@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import cached_property
 from typing import Any, Final
 
 from django import forms
@@ -10,17 +11,21 @@ from django.contrib import messages
 from django.core.exceptions import PermissionDenied
 from django.db import DatabaseError
 from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
+from django.utils.html import format_html
 from django.utils.translation import gettext_lazy as _
 from django.utils.translation import gettext_noop
 
 from raftlog.admin.cluster import colours
 from raftlog.admin.member_actions import accepts_changes, advised_action, is_changing, possible_actions
+from raftlog.admin.member_repeats import has_taken_effect
+from raftlog.admin.member_tolerance import tolerance_of
 from raftlog.admin.pages import may, refuse_unless, render, report_of_cluster
 from raftlog.conf import addresses, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.models import Cluster as ClusterModel
-from raftlog.operations.membership.members import ChangeUnconfirmed, Cluster, describe, tolerance
+from raftlog.operations.membership.majority import members_up
+from raftlog.operations.membership.members import ChangeUnconfirmed, Cluster, describe
 from raftlog.operations.membership.requests import AbandonChange
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.status import temporary_learners_sentence
@@ -46,38 +51,55 @@ ACTIONS: Final = {
 }
 
 
+class AddressField(forms.CharField):
+    def clean(self, value: Any) -> str:
+        try:
+            return addresses.clean_address(super().clean(value))
+        except ValueError as error:
+            message = _("%(error)s. Use ws://host:port or wss://host:port.")
+            raise forms.ValidationError(message, params={"error": error}) from error
+
+
 class NodeForm(forms.Form):
     """The form for adding a node."""
 
     node_id = forms.CharField(max_length=NODE_ID_LENGTH, label=_("Node ID"), help_text=_("The new node's NODE_ID."))
-    address = forms.CharField(
+    address = AddressField(
         max_length=200, label=_("Address"), help_text=_("Its ADDRESS: ws://host:port or wss://host:port.")
     )
     learner = forms.BooleanField(
         required=False, label=_("Learner"), help_text=_("A learner receives all changes but never votes.")
     )
 
-    def clean_address(self) -> str:
-        try:
-            return addresses.clean_address(str(self.cleaned_data["address"]))
-        except ValueError as error:
-            message = _("%(error)s. Use ws://host:port or wss://host:port.")
-            raise forms.ValidationError(message, params={"error": error}) from error
+
+class ReplaceForm(forms.Form):
+    node_id = forms.CharField(widget=forms.HiddenInput)
+    by = forms.CharField(max_length=NODE_ID_LENGTH, label=_("ID of the new node"))
+    address = AddressField(max_length=200, label=_("Address of the new node"))
+
+
+# The actions for which something is typed.
+FORMS: Final[dict[str, type[forms.Form]]] = {"add": NodeForm, "replace": ReplaceForm}
+
+
+def names_in(data: dict[str, Any]) -> dict[str, str]:
+    return {"node": str(data.get("node_id", "")), "by": str(data.get("by", ""))}
+
+
+def title_of(action: str, data: dict[str, Any]) -> str:
+    return _(ACTIONS[action]) % names_in(data)
 
 
 class MembershipChange:
     """A requested action and the resulting membership. Immutable. Raises RaftlogError if the action is impossible."""
 
     def __init__(self, action: str, data: dict[str, Any]) -> None:
-        if action not in ACTIONS:
-            message = _("%(action)r is not one of the actions %(actions)s. Reload the page.")
-            raise ConfigurationChangeRefused(message % {"action": action, "actions": ", ".join(ACTIONS)})
         self.action = action
         self.node_id = str(data.get("node_id", ""))
         self.cluster = Cluster(load_settings(), leader_timeout=LEADER_TIMEOUT)
         self.before = self.cluster.configuration
-        self._names = {"node": self.node_id, "by": str(data.get("by", ""))}
-        self.title = _(ACTIONS[action]) % self._names
+        self._names = names_in(data)
+        self.title = title_of(action, data)
         self.target = self._target(data)
         if self.target is not None:
             self.cluster.refuse_impossible(self.target)
@@ -114,10 +136,13 @@ class MembershipChange:
             raise ConfigurationChangeRefused(message % {"node": node_id})
         return self.cluster.new_server(address, node_id, priority)
 
-    @property
+    @cached_property
     def quorum(self) -> tuple[str, str]:
         """Describe how many voters may fail before and after the change."""
-        return tolerance(len(self.before.voters)), tolerance(len((self.target or self.before).voters))
+        after, up = self.target or self.before, members_up(report_of_cluster())
+        # A new node counts, because it becomes a voter only once it has caught up.
+        new = after.servers.keys() - self.before.servers.keys()
+        return tolerance_of(self.before.voters, up), tolerance_of(after.voters, up | new)
 
     @property
     def summary(self) -> str:
@@ -140,7 +165,7 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     return show(request, context, NodeForm())
 
 
-def show(request: HttpRequest, context: dict[str, Any], form: NodeForm) -> HttpResponseBase:
+def show(request: HttpRequest, context: dict[str, Any], form: forms.Form) -> HttpResponseBase:
     rights = {"may_change": may(request, "change_members"), "may_transfer": may(request, "transfer_leadership")}
     context |= fragment_context(report_of_cluster()) | rights | {"form": form}
     return render(request, "members", context, status=400 if form.errors else 200)
@@ -161,26 +186,50 @@ def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     """Ask for confirmation, or carry out what was confirmed."""
     action = request.POST.get("action", "")
     refuse_unless(request, "transfer_leadership" if action == "transfer" else "change_members")
-    data: dict[str, Any] = {name: request.POST.get(name, "") for name in ("node_id", "by", "address")}
-    if action == "add":
-        form = NodeForm(request.POST)
+    if action not in ACTIONS:
+        message = _("%(action)r is not one of the actions %(actions)s. Reload the page.")
+        messages.error(request, message % {"action": action, "actions": ", ".join(ACTIONS)})
+        return HttpResponseRedirect(request.path)
+    typed = {name: value.strip() for name, value in request.POST.dict().items() if isinstance(value, str)}
+    data: dict[str, Any] = {"node_id": typed.get("node_id", "")}
+    if action == "replace" and "by" not in typed:
+        return show_form(request, context, ReplaceForm(initial=data))
+    form = FORMS[action](typed) if action in FORMS else None
+    if form is not None:
         if not form.is_valid():
-            return show(request, context, form)
+            return show_form(request, context, form)
         data = form.cleaned_data
-    if action == "replace" and not data["address"]:
-        return render(request, "replace", context | {"node_id": data["node_id"], "live_path": ""})
+
+    is_confirmed, title = typed.get("confirmed") == "yes", title_of(action, data)
     try:
         change = MembershipChange(action, data)
-        if request.POST.get("confirmed") != "yes":
+        if not is_confirmed:
             return render(
                 request, "confirm", context | {"change": change, "data": {**data, "action": action}, "live_path": ""}
             )
         begin_and_record(request, change)
     except RaftlogError as error:
-        messages.error(request, with_code(error))
-    else:
-        messages.success(request, _("%(change)s: started. This page shows the progress.") % {"change": change.title})
+        if not (is_confirmed and has_taken_effect(action, data)):
+            return show_refusal(request, context, form, title, error)
+    messages.success(request, _("%(change)s: started. This page shows the progress.") % {"change": title})
     return HttpResponseRedirect(request.path)  # works with any AdminSite
+
+
+def show_form(request: HttpRequest, context: dict[str, Any], form: forms.Form) -> HttpResponseBase:
+    if isinstance(form, ReplaceForm):
+        return render(request, "replace", context | {"form": form, "live_path": ""}, status=400 if form.errors else 200)
+    return show(request, context, form)
+
+
+def show_refusal(
+    request: HttpRequest, context: dict[str, Any], form: forms.Form | None, title: str, error: RaftlogError
+) -> HttpResponseBase:
+    if form is not None:
+        form.add_error(None, with_code(error))
+        return show_form(request, context, form)
+    # The title comes first, because the admin capitalizes a message, and the error may begin with a node's ID.
+    messages.error(request, format_html("{}: {}", title, with_code(error)))
+    return HttpResponseRedirect(request.path)
 
 
 def begin_and_record(request: HttpRequest, change: MembershipChange) -> None:
