@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Any, Final
 
 from django.apps import apps
@@ -23,6 +24,7 @@ from raftlog.admin.log_sentences import (
     listed_values,
     shows_username,
     user_names,
+    users_named,
     users_of,
     without_bookkeeping,
     worded,
@@ -71,16 +73,13 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
 
 def key_of_user(access: RowAccess, given: str) -> str:
     """Return the key of the user with this key or, if the viewer may see it, with this username."""
-    if given:
-        model: Any = get_user_model()
-        for field in ("pk", model.USERNAME_FIELD):
-            try:
-                user = model._default_manager.filter(**{field: given}).first()
-                if user is not None and shows_username(access, user):
-                    return str(user.pk)
-            except (ValidationError, ValueError):  # it is not a value of that field
-                continue
-    return given
+    if not given:
+        return ""
+    with suppress(ValidationError, ValueError):  # it is not a key
+        user = get_user_model()._default_manager.filter(pk=given).first()
+        if user is not None and shows_username(access, user):
+            return str(user.pk)
+    return next(iter(users_named(access, given)), given)
 
 
 def search(

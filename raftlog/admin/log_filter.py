@@ -22,7 +22,8 @@ from django.utils.translation import gettext_lazy as _
 
 from raftlog import parts
 from raftlog.admin.log_reader import EXPECTED
-from raftlog.admin.log_sentences import is_bookkeeping_table
+from raftlog.admin.log_rows import rows_of
+from raftlog.admin.log_sentences import is_bookkeeping_table, users_named
 from raftlog.admin.permissions import visibility_for
 from raftlog.admin.row_access import RowAccess
 from raftlog.admin.stored_values import key_as_text, key_of
@@ -92,16 +93,28 @@ class LogFilter:
     def __init__(self, wanted: dict[str, Any], user: str, access: RowAccess) -> None:
         self._kind, self._outcome, self._command = wanted["kind"], wanted["outcome"], wanted["command"]
         self._user = user
-        self._key = wanted["object"]
-        self._words = wanted["q"].lower().split()
         self._visible = visibility_for(access)
-        model = wanted["model"]
+        # Each word of the search, and the keys of the users with that name. An entry has only its actor's key.
+        self._words = {
+            word.lower(): users_named(access, word) if self._visible.arguments else [] for word in wanted["q"].split()
+        }
+        model, key = wanted["model"], wanted["object"]
+        # Asking first also exempts a row from the limit on lookups in a large entry.
+        self._is_object_hidden = bool(key) and not access.shows(model, key)
         self._tables = frozenset(names_in_feed(model) if model else ())
-        self._stored_keys = _stored_forms(model, self._key) if self._key else None
-        # Asking first also exempts this row from the limit on lookups in a large entry.
-        self._is_object_hidden = bool(self._key) and not access.shows(model, self._key)
+        self._keys: dict[str, str] = {}  # table -> the key of the object's row there
+        self._stored_keys: dict[str, list[Any]] = {}
+        for owner, row_key in (rows_of(model, key) if key else {}).items():
+            if access.shows(owner, row_key):
+                self._keys |= dict.fromkeys(names_in_feed(owner), row_key)
+                self._stored_keys |= dict.fromkeys(names_in_feed(owner), _stored_forms(owner, row_key))
+        self._tables |= frozenset(self._keys)
+        self._is_for_object = bool(key)
         # How far a search gets in its time would tell others whether a hidden value contains a word.
-        self._needles = [_needles(word) for word in self._words] if self._visible.statements else []
+        searched = self._words if self._visible.statements else {}
+        self._needles = [
+            [*_needles(word), *(key.encode().lower() for key in users)] for word, users in searched.items()
+        ]
 
     @property
     def shows_bookkeeping(self) -> bool:
@@ -110,13 +123,14 @@ class LogFilter:
     # Described entries
 
     def matches(self, item: dict[str, Any]) -> bool:
+        actor = (item.get("actor") or {}).get("user")
         return (
             self._has_kind(item)
             and self._outcome in ("", item.get("outcome"))
             and self._command in ("", item.get("command"))
-            and self._user in ("", (item.get("actor") or {}).get("user"))
+            and self._user in ("", actor)
             and (not self._tables or any(map(self._is_wanted_row, item.get("changes", ()))))
-            and all(any(_has_word(value, word) for value in _searched_values(item)) for word in self._words)
+            and all(actor in users or _mentions(item, word) for word, users in self._words.items())
         )
 
     def _has_kind(self, item: dict[str, Any]) -> bool:
@@ -128,7 +142,10 @@ class LogFilter:
         return bool(is_asked_for) or not is_bookkeeping(item)
 
     def _is_wanted_row(self, change: dict[str, Any]) -> bool:
-        return change.get("table") in self._tables and (not self._key or key_of(change) == self._key)
+        table = change.get("table")
+        if not self._is_for_object:
+            return table in self._tables
+        return table in self._keys and key_of(change) == self._keys[table]
 
     # Payloads
 
@@ -162,7 +179,7 @@ class LogFilter:
         return True
 
     def _may_have_key(self, payload: bytes) -> bool:
-        if not self._stored_keys:
+        if not self._stored_keys or not all(self._stored_keys.values()):
             return True
         try:
             write_set = decode_write_set(memoryview(payload)[HEADER_BYTES:])
@@ -173,10 +190,10 @@ class LogFilter:
                     table = write_set.tables[step.table][0]  # type: ignore[union-attr,index]
                 else:
                     continue
-                is_wanted = table in self._tables
+                is_wanted = table in self._stored_keys
                 if is_wanted and write_set.flags & FAST_PATH:  # its rows have no keys yet
                     return True
-                if is_wanted and any(key in row for row in rows for key in self._stored_keys):
+                if is_wanted and any(key in row for row in rows for key in self._stored_keys[table]):
                     return True
         except (InvalidEntry, IndexError):  # the entry is described without rows
             return False
@@ -201,6 +218,10 @@ def _stored_forms(model: type[Model], key: str) -> list[Any]:
     if isinstance(value, uuid.UUID):
         return [key, value.hex]
     return [key, value] if isinstance(value, int | str) and not isinstance(value, bool) else []
+
+
+def _mentions(item: dict[str, Any], word: str) -> bool:
+    return any(_has_word(value, word) for value in _searched_values(item))
 
 
 def _searched_values(item: dict[str, Any]) -> Iterator[Any]:

@@ -10,6 +10,7 @@ from django.utils.translation import gettext as _
 
 from raftlog.admin.permissions import visibility_for
 from raftlog.admin.row_access import RowAccess
+from raftlog.admin.stored_values import split_by_row
 from raftlog.admin.visible_rows import restrict_changes
 from raftlog.apply.batch import Entry
 from raftlog.apply.metadata.rejections import Rejections
@@ -40,6 +41,9 @@ class PublicReader(RedactingReader):
 
     def describe(self, entry: Entry, known: Rejections | None) -> list[dict[str, Any]]:
         items = super().describe(entry, known)
+        for item in items:
+            if "changes" in item:
+                item["changes"] = [row for change in item["changes"] for row in split_by_row(change)]
         if self._access is not None:
             restrict_changes(self._access, [change for item in items for change in item.get("changes", ())])
         for item in items:

@@ -7,7 +7,6 @@ from typing import Any, Final
 
 from django.contrib.admin.utils import quote
 from django.contrib.auth import get_user_model
-from django.db import DatabaseError
 from django.db.models import Model
 from django.http import HttpRequest
 from django.urls import NoReverseMatch, reverse
@@ -157,14 +156,25 @@ def user_names(access: RowAccess, keys: Iterable[str]) -> dict[str, str]:
     model = get_user_model()
     valid = [key for key in names if key_as_text(model, key) is not None]
     try:
-        users = list(model._default_manager.filter(pk__in=valid))
-    except (DatabaseError, OverflowError, ValueError):  # raftlog.actor() accepts any text as a key
+        users = model._default_manager.filter(pk__in=valid)
+        return names | {str(user.pk): str(user.get_username()) for user in users if shows_username(access, user)}
+    except Exception:  # noqa: BLE001  (raftlog.actor() accepts any text as a key, and the model is the project's)
         return names
-    return names | {str(user.pk): user.get_username() for user in users if shows_username(access, user)}
 
 
 def shows_username(access: RowAccess, user: Any) -> bool:
     return access.shows(type(user), user.pk, user.USERNAME_FIELD)
+
+
+def users_named(access: RowAccess, name: str) -> list[str]:
+    """Return the keys of the users whose username the viewer may see and is `name` in any case, an exact one first."""
+    model: Any = get_user_model()
+    try:
+        users = list(model._default_manager.filter(**{f"{model.USERNAME_FIELD}__iexact": name}).order_by("pk"))
+        users.sort(key=lambda user: user.get_username() != name)
+    except Exception:  # noqa: BLE001  (the name may not be a value of that field, and the model is the project's)
+        return []
+    return [str(user.pk) for user in users if shows_username(access, user)]
 
 
 def users_of(items: Iterable[dict[str, Any]]) -> list[str]:

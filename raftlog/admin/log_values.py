@@ -8,13 +8,12 @@ from decimal import Decimal
 from typing import Any, Final
 
 from django.contrib.admin.utils import display_for_field, display_for_value
-from django.core.exceptions import ObjectDoesNotExist
-from django.db import DatabaseError, models
+from django.db import models
 from django.utils.safestring import SafeString
 from django.utils.text import capfirst
 
 from raftlog.admin.row_access import RowAccess
-from raftlog.admin.stored_values import CONVERSION_ERRORS, python_value
+from raftlog.admin.stored_values import python_value
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.operations.inspection.secrets import SECRET, is_hidden
 
@@ -56,11 +55,11 @@ class FieldDisplay:
             if field.is_relation and stored is not None:
                 return self._related_name(field, stored)
             return display_for_field(python_value(field, stored), field, EMPTY, avoid_link=True)
-        except CONVERSION_ERRORS:
+        except Exception:  # noqa: BLE001  (the field may have had another type, and its code is the project's)
             return stored
 
     def _related_name(self, field: Any, key: Any) -> str:
-        """Return the object's present name, or its key if it is gone or the viewer may not see it."""
+        """Return the object's present name, or its key if it is gone, hidden from the viewer, or has no name."""
         if (field, key) not in self._related_names:
             model, name = field.related_model, str(key)
             if not SECRET.search(model._meta.db_table):
@@ -68,7 +67,7 @@ class FieldDisplay:
                     related = model._base_manager.get(**{field.target_field.name: key})
                     if self._access.shows(model, related.pk):
                         name = _public_name(related) or name
-                except (ObjectDoesNotExist, DatabaseError):
+                except Exception:  # noqa: BLE001  (the project's __str__() may raise anything)
                     name = str(key)
             self._related_names[field, key] = name
         return self._related_names[field, key]

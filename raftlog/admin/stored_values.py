@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import json
+import re
 from typing import Any, Final
 
 from django.conf import settings as django_settings
@@ -40,6 +41,26 @@ def key_of(change: dict[str, Any]) -> str | None:
     else:
         (value,) = key.values()
     return None if value is None or is_hidden(value) else key_as_text(model, value)
+
+
+def split_by_row(change: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return an addition as one change for each row, if its condition lists the keys of exactly the changed rows.
+
+    For example, Django updates an inherited field with `WHERE id IN (...)`. Any other change is returned as it is.
+    """
+    model = models_by_table().get(change.get("table", ""))
+    if model is None or change["operation"] != "add" or not change["key"]:
+        return [change]
+    ((condition, parameters),) = change["key"].items()
+    column = model._meta.pk.column or ""
+    test = re.search(rf"(?:^\(?| AND ){re.escape(column)} (= \?|IN \([?, ]+\))", condition)
+    if test is None or not isinstance(parameters, list):
+        return [change]
+    first = condition.count("?", 0, test.start())
+    keys = parameters[first : first + test[1].count("?")]
+    if len(keys) != change["count"]:
+        return [change]
+    return [change | {"key": {f"{column} = ?": [key]}, "count": 1} for key in keys]
 
 
 def key_as_text(model: type[Model], value: Any) -> str | None:

@@ -70,6 +70,8 @@ def test_each_filter_selects_its_entries(bank):
         "command=raftlog_locks.renew": [8],
         "actor=8": [5, 4],
         "actor=ada": [9, 3],
+        "actor=ADA": [9, 3],
+        "q=Ada": [9, 3],
         "actor=nobody": [],
         "model=bank.account": [6, 4, 3],
         "model=bank.account&object=300": [4, 3],

@@ -71,7 +71,7 @@ def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("--limit", type=int, default=50, help="maximum number of entries to show (default: 50)")
     parser.add_argument("--term", type=int, help="only entries of this term")
     parser.add_argument("--kind", choices=sorted(KIND_NAMES.values()), help="only entries of this kind")
-    parser.add_argument("--command", metavar="NAME", help="only calls of this command")
+    parser.add_argument("--command", metavar="NAME", help="only calls of this command, such as shop.buy or buy")
     parser.add_argument("--since", metavar="TIME", help="earliest log time, such as 2026-03-01T12:00:00")
     parser.add_argument("--until", metavar="TIME", help="latest log time")
     parser.add_argument("--grep", metavar="REGEX", help="only entries whose output line matches")
@@ -152,13 +152,19 @@ def build_filter(options: dict[str, Any]) -> Matches:
 
     def matches(entry: dict[str, Any]) -> bool:
         return (
-            all(options[name] in (None, entry.get(name)) for name in ("term", "kind", "command"))
+            all(options[name] in (None, entry.get(name)) for name in ("term", "kind"))
+            and (options["command"] is None or is_named(entry.get("command", ""), options["command"]))
             and (since is None or datetime.datetime.fromisoformat(entry["time"]) >= since)
             and (until is None or datetime.datetime.fromisoformat(entry["time"]) <= until)
             and (pattern is None or pattern.search(format_entry(entry)) is not None)
         )
 
     return matches
+
+
+def is_named(command: str, name: str) -> bool:
+    """Whether `name` is the command's name, with or without its app's label."""
+    return name.casefold() in (command.casefold(), command.rpartition(".")[2].casefold()) if command else False
 
 
 def parse_time(text: str | None, option: str) -> datetime.datetime | None:

@@ -1,5 +1,14 @@
-/* Continues a search of the Log page that has run out of time, and adds what it finds. Without it, a link does that. */
+/* The Log page, which also works without this script. */
 "use strict";
+
+// Where the filters are above the list, those that are not in use start closed.
+(() => {
+    const filters = document.getElementById("rl-filters");
+    if (getComputedStyle(filters).order === "0") return;
+    for (const each of filters.querySelectorAll("details")) each.open = !each.querySelector("li:first-child [aria-current]");
+})();
+
+// Continues a search that has run out of time, and adds what it finds.
 (async () => {
     const ENOUGH_ROWS = 50, MAX_REQUESTS = 50;
     for (let requests = 0; requests < MAX_REQUESTS; requests++) {

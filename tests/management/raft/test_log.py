@@ -93,6 +93,7 @@ def test_a_page_names_the_command_for_the_next_one(directory):
     [
         (["--term", "2", "--limit", "2"], [29, 30]),
         (["--kind", "no-op"], [1, 21]),
+        (["--command", "buy", "--to", "6"], [3, 5]),
         *exhaustive(
             (["--command", "shop.buy", "--to", "6"], [3, 5]),
             (["--since", "2026-01-01T00:00:29+00:00"], [29, 30]),
