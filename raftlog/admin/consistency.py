@@ -1,100 +1,107 @@
-"""The "Consistency" page: the nodes' running hashes, and an on-demand comparison of all rows."""
+"""The "Consistency" page: known divergences, the nodes' running hashes, and the latest comparison of all rows."""
 
 from __future__ import annotations
 
-import threading
+import datetime
 from typing import Any, Final
 
 from django.contrib import messages
 from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
 from django.utils.translation import gettext as _
 
-from raftlog.admin.pages import may, node_not_responding, refuse_unless, render
+from raftlog.admin.comparisons import latest_comparison, members_of, start_comparison
+from raftlog.admin.pages import may, node_not_responding, refuse_unless, render, report_of_cluster
 from raftlog.admin.row_access import RowAccess
 from raftlog.admin.visible_rows import visible_differences
 from raftlog.conf import load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import fetch_status
-from raftlog.operations.divergence.cluster_digest import (
-    MemberDigest,
-    compare_rows,
-    difference_lines,
-    find_members,
-    sentence,
-)
+from raftlog.operations.divergence.cluster_digest import IDENTICAL, difference_lines, sentence
+from raftlog.operations.divergence.comparison_requests import RowComparison
+from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.sections import Found
 from raftlog.operations.status.without_node import runs_without_node
-from raftlog.utils import clock
+from raftlog.raft.server.problems import WarningCode
+from raftlog.templatetags.raftlog_cluster import with_code
 
-TIMEOUT: Final = 60.0  # seconds for each answer
-
-
-class Comparison:
-    """The latest comparison that this process started. Only one runs at a time. Thread-safe."""
-
-    def __init__(self) -> None:
-        self._lock = threading.Lock()  # held by begin(), so that only one thread starts
-        # Pages read the fields below without the lock. Only begin() changes the first two.
-        self._thread: threading.Thread | None = None  # None: no comparison has begun
-        self.began_at = 0.0  # seconds since the epoch; 0: never
-        # begin() clears these three, and the comparison's thread fills them.
-        self.rows: dict[str, str] = {}  # node -> its progress, or why it failed
-        self.found: dict[str, Any] | None = None  # the report; None: there is none yet
-        self.error = ""  # why the comparison failed; "": the comparison did not
-
-    @property
-    def is_running(self) -> bool:
-        return self._thread is not None and self._thread.is_alive()
-
-    def begin(self) -> bool:
-        """Start a comparison. Returns False if one is already running."""
-        with self._lock:
-            if self.is_running:
-                return False
-            self.rows, self.found, self.error = {}, None, ""
-            self.began_at = clock.wall_microseconds() / 1_000_000
-            self._thread = threading.Thread(target=self._main, name="raftlog-admin-digest", daemon=True)
-            self._thread.start()
-            return True
-
-    def _main(self) -> None:
-        try:
-            settings = load_settings()
-            self.found = compare_rows(settings, find_members(settings), [], TIMEOUT, self._note)
-        except Exception as error:  # noqa: BLE001  (the page displays any error)
-            self.error = f"{type(error).__name__}: {error}"
-
-    def _note(self, members: list[MemberDigest]) -> None:
-        self.rows = {m.node_id: m.error or f"{m.status.rows:,} rows" for m in members}
-
-
-_comparison = Comparison()
+DIVERGENCES: Final = ("diverged", "all_diverged", WarningCode.MAY_DIFFER, WarningCode.DATABASES_DIFFER)
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     is_only_member = runs_without_node(load_settings())
     if request.method == "POST":
         refuse_unless(request, "run_digest")
-        if not is_only_member and not _comparison.begin():
-            messages.warning(request, _("A comparison is already running. Wait for its result."))
+        try:
+            if not is_only_member:
+                start_comparison(report_of_cluster())
+        except RaftlogError as error:
+            messages.error(request, with_code(error))
         return HttpResponseRedirect(request.path)
     if is_only_member:
         return render(request, "consistency", context | {"is_only_member": True})
-    context |= {"may_run": may(request, "run_digest"), "hashes": hashes(), "comparison": _comparison}
-    if (found := _comparison.found) is not None:
-        access = RowAccess(request)
-        differences = [
-            each | {"rows": visible_differences(access, each["table"], each["rows"]) if context["may_run"] else []}
-            for each in found["differences"]
-        ]
-        lines = [line for each in differences for line in difference_lines(each, found["reference"])]
-        context |= {"found": found, "sentence": sentence(found), "lines": lines}
+    report = report_of_cluster()
+    comparison = latest_comparison(report)
+    context |= {
+        "may_run": may(request, "run_digest"),
+        "divergences": known_divergences(report),
+        "hashes": hashes(report),
+        "comparison": comparison,
+    }
+    if comparison is not None:
+        context["began_at"] = datetime.datetime.fromtimestamp(comparison.began_at, datetime.UTC)
+        if comparison.found:
+            context |= result_context(request, comparison, report)
     response = render(request, "consistency", context)
-    if _comparison.is_running:
+    if comparison is not None and comparison.is_running:
         response["Refresh"] = "1; url=?refresh"  # with this parameter, it does not extend the session
     return response
 
 
-def hashes() -> dict[str, Any]:
+def known_divergences(report: ClusterReport) -> list[Found]:
+    return [condition for condition in report.conditions if condition.name in DIVERGENCES]
+
+
+def diverged_nodes(report: ClusterReport) -> set[str]:
+    named = {condition.node_id for condition in report.conditions if condition.name == "diverged"}
+    return named | {row.node_id for row in report.members if row.divergence}
+
+
+def result_context(request: HttpRequest, comparison: RowComparison, report: ClusterReport) -> dict[str, Any]:
+    """Describe a finished comparison. It says nothing about former members, and "identical" only without a doubt."""
+    found, members = comparison.found, members_of(report)
+    differences = [each for each in found["differences"] if each["node"] in members]
+    doubt = why_outdated(comparison, report)
+    if differences:
+        verdict, colour = sentence(found | {"differences": differences}), "ill"
+    elif doubt:
+        verdict, colour = _("Unknown."), "unknown"
+    else:
+        verdict, colour = sentence(found), "well" if found["exit_code"] == IDENTICAL else "warned"
+
+    nodes = {}
+    for node_id, node in found["nodes"].items():
+        if node_id in members:
+            is_in_doubt = doubt and node["result"].startswith("identical")
+            nodes[node_id] = node | {"result": _("unknown")} if is_in_doubt else node
+
+    access, lines = RowAccess(request), []
+    for each in differences:
+        rows = visible_differences(access, each["table"], each["rows"]) if may(request, "run_digest") else []
+        lines += difference_lines(each | {"rows": rows}, found["reference"])
+    return {"verdict": verdict, "colour": colour, "doubt": doubt, "nodes": nodes, "lines": lines}
+
+
+def why_outdated(comparison: RowComparison, report: ClusterReport) -> str:
+    """Return why a finished comparison may not describe the cluster as it is now, or ""."""
+    different = {each["node"] for each in comparison.found["differences"]}
+    if diverged_nodes(report) - different or (known_divergences(report) and not different):
+        return _("The nodes report a difference that this comparison did not find.")
+    if comparison.incarnations != {node_id: row.logged_incarnation for node_id, row in members_of(report).items()}:
+        return _("The members have changed since this comparison.")
+    return ""
+
+
+def hashes(report: ClusterReport) -> dict[str, Any]:
     """The last entry at which each peer had the same running hash as this host's node."""
     try:
         status = fetch_status(load_settings())
@@ -106,6 +113,7 @@ def hashes() -> dict[str, Any]:
     return {
         "node_id": status.node_id,
         "applied": status.last_applied,
-        "divergence": status.divergence,
-        "in_sync": sorted(fingerprint.in_sync.items()),
+        # An edit by hand leaves the running hash as it is.
+        "diverged": diverged_nodes(report),
+        "in_sync": sorted((peer, index) for peer, index in fingerprint.in_sync.items() if peer in status.members),
     }

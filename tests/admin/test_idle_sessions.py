@@ -5,6 +5,9 @@ from django.contrib.auth import logout
 from django.contrib.auth.models import User
 from django.contrib.sessions.backends import cache
 
+from raftlog.operations.divergence.comparison_requests import RowComparison
+from tests.admin.comparisons import show_comparison
+
 pytestmark = [pytest.mark.django_db, pytest.mark.usefixtures("site")]
 
 PAGE = "/office/raftlog/cluster/"
@@ -67,12 +70,8 @@ def test_a_logout_still_reaches_the_browser(settings, client):
 
 
 def test_the_refresh_during_a_comparison_does_not_extend_the_session(settings, client, saves, monkeypatch):
-    from raftlog.admin import consistency
-
     settings.SESSION_SAVE_EVERY_REQUEST = True
-    monkeypatch.setattr(consistency.Comparison, "is_running", True)
-    monkeypatch.setattr(consistency, "hashes", dict)
-    monkeypatch.setattr(consistency, "runs_without_node", lambda settings: False)
+    show_comparison(monkeypatch, RowComparison())
     refresh = client.get(PAGE + "consistency/")["Refresh"]
     assert saves
     saves.clear()

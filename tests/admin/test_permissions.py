@@ -12,6 +12,7 @@ from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, encode_
 from raftlog.apply.transactions.write_set import Deletes, Inserts, Statement, Updates
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import FAILED
+from tests.admin.comparisons import comparison_of, show_comparison
 from tests.admin.log_pages import ACCOUNT, KEY, RAW, RELATION, call, entry
 from tests.management.raft.log_output import SESSION
 from tests.marks import exhaustive
@@ -144,10 +145,7 @@ def test_the_consistency_page_shows_a_row_only_to_those_who_may_view_it(as_staff
     row = {"key": [1], "reference": {"name": "sesame"}, "node": None}
     since = {"index": 7, "exact": True}
     difference = {"node": "b", "table": "bank_account", "rows": [row], "cause": "unknown", "since": since}
-    found = {"differences": [difference], "reference": "a", "tables": {}, "majority": True}
-    monkeypatch.setattr(consistency._comparison, "found", found)
-    monkeypatch.setattr(consistency, "hashes", dict)
-    monkeypatch.setattr(consistency, "runs_without_node", lambda settings: False)
+    show_comparison(monkeypatch, comparison_of(difference))
     lines = str(consistency.view(as_staff(*permissions), {}).context_data["lines"])
     assert "table bank_account" in lines
     assert ("sesame" in lines) == is_shown

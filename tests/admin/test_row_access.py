@@ -1,6 +1,7 @@
 """The Log, its search and a comparison show no more than the model's own admin (rule: secrets)."""
 
 import functools
+from types import SimpleNamespace
 
 import pytest
 from django import forms
@@ -14,6 +15,7 @@ from raftlog import Actor
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.apply.transactions.write_set import Addition, Deletes, Inserts, Updates
 from raftlog.operations.inspection.entries import Columns
+from tests.admin.comparisons import comparison_of, show_comparison
 from tests.admin.log_pages import ACCOUNT, COLUMNS, NOTE, RAW, RELATION, USER, entry
 
 HASH = b"h" * 16
@@ -213,7 +215,8 @@ def test_a_hidden_object_is_not_named_as_a_relation_or_as_an_actor(log, register
     log.payloads.append(entry(Inserts(NOTE, [[1, 626262, "a-note"]]), actor=Actor("7")))
     permissions = [*CLERK, "auth.view_user", "raftlog.read_arguments"]
     assert revealed(log, "a-note", "other-name", "a-username", permissions=permissions) == ["a-note"]
-    assert log.indices("actor=a-username", permissions) == []
+    for query in ("actor=a-username", "actor=A-Username", "q=a-username"):
+        assert log.indices(query, permissions) == []
 
 
 def test_rows_beyond_the_limit_on_lookups_are_hidden_unless_they_are_asked_for(log, register, monkeypatch):
@@ -225,8 +228,6 @@ def test_rows_beyond_the_limit_on_lookups_are_hidden_unless_they_are_asked_for(l
 
 
 def test_a_comparison_shows_only_what_the_admin_shows(log, register, monkeypatch):
-    from raftlog.admin import consistency
-
     register(Account, get_queryset=own_accounts, exclude=["balance"])
     rows = [
         {"key": [515151], "reference": {"name": "own-name", "balance": 737373}, "node": None},
@@ -235,10 +236,7 @@ def test_a_comparison_shows_only_what_the_admin_shows(log, register, monkeypatch
     ]
     since = {"index": 7, "exact": True}
     difference = {"node": "b", "table": "bank_account", "rows": rows, "cause": "unknown", "since": since}
-    found = {"differences": [difference], "reference": "a", "tables": {}, "majority": True}
-    monkeypatch.setattr(consistency._comparison, "found", found)
-    monkeypatch.setattr(consistency, "hashes", dict)
-    monkeypatch.setattr(consistency, "runs_without_node", lambda settings: False)
+    show_comparison(monkeypatch, comparison_of(difference))
     monkeypatch.setattr("tests.admin.log_pages.URL", "/admin/raftlog/cluster/consistency/")
     lines = str(log.get("", [*CLERK, "raftlog.run_digest"]).context_data["lines"])
     assert [value for value in ("own-name", "737373", "626262", "other-") if value in lines] == ["own-name"]
@@ -252,7 +250,7 @@ def test_djangos_own_user_admin_treats_all_users_alike(log, register, django_ass
     log.site.register(User, UserAdmin)
     users = User.objects.bulk_create(User(pk=key, username=f"name-{key}") for key in (1, 2))
     log.payloads[:] = [entry(Inserts(USER, [[user.pk, "", user.username] for user in users]))]
-    with django_assert_num_queries(0):
+    with django_assert_num_queries(2):  # each search asks whether its word is a username, and no row is looked up
         assert revealed(log, "name-1", "name-2", permissions=None) == ["name-1", "name-2"]
 
     @functools.wraps(UserAdmin.get_fieldsets)
@@ -261,3 +259,32 @@ def test_djangos_own_user_admin_treats_all_users_alike(log, register, django_ass
 
     register(User, get_fieldsets=get_fieldsets)
     assert revealed(log, "name-1", permissions=["auth.view_user"]) == []
+
+
+def test_the_entries_of_a_child_include_changes_of_its_inherited_fields(log, register, subclasses, monkeypatch):
+    with connection.cursor() as cursor:
+        cursor.execute("CREATE TABLE without_a_model (account_ptr_id integer PRIMARY KEY, perk text)")
+        cursor.execute("INSERT INTO without_a_model VALUES (515151, 'a-perk')")
+    monkeypatch.setattr("raftlog.admin.log_filter.apps", SimpleNamespace(get_model=lambda label: subclasses[1]))
+    register(subclasses[1])
+    log.payloads += [
+        entry(Updates(ACCOUNT, [1], [[515151, HASH, "renamed"]])),
+        entry(Addition("bank_account", '"bank_account"."id" IN (?, ?)', [626262, 515151], 2, {"balance": 5}, {})),
+        entry(Addition("bank_account", '"bank_account"."id" IN (?)', [626262], 1, {"balance": 515151}, {})),
+    ]
+    for permissions in (None, ["bank.view_member"]):
+        assert log.indices("model=bank.member&object=515151", permissions) == [4, 3, 1]
+    assert log.indices("model=bank.member&object=626262", ["bank.view_member"]) == []
+
+
+@pytest.mark.parametrize("error", [AttributeError, RuntimeError, RecursionError])
+def test_an_object_whose_name_fails_is_shown_by_its_key(log, monkeypatch, error):
+    def name(self):
+        raise error
+
+    monkeypatch.setattr(Account, "__str__", name)
+    monkeypatch.setattr(User, "get_username", name)
+    User.objects.create(pk=7)
+    log.payloads.append(entry(Inserts(NOTE, [[1, 626262, "a-note"]]), actor=Actor("7")))
+    assert "Account: 626262 Text: a-note User 7" in log.rows()[0]
+    assert "626262" in log.markup("3/")

@@ -1,0 +1,55 @@
+"""The verdict of the Consistency page is dated, and is withdrawn once the cluster is known to have changed."""
+
+import pytest
+
+from raftlog.operations.status.conditions import describe_condition
+from tests.admin.comparisons import comparison_of, members, show_comparison
+from tests.admin.log_pages import text_of
+
+ON_B = {"node": "b", "table": "bank_account", "rows": [], "cause": "unknown", "since": {"index": 7, "exact": True}}
+
+
+@pytest.fixture
+def page(pages, monkeypatch):
+    monkeypatch.setattr("tests.admin.log_pages.URL", "/admin/raftlog/cluster/consistency/")
+
+    def text(comparison, report):
+        show_comparison(monkeypatch, comparison, report)
+        return text_of(pages.markup())
+
+    return text
+
+
+def with_condition(name, node_id):
+    return members(conditions=[describe_condition(name, node_id, detail="row 7 differs")])
+
+
+def test_a_verdict_has_its_date(page):
+    text = page(comparison_of(), members())
+    assert "a, b, c are identical" in text
+    assert "Last compared at 1970-01-01 18:00:00-0600" in text
+
+
+@pytest.mark.parametrize("name", ["diverged", "may_differ", "databases_differ"])
+def test_nothing_is_identical_beside_a_divergence_that_the_comparison_did_not_find(page, name):
+    text = page(comparison_of(), with_condition(name, "c"))
+    assert "row 7 differs" in text
+    assert "identical" not in text
+
+
+def test_a_difference_remains_when_another_node_diverges(page):
+    assert "identical" in page(comparison_of(ON_B), with_condition("diverged", "b"))
+    text = page(comparison_of(ON_B), with_condition("diverged", "c"))
+    assert "The data on b differs" in text
+    assert "identical" not in text
+
+
+@pytest.mark.parametrize("names", ["ac", "abcd"])
+def test_a_verdict_ends_with_a_change_of_the_members(page, names):
+    text = page(comparison_of(), members(names))
+    assert "The members have changed" in text
+    assert "identical" not in text
+
+
+def test_a_removed_member_is_not_named(page):
+    assert "differs" not in page(comparison_of(ON_B), members("ac"))
