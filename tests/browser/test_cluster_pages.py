@@ -4,15 +4,17 @@ import json
 import re
 import signal
 import socket
+import sqlite3
 import subprocess
 import sys
 import time
+from contextlib import closing
 
 import pytest
 from websockets.exceptions import ConnectionClosed, InvalidStatus
 from websockets.sync.client import connect
 
-from tests.browser.pages import PAGES, TOO_WIDE, Tab, browser, running_site
+from tests.browser.pages import PAGES, TOO_WIDE, Tab, browser, follow, running_site
 from tests.processes.shelf.holder import Application
 from tests.waiting import wait_until
 
@@ -148,7 +150,8 @@ def test_a_node_is_added_and_goes_from_learner_to_voter_on_the_page(browser, all
     )
     assert "admin cluster member d Add d: voters a, b, c, d (started)" in history
     tab.page.click("button[aria-label='Remove d']")
-    tab.page.click("input[value='Yes, I’m sure']")
+    tab.page.dblclick("input[value='Yes, I’m sure']", delay=20)
+    tab.wait_for_text(".messagelist .success", "Remove d: started.")
     tab.wait_for_text("#rl-health", "3 of 3 up")
     assert node.wait(30) == 3  # `raft run` ends with exit code 3 once its node is removed
     del all_up.nodes["d"]
@@ -415,6 +418,111 @@ def test_rows_of_all_nodes_are_compared_from_the_page(browser, all_up):
     tab.page.click("input[value='Compare the rows of all nodes']")
     tab.wait_for_text(".rl-health", "a, b, c are identical at entry")
     tab.page.context.close()
+
+
+def shoot_variants(tab, directory, name):
+    for width, scheme in ((390, "dark"), (1200, "light")):
+        tab.page.set_viewport_size({"width": width, "height": 800})
+        tab.page.emulate_media(color_scheme=scheme)
+        tab.page.wait_for_function("() => document.getAnimations().length === 0")
+        assert tab.page.evaluate(TOO_WIDE) == 0
+        tab.page.screenshot(path=str(directory / f"{name}-{scheme}.png"), full_page=True)
+
+
+@pytest.mark.parametrize("fault", ["kill", "pause"])
+def test_the_page_of_a_node_that_has_stopped_is_unknown_until_the_node_is_back(browser, all_up, tmp_path, fault):
+    node = all_up.leader
+    tab = open_tab(browser, node)
+    tab.open("cluster")
+    tab.wait_until_live()
+    tab.wait_for_text("#rl-health", "3 of 3 up")
+    getattr(node, fault)()
+    tab.page.wait_for_selector("#rl-health.rl-unknown")
+    assert re.fullmatch(r"State unknown: last seen \d+ seconds? ago\.", tab.text("#rl-health"))
+    assert not re.search(r"leads|leader|follower|\d s\b", tab.text("#rl-fragment"))
+    assert tab.page.locator(".rl-label").all_text_contents() == ["unknown"] * 3
+    assert tab.page.is_visible(".rl-live.rl-off")
+    shoot_variants(tab, tmp_path, "unknown")
+    all_up.restart_stopped()
+    tab.wait_for_text("#rl-health", "3 of 3 up")
+    assert "unknown" not in tab.text("#rl-fragment")
+    assert tab.page.query_selector(".rl-outdated, .rl-unknown") is None
+    tab.page.context.close()
+
+
+def test_a_new_leader_does_not_guess_what_a_dead_member_lacks_and_a_refused_form_stays(browser, all_up, tmp_path):
+    old = all_up.leader
+    tab = open_tab(browser, all_up.followers[0])
+    old.kill()
+    all_up.wait_for_leader(timeout=60)
+    tab.open("members")
+    tab.wait_for_text("#rl-health", "2 of 3 up; none may fail.")
+    assert tab.text(f"[data-node={old.node_id}] [data-label='Missing entries']") == "–"
+    tab.page.click("#rl-add summary")
+    tab.page.fill("#id_node_id", "e ")
+    tab.page.fill("#id_address", old.address)
+    follow(tab, "input[value='Add…']")
+    assert "No node responds" in tab.text("#rl-add .errorlist")
+    assert tab.page.input_value("#id_node_id") == "e"
+    shoot_variants(tab, tmp_path, "refused-add")
+    follow(tab, f"button[aria-label='Replace {old.node_id}']")
+    tab.page.fill("#id_by", "e")
+    tab.page.fill("#id_address", old.address)
+    follow(tab, "input[value='Replace…']")
+    assert tab.page.input_value("#id_address") == old.address
+    shoot_variants(tab, tmp_path, "refused-replace")
+    tab.open("members")
+    follow(tab, f"button[aria-label='Remove {old.node_id}']")
+    assert f"3 voters, of which none may fail (not up: {old.node_id})" in tab.text(".rl-confirm")
+    shoot_variants(tab, tmp_path, "confirm")
+    tab.page.context.close()
+
+
+def test_on_a_phone_the_filters_of_the_log_are_on_the_first_screen(browser, all_up, tmp_path):
+    tab = open_tab(browser, all_up.followers[0])
+    tab.page.set_viewport_size({"width": 390, "height": 800})
+    tab.page.emulate_media(color_scheme="dark")
+    tab.open("log")
+    filters, search = (tab.page.locator(each).bounding_box() for each in ("#rl-filters", "#rl-search"))
+    assert filters["y"] < search["y"] < 800
+    tab.page.screenshot(path=str(tmp_path / "log-dark.png"))
+    tab.page.context.close()
+
+
+def test_all_web_processes_show_one_dated_verdict_until_a_node_diverges(browser, all_up, gunicorn, tmp_path):
+    all_up.leader.shell("from demo_site.bank.commands import open_account; open_account.propose(name='edited')")
+    all_up.wait_all_applied()
+    tabs = [open_tab(browser, all_up["a"]), Tab(browser.new_context().new_page(), gunicorn)]
+    tabs[0].open("consistency")
+    follow(tabs[0], "input[value='Compare the rows of all nodes']")
+    tabs[0].wait_for_text(".rl-health", "a, b, c are identical at entry")
+    all_up["a"].kill()  # it has run the comparison
+    all_up.restart_stopped()
+    tabs[1].open("consistency")
+    assert tabs[1].text(".rl-health") == tabs[0].text(".rl-health")
+    assert tabs[1].text("#rl-compared").split(",")[0] == tabs[0].text("#rl-compared").split(",")[0]
+
+    edited = all_up["c"]
+    edited.stop()
+    with closing(sqlite3.connect(edited.database)) as raw, raw:
+        raw.execute("UPDATE bank_account SET balance = 7 WHERE name = 'edited'")
+    edited.start()
+    try:
+        all_up.wait_for(lambda found: found["c"] and found["c"]["divergence"], 60, "c has found the edit")
+        for tab in tabs:
+            tab.open("consistency")
+            assert "raft repair" in tab.text("#rl-attention")
+            assert "identical" not in tab.text("#content")
+        shoot_variants(tabs[0], tmp_path, "diverged")
+        follow(tabs[1], "input[value='Compare the rows of all nodes']")
+        tabs[1].wait_for_text(".rl-differences", "balance: ")
+        assert "The data on c differs" in tabs[1].text(".rl-health")
+    finally:
+        edited.stop()
+        for suffix in ("", "-wal", "-shm"):  # the node rebuilds the database at its next start
+            edited.database.with_name(edited.database.name + suffix).unlink(missing_ok=True)
+        for tab in tabs:
+            tab.page.context.close()
 
 
 def test_without_a_majority_the_pages_say_so_nobody_can_log_in_and_a_link_opens_them(browser, all_up, tmp_path):
