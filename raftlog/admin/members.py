@@ -17,6 +17,7 @@ from django.utils.translation import gettext_noop
 
 from raftlog.admin.cluster import colours
 from raftlog.admin.member_actions import accepts_changes, advised_action, is_changing, possible_actions
+from raftlog.admin.member_history import history_context
 from raftlog.admin.member_repeats import has_taken_effect
 from raftlog.admin.member_tolerance import tolerance_of
 from raftlog.admin.pages import may, refuse_unless, render, report_of_cluster
@@ -26,7 +27,6 @@ from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.models import Cluster as ClusterModel
 from raftlog.operations.membership.majority import members_up
 from raftlog.operations.membership.members import ChangeUnconfirmed, Cluster, describe
-from raftlog.operations.membership.requests import AbandonChange
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.status import temporary_learners_sentence
 from raftlog.raft.consensus.configuration import Configuration, Server
@@ -93,10 +93,10 @@ def title_of(action: str, data: dict[str, Any]) -> str:
 class MembershipChange:
     """A requested action and the resulting membership. Immutable. Raises RaftlogError if the action is impossible."""
 
-    def __init__(self, action: str, data: dict[str, Any]) -> None:
+    def __init__(self, action: str, data: dict[str, Any], user: str) -> None:
         self.action = action
         self.node_id = str(data.get("node_id", ""))
-        self.cluster = Cluster(load_settings(), leader_timeout=LEADER_TIMEOUT)
+        self.cluster = Cluster(load_settings(), leader_timeout=LEADER_TIMEOUT, asked_by=f"{user} in the admin")
         self.before = self.cluster.configuration
         self._names = names_in(data)
         self.title = title_of(action, data)
@@ -149,12 +149,12 @@ class MembershipChange:
         """Describe the change for the admin history."""
         return f"{ACTIONS[self.action] % self._names}: {describe(self.target or self.before)}"
 
-    def begin(self, asked_by: str) -> None:
+    def begin(self) -> None:
         """Start the change. Raises RaftlogError."""
         if self.action == "transfer":
             self.cluster.hand_over(self.node_id)
         elif self.action == "abandon":
-            self.cluster.send(AbandonChange())
+            self.cluster.abandon()
         elif self.target is not None:
             self.cluster.change_to(self.target)
 
@@ -168,6 +168,8 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
 def show(request: HttpRequest, context: dict[str, Any], form: forms.Form) -> HttpResponseBase:
     rights = {"may_change": may(request, "change_members"), "may_transfer": may(request, "transfer_leadership")}
     context |= fragment_context(report_of_cluster()) | rights | {"form": form}
+    if not context["report"].runs_in_clients:
+        context |= history_context()
     return render(request, "members", context, status=400 if form.errors else 200)
 
 
@@ -202,7 +204,7 @@ def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
 
     is_confirmed, title = typed.get("confirmed") == "yes", title_of(action, data)
     try:
-        change = MembershipChange(action, data)
+        change = MembershipChange(action, data, request.user.get_username())
         if not is_confirmed:
             return render(
                 request, "confirm", context | {"change": change, "data": {**data, "action": action}, "live_path": ""}
@@ -247,7 +249,7 @@ def begin_and_record(request: HttpRequest, change: MembershipChange) -> None:
         )
         raise ConfigurationChangeRefused(message % {"error": error}) from error
     try:
-        change.begin(request.user.get_username())
+        change.begin()
     except RaftlogError as error:
         outcome = "not confirmed" if isinstance(error, ChangeUnconfirmed) else "failed"
         complete(row, f"{change.summary} ({outcome}: {error})")

@@ -51,7 +51,7 @@ def post(site, client, settings, monkeypatch):
     leader = Leader()
     rows = [MemberReport(node_id=name, kind="voter", up=name != "a") for name in "abcd"]
     for module in (members, member_repeats):
-        monkeypatch.setattr(module, "Cluster", lambda settings, leader_timeout: leader)
+        monkeypatch.setattr(module, "Cluster", lambda settings, **options: leader)
     monkeypatch.setattr(member_repeats, "TIMEOUT", 0.0)
     monkeypatch.setattr(members, "report_of_cluster", lambda: ClusterReport(members=rows))
     monkeypatch.setattr(members, "record", lambda *_: SimpleNamespace(save=lambda update_fields: None))

@@ -171,7 +171,7 @@ def carried_out(monkeypatch, error=None, breaks=False):
         happened.append(said)
         return Row(happened, breaks)
 
-    def begin(asked_by):
+    def begin():
         happened.append(f"the change of {asked_by}")
         if error:
             raise error
@@ -232,8 +232,8 @@ def test_a_replacement_names_both_nodes_and_keeps_the_priority(monkeypatch):
         new_server=lambda address, node_id, priority: Server(address, "directory-d", priority),
         refuse_impossible=lambda target: None,
     )
-    monkeypatch.setattr(members, "Cluster", lambda settings, leader_timeout: cluster)
-    change = members.MembershipChange("replace", {"node_id": "c", "by": "d", "address": "ws://d:1"})
+    monkeypatch.setattr(members, "Cluster", lambda settings, **options: cluster)
+    change = members.MembershipChange("replace", {"node_id": "c", "by": "d", "address": "ws://d:1"}, "ada")
     assert change.title == "Replace c with d"
     assert change.target.voters == ("a", "d")
     assert change.target.priority_of("d") == 7

@@ -292,7 +292,7 @@ def describe_condition(
     An optional part passes its own `catalog`.
     """
     condition = catalog[name]
-    fields = {"node": node_id, "address": "", "member": node_id, "detail": ""} | fields
+    fields = {"node": node_id, "address": "", "member": node_id, "detail": "", "needed": ""} | fields
     steps = []
     for step in condition.steps:
         on, _, run = step.format_map(fields).partition("$ ")
