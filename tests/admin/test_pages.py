@@ -172,7 +172,7 @@ def carried_out(monkeypatch, error=None, breaks=False):
         return Row(happened, breaks)
 
     def begin():
-        happened.append(f"the change of {asked_by}")
+        happened.append("the change")
         if error:
             raise error
 
@@ -187,17 +187,17 @@ def carried_out(monkeypatch, error=None, breaks=False):
 
 def test_the_history_has_a_row_before_the_change_and_says_afterwards_how_it_went(with_admin, monkeypatch):
     words = "Remove c: voters a, b"
-    assert carried_out(monkeypatch) == [f"{words} (requested)", "the change of ada", f"{words} (started)"]
+    assert carried_out(monkeypatch) == [f"{words} (requested)", "the change", f"{words} (started)"]
     assert carried_out(monkeypatch, ConfigurationChangeRefused("no leader")) == [
-        f"{words} (requested)", "the change of ada", f"{words} (failed: no leader)", "ConfigurationChangeRefused",
+        f"{words} (requested)", "the change", f"{words} (failed: no leader)", "ConfigurationChangeRefused",
     ]  # fmt: skip
     # The history keeps the row "requested" if the process dies, or if the database cannot be reached.
     assert carried_out(monkeypatch, KeyboardInterrupt()) == [
         f"{words} (requested)",
-        "the change of ada",
+        "the change",
         "KeyboardInterrupt",
     ]
-    assert carried_out(monkeypatch, breaks=True) == [f"{words} (requested)", "the change of ada"]
+    assert carried_out(monkeypatch, breaks=True) == [f"{words} (requested)", "the change"]
 
 
 def test_nothing_is_changed_where_the_history_cannot_be_written(with_admin, monkeypatch):
