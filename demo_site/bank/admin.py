@@ -1,9 +1,12 @@
 """The bank in Django's admin. Changes made here are replicated like any other write."""
 
+from django import forms
 from django.contrib import admin
 from django.db.models import F
 
+from demo_site.bank.forms import NameField
 from demo_site.bank.models import Account, Note, Payment, Transfer
+from demo_site.bank.money import euros
 from raftlog.admin.mixins import LogLinkMixin
 
 BONUS = 100  # cents
@@ -19,18 +22,50 @@ def pay_bonus(modeladmin, request, queryset):
     queryset.update(balance=F("balance") + BONUS, paid_in=F("paid_in") + BONUS)
 
 
+class AccountForm(forms.ModelForm):
+    class Meta:
+        field_classes = {"name": NameField}
+
+
 @admin.register(Account)
 class AccountAdmin(LogLinkMixin, admin.ModelAdmin):
-    list_display = ["name", "balance", "paid_in"]
+    """Editing a balance or deleting an account would create or lose money, which the demo reports as a failure."""
+
+    form = AccountForm
+    fields = list_display = ["name", "balance_in_euros", "deposits_in_euros"]
     search_fields = ["name"]
     inlines = [NoteInline]
     actions = [pay_bonus]
+
+    @admin.display(description="Balance (euros)", ordering="balance")
+    def balance_in_euros(self, account):
+        return euros(account.balance or 0)
+
+    @admin.display(description="Deposits (euros)", ordering="paid_in")
+    def deposits_in_euros(self, account):
+        return euros(account.paid_in or 0)
+
+    def get_readonly_fields(self, request, obj=None):
+        amounts = ["balance_in_euros", "deposits_in_euros"]
+        return amounts if obj is None else ["name", *amounts]  # the commands find an account by its name
+
+    def save_model(self, request, obj, form, change):
+        if not change:  # only the notes of an existing account can change
+            obj.balance = obj.paid_in = 0
+            obj.save()
+
+    def has_delete_permission(self, request, obj=None):
+        return False
 
 
 class ReadOnlyAdmin(LogLinkMixin, admin.ModelAdmin):
     """Read-only, because adding or editing a row would not move any money."""
 
     list_select_related = ["source", "target"]
+
+    @admin.display(description="Amount (euros)", ordering="amount")
+    def amount_in_euros(self, row):
+        return euros(row.amount)
 
     def has_add_permission(self, request):
         return False
@@ -44,9 +79,9 @@ class ReadOnlyAdmin(LogLinkMixin, admin.ModelAdmin):
 
 @admin.register(Transfer)
 class TransferAdmin(ReadOnlyAdmin):
-    list_display = ["number", "reference", "source", "target", "amount", "made_at"]
+    fields = list_display = ["number", "reference", "source", "target", "amount_in_euros", "made_at"]
 
 
 @admin.register(Payment)
 class PaymentAdmin(ReadOnlyAdmin):
-    list_display = ["reference", "source", "target", "amount", "made_at"]
+    fields = list_display = ["reference", "source", "target", "amount_in_euros", "made_at"]
