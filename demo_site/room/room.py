@@ -15,6 +15,7 @@ from typing import Any
 
 from demo_site.demo.startup import start_cluster
 from demo_site.demo.story import Story as ConsoleStory
+from demo_site.room.context import SITES_VARIABLE, USER
 from demo_site.room.held import VOTES
 from demo_site.room.story import Story
 from demo_site.room.view import SHOWN, View, health_of
@@ -42,7 +43,8 @@ class Room:
         self._socket_directory = TemporaryDirectory(prefix="raftlog-room-")  # a short path, as sockets need
         self._socket = open_socket(Path(self._socket_directory.name) / ROOM)
         self.network = ProxyNetwork(names, ports)
-        self.site_ports = dict(zip(names, ports[count:], strict=True))
+        self.sites = {name: f"http://127.0.0.1:{port}/" for name, port in zip(names, ports[count:], strict=True)}
+        variables = {DIRECTORY_VARIABLE: self._socket_directory.name, SITES_VARIABLE: json.dumps(self.sites)}
         self.cluster = ProcessCluster(
             count,
             directory,
@@ -50,7 +52,7 @@ class Room:
             command=command,
             options={"CLUSTER": "demo", "MEMBERS": self.network.members, "ELECTION_TIMEOUT": ELECTION_TIMEOUT},
             node_options=self.network.node_options(),
-            environment=environment | {DIRECTORY_VARIABLE: self._socket_directory.name},
+            environment=environment | variables,
         )
         self.majority = count // 2 + 1
         # Each node's last report, and when it arrived. For a killed node, it describes what is on its disk.
@@ -60,7 +62,7 @@ class Room:
         self.pace, self._step = "live", 0
         self._asked: dict[int, asyncio.Future[str]] = {}  # payments without an answer
         self._numbers = itertools.count(1)  # of the payments
-        self.view = View(sites={name: f"http://127.0.0.1:{port}/" for name, port in self.site_ports.items()})
+        self.view = View(sites=self.sites, user=USER)
         self.story = Story(self.view)
         self._entries: deque[str] = deque()  # the parts of the view that name entries, the newest last
 
@@ -125,6 +127,11 @@ class Room:
         """How many nodes that are up each node can reach, itself included."""
         up = self.up
         return {node_id: sum(self.can_reach(node_id, other) for other in up) for node_id in self.seen}
+
+    def with_majority(self) -> list[str]:
+        """The nodes that are up and can reach a majority."""
+        reach = self.reach()
+        return [node_id for node_id in self.up if reach[node_id] >= self.majority]
 
     def set_pace(self, pace: str) -> None:
         self.pace = pace
@@ -192,15 +199,17 @@ class Room:
         asked = {next(self._numbers): loop.create_future() for _ in payments}
         self._asked |= asked
         waiting = [[number, command, payment, timeout] for number, payment in zip(asked, payments, strict=True)]
-        while waiting and self.cluster[node_id].is_running:
-            if self._send(node_id, {"pay": waiting[:100]}):
-                del waiting[:100]
-            else:
-                await asyncio.sleep(POLL_INTERVAL)
-        await asyncio.wait(asked.values(), timeout=timeout + 5)
-        for number in asked:
-            del self._asked[number]
-        return [future.result() if future.done() else "no answer" for future in asked.values()]
+        try:
+            while waiting and self.cluster[node_id].is_running:
+                if self._send(node_id, {"pay": waiting[:100]}):
+                    del waiting[:100]
+                else:
+                    await asyncio.sleep(POLL_INTERVAL)
+            await asyncio.wait(asked.values(), timeout=timeout + 5)
+        finally:
+            for number in asked:
+                del self._asked[number]
+        return [future.result() if future.done() else "unknown" for future in asked.values()]
 
     # The view
 

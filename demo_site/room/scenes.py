@@ -52,7 +52,7 @@ class Scenes:
                 "A leader comes back", "Entries that only it stored were never confirmed, so they are replaced.", lonely
             ),
             "most": Scene(
-                f"{word(self.most).capitalize()} of {nodes} die",
+                f"{word(self.most).capitalize()} of {nodes} {'dies' if self.most == 1 else 'die'}",
                 f"{word(left).capitalize()} are still a majority, so payments continue.",
                 most,
             ),
@@ -187,7 +187,7 @@ async def most(scenes: Scenes) -> None:
     old = room.leader
     victims = [old, *(each for each in room.seen if each != old)][: scenes.most]
     left = len(room.seen) - len(victims)
-    scenes.say(f"In a moment, {named(victims)} will be killed at once.")
+    scenes.say(f"In a moment, {named(victims)} will be killed{' at once' if len(victims) > 1 else ''}.")
     await scenes.read()
     room.kill(*victims)
     await room.some_leader()
@@ -211,8 +211,8 @@ async def split(scenes: Scenes) -> None:
     await room.until(lambda: room.leader in many and all(room.seen[each]["role"] != "leader" for each in few))
     while await scenes.visitors.pay(old, timeout=2) != "refused":
         await scenes.read(0.1)
-    minority = f"{word(len(few))} of {word(len(room.seen))}"
-    scenes.say(f"Somebody pays at node {old}. It refuses: {minority} are not a majority.")
+    minority = f"{word(len(few))} of {word(len(room.seen))} {'is' if len(few) == 1 else 'are'}"
+    scenes.say(f"Somebody pays at node {old}. It refuses: {minority} not a majority.")
     await scenes.read()
     while await scenes.visitors.pay(await room.some_leader()) != "done":
         await scenes.read(0.1)

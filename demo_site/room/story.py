@@ -3,6 +3,8 @@
 import itertools
 from typing import Any
 
+from demo_site.bank.money import euros
+
 KEPT = 30
 SETUP = "·"
 
@@ -56,10 +58,10 @@ class Story:
         """Return (short label, sentence) for a log entry."""
         name = command.rpartition(".")[2]
         if name == "transfer":
-            amount = money(arguments["amount"])
+            amount = euros(arguments["amount"])
             return amount, f"{arguments['source']} pays {arguments['target']} {amount}"
         if name in ("pay_in", "open_account"):
-            amount = money(arguments.get("amount") or arguments.get("balance", 0))
+            amount = euros(arguments.get("amount") or arguments.get("balance", 0))
             return f"+{amount}" if len(amount) < 3 else "+", f"{arguments['name']} deposits {amount}"
         if name == "no-op":
             return "★", f"Node {leader} becomes the leader"
@@ -70,7 +72,3 @@ def terms(seen: dict[str, Any]) -> dict[int, int]:
     """Index -> term of the newest entries of a node."""
     found = seen.get("terms") or []
     return {seen["last"] - len(found) + 1 + position: term for position, term in enumerate(found)}
-
-
-def money(cents: int) -> str:
-    return f"{cents / 100:g}"

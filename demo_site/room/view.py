@@ -33,7 +33,8 @@ def health_of(nodes: int, up: int, together: int, leader: str) -> str:
         return health(ClusterReport(voters=nodes, voters_answering=up, voters_up=up, leader_id=leader or None))
     running = f"All {nodes} are up" if up == nodes else f"{up} of {nodes} are up"
     end = "still a majority" if together > nodes // 2 else "no majority, so no payment can be committed"
-    return f"{running}, {together} can reach each other: {end}."
+    connected = "no two" if together == 1 else together
+    return f"{running}, {connected} can reach each other: {end}."
 
 
 def bank_of(path: Path) -> dict[str, Any] | None:

@@ -6,12 +6,15 @@ import random
 from collections import deque
 from typing import Any
 
+from demo_site.bank.money import euros
 from demo_site.room.room import FLIGHT, Room
 from raftlog.utils import clock
 
 PEOPLE = ("Ada", "Ben", "Cleo", "Dan", "Eve", "Finn")
 OPENING_BALANCE = 100_00  # cents
 WAIT_TIMEOUT = 12.0  # seconds that a single payment waits for a leader and its outcome
+STEPS_TIMEOUT = 3600.0  # the same for a payment whose messages may have to wait for the visitor's steps
+DEPOSIT = 10_00  # cents
 FIRST_PAYMENTS = 24  # in quick succession, so that there is a log to look at
 PAUSES = {"live": 0.15, "slow": 3.5 * FLIGHT, "steps": 0.0}  # seconds between two payments
 
@@ -36,7 +39,7 @@ class Visitors:
         while True:
             await self._pause()
             if payer := self._at():
-                self._begin(self.pay(payer))
+                self._begin(self.pay(payer, STEPS_TIMEOUT if self.room.pace == "steps" else WAIT_TIMEOUT))
 
     async def _pause(self) -> None:
         """Wait until the next payment is due. In slow motion only one is in flight at a time, unless it stalls."""
@@ -53,14 +56,18 @@ class Visitors:
         """Advance the messages in flight or, if there are none, start the next payment."""
         if self.room.view.get("held"):
             self.room.step()
-        else:
+        elif self.room.with_majority():
             self._next_step.set()
+        else:
+            self.room.story.say(f"There is no next step. {self._outage()}", "down")
 
     def _at(self) -> str:
         """Choose a node for a payment, preferring one that can reach a majority."""
-        up, reach = self.room.up, self.room.reach()
-        able = [each for each in up if reach[each] >= self.room.majority]
-        return random.choice(able or up or [""])
+        return random.choice(self.room.with_majority() or self.room.up or [""])
+
+    def _outage(self) -> str:
+        cause = "No node can reach a majority" if self.room.up else "No node is running"
+        return f"{cause}, so bring some back first."
 
     def _begin(self, work: Any) -> None:
         task = asyncio.create_task(work)
@@ -96,19 +103,39 @@ class Visitors:
 
     def pay_in(self, name: str) -> None:
         """Make a deposit for the person viewing the page."""
-        if node_id := self._at():
-            self._begin(self._pay_in(name, node_id))
-
-    async def _pay_in(self, name: str, node_id: str) -> None:
-        say = self.room.story.say
-        say(f"{name} deposits 10 at node {node_id}.")
-        [answer] = await self._pay_all(node_id, "pay_in", [{"name": name, "amount": 10_00}], WAIT_TIMEOUT)
-        if answer == "done":
-            say(f"{name} is told: your deposit is safe. A majority has it on disk.")
-        elif answer == "refused":
-            say(f"{name} is told: the deposit failed, because a majority cannot be reached.")
+        if self.room.with_majority():
+            self._begin(self._pay_in(name))
         else:
-            say(f"{name} has no response yet. The deposit may still succeed.")
+            self._tell(f"{name}’s deposit was not made. {self._outage()}")
+
+    async def _pay_in(self, name: str) -> None:
+        """Repeat the deposit until its outcome is known. The idempotency key makes it take effect only once."""
+        deposit = {"name": name, "amount": DEPOSIT, "idempotency_key": f"deposit-{next(self._numbers)}"}
+        node_id = self._at()
+        self._tell(f"{name} deposits {euros(DEPOSIT)} at node {node_id}.")
+        while (answer := await self._try_deposit(node_id, deposit)) in ("unknown", "refused"):
+            self._tell(f"{name} has no confirmation from node {node_id}, and asks again once a majority is reachable.")
+            await asyncio.sleep(FLIGHT)
+            node_id = random.choice(await self.room.until(self.room.with_majority))
+        if answer == "done":
+            self._tell(f"{name} is told: your deposit is safe. A majority has it on disk.")
+        else:
+            self._tell(f"{name} is told: the deposit failed ({answer}).")
+
+    async def _try_deposit(self, node_id: str, deposit: dict[str, Any]) -> str:
+        """Wait for the node's answer for as long as it can reach a majority, however slowly the visitor steps."""
+        paying = asyncio.create_task(self._pay_all(node_id, "pay_in", [deposit], STEPS_TIMEOUT))
+        await self.room.until(lambda: paying.done() or node_id not in self.room.with_majority())
+        if not paying.done():
+            paying.cancel()
+            return "unknown"
+        [answer] = paying.result()
+        return answer
+
+    def _tell(self, text: str) -> None:
+        """Report on a deposit in the story, and also beside the form, from where the story may be out of view."""
+        self.room.story.say(text)
+        self.room.view["deposit"] = [text]  # a new object, so that the page also receives a repeated text
 
     def per_second(self) -> int:
         while self._done and self._done[0] < clock.monotonic() - 3:

@@ -9,6 +9,7 @@ from typing import Any
 
 from autobahn.exception import Disconnected
 
+from demo_site.bank.forms import normalize_name
 from demo_site.room.room import PACES, Room
 from demo_site.room.scenes import Scenes
 from demo_site.room.visitors import Visitors
@@ -126,7 +127,7 @@ class RoomApplication:
             if on not in room.seen:
                 raise ValueError(f"there is no node {on!r}")
             if action != "back" and not room.cluster[on].is_running:
-                raise ValueError(f"{on} is not running")
+                raise ValueError(f"Node {on} is not running.")
             room.story.say(NARRATION[action].format(on), "act")
             on_nodes[action](on)
         elif action in others:
@@ -139,8 +140,8 @@ class RoomApplication:
         elif action == "leave":
             scenes.leave()
         elif action == "pay":
-            if not 0 < len(name := " ".join(on.split())) <= MAX_NAME:
-                raise ValueError(f"a name must have 1 to {MAX_NAME} characters")
+            if not 0 < len(name := normalize_name(on)) <= MAX_NAME:
+                raise ValueError(f"Enter a name of 1 to {MAX_NAME} characters.")
             self._visitors.pay_in(name)
         else:
             raise ValueError(f"{action!r} is not one of {', '.join([*on_nodes, *others, 'step', 'leave', 'pay'])}")

@@ -21,7 +21,7 @@ from demo_site.room.held import WAITS, HeldChannel, Pace
 from raftlog import max_staleness
 from raftlog.client.propose import current_session
 from raftlog.client.this_process import current_node
-from raftlog.exceptions import NotProposed, RaftlogError
+from raftlog.exceptions import NotProposed, OutcomeUnknown, RaftlogError
 from raftlog.operations.inspection.entries import ALL_VALUES, describe
 from raftlog.operations.inspection.requests import ListElectionEvents
 from raftlog.raft.consensus.entries import EntryBatch
@@ -94,10 +94,13 @@ class Witness(threading.Thread):
             if name == "note":
                 await asyncio.wait_for(asyncio.to_thread(add_note, **arguments), timeout)
             else:
-                await getattr(commands, name).using(timeout=timeout).apropose(**arguments)
+                key = arguments.pop("idempotency_key", None)
+                await getattr(commands, name).using(timeout=timeout, idempotency_key=key).apropose(**arguments)
             answer = "done"
         except NotProposed:
             answer = "refused"  # nothing was done, and nothing will be
+        except OutcomeUnknown:
+            answer = "unknown"
         except commands.NotEnoughMoney:
             answer = "too little money"
         except (RaftlogError, OperationalError, TimeoutError) as error:

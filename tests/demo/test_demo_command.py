@@ -2,6 +2,7 @@
 
 import io
 import signal
+import socket
 
 import pytest
 from django.core.management.base import CommandError
@@ -44,6 +45,22 @@ def test_a_directory_in_use_is_refused(tmp_path):
     (tmp_path / "file").touch()
     with pytest.raises(CommandError, match="not empty"):
         demo.make_directory(tmp_path)
+
+
+def test_a_port_in_use_is_refused_before_anything_is_started(monkeypatch, tmp_path):
+    monkeypatch.delattr(demo, "Room")
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
+        with pytest.raises(CommandError, match=f"--port {port}: Address already in use. Choose another port"):
+            demo.Command().handle(nodes=3, kill=None, commands=1, serve=True, port=port, dir=tmp_path / "data")
+    assert not (tmp_path / "data").exists()
+    demo.refuse_unusable_port(port)
+
+
+@pytest.mark.parametrize("port", [-1, 65_536])
+def test_a_port_that_does_not_exist_is_refused(port):
+    with pytest.raises(CommandError, match="choose from 0 to 65535"):
+        demo.refuse_unusable_port(port)
 
 
 def test_sigterm_ends_it_by_the_same_way_as_ctrl_c(monkeypatch, tmp_path):

@@ -12,6 +12,7 @@ const html = (name, attributes = {}, ...children) => {
 const write = (element, text) => { if (element.firstChild?.data !== text) element.textContent = text; };
 const style = (element, name) => { if (element.className !== name) element.className = name; };
 const move = (element, x, y = 0) => { element.style.transform = `translate(${x}px, ${y}px)`; };
+const counted = (count, one, many) => `${count.toLocaleString("en")} ${count === 1 ? one : many}`;
 
 const SPARE = 3; // boxes beyond the edge, for those that slide out
 const KEPT = 100; // names of entries
@@ -50,7 +51,7 @@ class Logs {
         const buttons = html("span", {class: "buttons"});
         for (const [action, text] of ACTIONS) {
             lane.buttons[action] = html("button", {type: "button", "aria-label": `${text} ${name}`}, text);
-            lane.buttons[action].onclick = () => act(action, name);
+            lane.buttons[action].onclick = () => { if (lane.buttons[action].ariaDisabled !== "true") act(action, name); };
             buttons.append(lane.buttons[action]);
         }
         lane.strip = html("div", {class: "strip"});
@@ -137,10 +138,8 @@ class Logs {
         write(lane.role, node.state === "up" ? ROLES[node.role] || "" : STATES[node.state] || node.state);
         lane.role.dataset.word = node.state === "up" ? ROLES[node.role] : node.state;
         write(lane.about, node.cut ? `reaches ${node.reaches} of ${Object.keys(this.lanes).length}` : node.state === "up" ? `in term ${node.term}` : "");
-        lane.buttons.kill.hidden = node.state !== "up";
-        lane.buttons.cut.hidden = node.state !== "up" || node.cut;
-        lane.buttons.back.hidden = node.state === "starting" || (node.state === "up" && !node.cut);
-        const label = `${node.last || 0} entries, ${node.applied || 0} in the database`;
+        this.drawButtons(lane.buttons, node);
+        const label = `${counted(node.last || 0, "entry", "entries")}, ${node.applied || 0} in the database`;
         if (lane.label !== label) lane.track.setAttribute("aria-label", lane.label = label);
 
         lane.progress.hidden = !lane.most;
@@ -159,6 +158,17 @@ class Logs {
             const its = term || (look && termAt(lead, index));
             this.drawBox(lane, index, its, look, look ? this.name(index, its) : "");
         }
+    }
+
+    /** A lane always has a button, so that one that disappears can pass the focus on. */
+    drawButtons({kill, cut, back}, node) {
+        const focused = [kill, cut, back].find((button) => button === document.activeElement);
+        kill.hidden = node.state !== "up";
+        cut.hidden = node.state !== "up" || node.cut;
+        back.hidden = node.state === "up" && !node.cut;
+        const isStarting = `${node.state === "starting"}`;
+        if (back.ariaDisabled !== isStarting) back.ariaDisabled = isStarting;
+        if (focused?.hidden) (back.hidden ? kill : back).focus({preventScroll: true});
     }
 
     drawBox(lane, index, term, look, text) {

@@ -17,11 +17,18 @@
     const NUMBERS = ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
     const word = (number) => NUMBERS[number] || `${number}`;
     const capital = (text) => text[0].toUpperCase() + text.slice(1);
-    const money = (cents) => (cents / 100).toLocaleString("en");
+    const money = (cents) => (cents / 100).toLocaleString("en", {minimumFractionDigits: cents % 100 ? 2 : 0});
 
     let view = {}, logs = null, names = [], isDrawing = false, unspoken = [];
 
-    const act = (action, on = "") => fetch("act", {method: "POST", headers: {"content-type": "application/json"}, body: JSON.stringify({action, on})});
+    /** Send an action. If the server refuses it, pass the reason to `report`. */
+    const act = async (action, on = "", report = (text) => tell([text, "down"])) => {
+        const response = await fetch("act", {method: "POST", headers: {"content-type": "application/json"}, body: JSON.stringify({action, on})});
+        if (response.ok) return;
+        const {error} = await response.json();
+        report(error);
+        unspoken.push(error);
+    };
 
     // Explanations, under the pointer, on focus and on touch
 
@@ -59,10 +66,21 @@
     $("step").onclick = () => act("step");
     $("pay").onsubmit = (event) => {
         event.preventDefault();
-        act("pay", $("name").value);
+        act("pay", $("name").value, (text) => write($("deposit"), text));
     };
 
     // Rendering
+
+    const link = (name, path, title) => html("a", {"data-site": name, "data-path": path, target: "_blank", rel: "noopener", title: `${title} on node ${name}`}, name);
+
+    /** Only a node that is up has links, because the others would refuse the connection. */
+    const drawLinks = () => {
+        for (const each of document.querySelectorAll("a[data-site]")) {
+            const {site, path} = each.dataset;
+            if (view[`node:${site}`].state !== "up") each.removeAttribute("href");
+            else if (!each.href) each.href = view.sites[site] + path;
+        }
+    };
 
     const begin = () => {
         names = Object.keys(view).filter((part) => part.startsWith("node:")).map((part) => part.slice(5));
@@ -81,7 +99,11 @@
             };
             return button;
         }));
-        $("lines").replaceChildren();
+        $("banks").replaceChildren(...names.map((name) => link(name, "", "The bank")));
+        $("admins").replaceChildren(...names.map((name) => link(name, "admin/", "The admin")));
+        document.querySelectorAll(".user").forEach((each) => write(each, view.user));
+        for (const id of ["lines", "deposit", "rows"]) $(id).replaceChildren();
+        delete $("rows").dataset.people;
         logs = new Logs($("lanes"), names, act);
     };
 
@@ -95,7 +117,7 @@
         const isMost = has > names.length / 2, up = nodes.filter((node) => node.state === "up");
         const leader = view[`node:${view.leader}`];
         const isLive = view.pace === "live";
-        write($("newest-what"), isLive ? `${view.payments[1]} payments a second` : `${text}.`);
+        write($("newest-what"), isLive ? `${counted(view.payments[1], "payment", "payments")} a second` : `${text}.`);
         [...$("disks").children].forEach((disk, i) => disk.classList.toggle("has", i < has));
         style($("disks"), isMost ? "most" : "");
         $("disks").hidden = isLive;
@@ -117,7 +139,7 @@
         if (table.dataset.people !== people.join()) {
             table.dataset.people = people.join();
             const row = (title, isHead = false) => html("tr", {}, html("th", {scope: "row"}, title), ...names.map((name) => (isHead
-                ? html("th", {scope: "col"}, html("a", {href: view.sites[name], target: "_blank", rel: "noopener", title: `${name}’s own site`}, name)) : html("td"))));
+                ? html("th", {scope: "col"}, link(name, "", "The bank")) : html("td"))));
             table.replaceChildren(html("thead", {}, row("", true)), html("tbody", {}, ...people.map((name) => row(name))), html("tfoot", {}, row("deposits"), row("total")));
             table.tHead.rows[0].cells[0].replaceWith(html("td"));
         }
@@ -133,7 +155,7 @@
             write(cell(table.tFoot.rows[1]), money(all));
             style(cell(table.tFoot.rows[1]), all === (bank?.paid_in || 0) ? "right" : "wrong");
         });
-        write($("payments"), `${view.payments[0].toLocaleString("en")} payments have been acknowledged. A node whose numbers differ has not applied the latest ones yet.`);
+        write($("payments"), `${counted(view.payments[0], "payment has", "payments have")} been acknowledged. A node whose numbers differ has not applied the latest ones yet.`);
     };
 
     const tell = ([text, kind]) => {
@@ -149,10 +171,11 @@
         logs.draw(view, view.now);
         drawNewest();
         drawBank();
+        drawLinks();
         write($("health"), view.health);
         $("health").className = view.leader ? "" : "ill";
         document.querySelectorAll("#pace input").forEach((input) => { input.checked = input.value === view.pace; });
-        $("step").hidden = view.pace !== "steps";
+        $("step").hidden = $("holding").hidden = view.pace !== "steps";
         for (const button of $("scenes").children) {
             const isOn = button.dataset.scene === view.scene;
             button.setAttribute("aria-pressed", isOn);
@@ -169,6 +192,7 @@
             for (const [part, value] of changed) {
                 const [kind, number, term] = part.split(":");
                 if (kind === "entry") logs.learn(+number, +term, value);
+                if (kind === "deposit") write($("deposit"), value[0]);
                 if (kind !== "line") continue;
                 tell(value);
                 if (!isFirst) unspoken.push(value[0]);
@@ -180,6 +204,7 @@
             $("health").textContent = "The demo has ended. This is its final state.";
             $("health").className = "ill";
             document.querySelectorAll("button:not(.word), input").forEach((each) => { each.disabled = true; });
+            document.querySelectorAll("a[data-site]").forEach((each) => each.removeAttribute("href"));
             setTimeout(connect, 2000);
         };
         // This may be a different demo, so redraw everything.

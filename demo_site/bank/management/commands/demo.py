@@ -2,6 +2,7 @@
 
 import shutil
 import signal
+import socket
 import sys
 import tempfile
 import webbrowser
@@ -14,18 +15,21 @@ import demo_site
 from demo_site.demo.compare import compare
 from demo_site.demo.scenario import Result, Scenario
 from demo_site.demo.story import Story
+from demo_site.room.context import USER
 from demo_site.room.room import Room
 from demo_site.room.view import bank_of
 from demo_site.room.visitors import Visitors
 from demo_site.room.web import serve_page
 from raftlog.exceptions import RaftlogError
+from raftlog.exceptions.transport import AddressInUse
 from raftlog.management.commands.raft import HelpFormatter
 from raftlog.management.output import Output, table
 from raftlog.raft.transport.descriptors import raise_descriptor_limit
 from raftlog.testing.processes import NodeProcess, ProcessCluster
 
 MAX_NODES = 25
-USER = "demo"  # the admin username and password with --serve
+MAX_PORT = 65_535
+OTHER_PORT = "Choose another port with --port, or pass --port 0 for any free one."
 MANAGE = (sys.executable, str(Path(demo_site.__file__).parents[1] / "manage.py"))
 
 
@@ -64,6 +68,8 @@ class Command(BaseCommand):
         nodes = (7 if options["serve"] else 3) if nodes is None else nodes
         kill = (1 if nodes > 2 else 0) if kill is None else kill
         refuse_impossible(nodes, kill, options["commands"], least=3 if options["serve"] else 1)
+        if options["serve"]:
+            refuse_unusable_port(options["port"])
         directory = make_directory(options["dir"])
         previous = signal.signal(signal.SIGTERM, _exit_on_signal)
         kept = options["dir"] is not None or options["keep"]
@@ -76,6 +82,8 @@ class Command(BaseCommand):
         except KeyboardInterrupt:
             self.stderr.write("interrupted; the nodes were stopped")
             sys.exit(130)
+        except AddressInUse as error:
+            raise CommandError(f"--port {options['port']}: another program has taken it. {OTHER_PORT}") from error
         except RaftlogError as error:
             kept = True
             raise CommandError(f"{error}\nThe data directories were kept in {directory}") from error
@@ -118,6 +126,18 @@ def refuse_impossible(nodes: int, kill: int, commands: int, least: int = 1) -> N
         )
     if commands < 1:
         raise CommandError(f"--commands {commands}: at least 1 is needed.")
+
+
+def refuse_unusable_port(port: int) -> None:
+    """Raise CommandError if the page cannot be served on this port. Check first, because the nodes start slowly."""
+    if not 0 <= port <= MAX_PORT:
+        raise CommandError(f"--port {port}: choose from 0 to {MAX_PORT}.")
+    with socket.socket() as listener:
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # as the server does
+        try:
+            listener.bind(("127.0.0.1", port))
+        except OSError as error:
+            raise CommandError(f"--port {port}: {error.strerror}. {OTHER_PORT}") from error
 
 
 def make_directory(directory: Path | None) -> Path:
@@ -193,8 +213,8 @@ def serve(nodes: int, directory: Path, output: Output, progress: Output, port: i
 
 def announce(room: Room, output: Output, address: str, *, browse: bool) -> None:
     output.line(f"\nOpen {address}   (press Ctrl-C to stop)", "bold")
-    for node_id, port in room.site_ports.items():
-        output.line(f"  {node_id}: serving the site at http://127.0.0.1:{port}/")
+    for node_id, site in room.sites.items():
+        output.line(f"  {node_id}: serving the site at {site}")
     output.line(f"each has an admin at /admin/ (user {USER}, password {USER}), which includes the cluster pages")
     if browse:
         webbrowser.open(address)

@@ -1,0 +1,65 @@
+"""A visitor's deposit always gets its outcome, and the scenes' titles agree with the number of nodes."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+
+from demo_site.room import visitors as module
+from demo_site.room.room import Room
+from demo_site.room.scenes import Scenes
+from demo_site.room.story import Story
+from demo_site.room.view import View
+from demo_site.room.visitors import Visitors
+
+
+class ScriptedRoom:
+    """Gives these answers in turn. For None, the node is killed before it answers."""
+
+    until = Room.until
+
+    def __init__(self, up, answers=()):
+        self.up, self.answers = up, list(answers)
+        self.view = View()
+        self.story = Story(self.view)
+        self.keys = []
+
+    def with_majority(self):
+        return self.up if len(self.up) > 1 else []
+
+    async def pay(self, node_id, command, payments, timeout):
+        self.keys.append(payments[0]["idempotency_key"])
+        if (answer := self.answers.pop(0)) is None:
+            self.up.remove(node_id)
+            await asyncio.sleep(timeout)
+        return [answer]
+
+
+@pytest.mark.parametrize("answers", [["done"], ["unknown", "refused", "done"], [None, "done"]])
+def test_a_deposit_is_repeated_with_one_key_until_it_is_confirmed(monkeypatch, answers):
+    monkeypatch.setattr(module, "FLIGHT", 0)
+    room = ScriptedRoom(["a", "b", "c"], answers)
+    visitors = Visitors(room)
+
+    async def deposit():
+        visitors.pay_in("Zoe")
+        await room.until(lambda: "is safe" in str(room.view.get("deposit")))
+
+    asyncio.run(asyncio.wait_for(deposit(), 20))
+    assert room.keys == ["deposit-1"] * len(answers)
+    assert visitors.paid_in == 10_00
+
+
+@pytest.mark.parametrize(("up", "cause"), [([], "No node is running"), (["a"], "No node can reach a majority")])
+def test_without_a_majority_a_deposit_and_a_step_say_why_nothing_happens(up, cause):
+    room = ScriptedRoom(up)
+    Visitors(room).pay_in("Zoe")
+    assert f"Zoe’s deposit was not made. {cause}" in room.view["deposit"][0]
+    Visitors(room).step()
+    assert f"There is no next step. {cause}" in room.view["line:2"][0]
+
+
+@pytest.mark.parametrize(("nodes", "title"), [("abc", "One of three dies"), ("abcdefg", "Three of seven die")])
+def test_a_title_agrees_with_its_number(nodes, title):
+    room = SimpleNamespace(seen=dict.fromkeys(nodes), view=View())
+    assert Scenes(room, None).scenes["most"].title == title
