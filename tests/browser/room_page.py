@@ -25,7 +25,7 @@ from tests.browser.pages import ROOT
 
 TIMEOUT = 180_000  # ms
 # The film shows the story and the logs, and leaves out what is below.
-WIDTH, HEIGHT = 820, 675
+WIDTH, HEIGHT = 820, 720
 
 
 class Demo:
