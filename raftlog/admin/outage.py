@@ -24,7 +24,7 @@ TIMEOUT: Final = 0.5  # seconds for the answer of this host's node
 
 
 def lacks_majority(request: HttpRequest) -> bool:
-    """Return whether this host's node has no leader, and too few connections to elect one. Asks once for a request."""
+    """Return whether this host's node is connected neither to a leader nor to a majority. Asks once for a request."""
     if "raftlog_lacks_majority" not in vars(request):
         vars(request)["raftlog_lacks_majority"] = _node_lacks_majority()
     return bool(vars(request)["raftlog_lacks_majority"])
@@ -37,7 +37,9 @@ def _node_lacks_majority() -> bool:
         return False
     voters = [node_id for node_id, member in status.members.items() if member.voter]
     connected = [node_id for node_id, member in status.members.items() if member.connected]
-    return not status.leader_id and not has_majority(voters, [status.node_id, *connected])
+    # For an election timeout, a node still names a leader that has died, or itself although its majority has.
+    follows_leader = status.leader_id != status.node_id and status.leader_id in connected
+    return not follows_leader and not has_majority(voters, [status.node_id, *connected])
 
 
 def explain(request: HttpRequest, title: str, detail: str) -> str | None:

@@ -62,3 +62,14 @@ def test_the_admin_waits_only_for_an_election_that_can_succeed(outage, rf, monke
     with Effects() as effects:
         watch(request_for(rf, url, AnonymousUser()), effects)
         assert timeout(10) == expected
+
+
+@pytest.mark.parametrize(
+    ("leader", "connected", "expected"),
+    [("a", False, True), ("b", False, True), ("a", True, False), ("b", True, False)],
+)
+def test_a_leader_whose_majority_has_just_died_is_not_waited_for(outage, rf, monkeypatch, leader, connected, expected):
+    status = msgspec.convert(reports.status("a", leader_id=leader), NodeStatus)
+    status.members["a"].connected, status.members["b"].connected = True, connected
+    monkeypatch.setattr(outage.module, "fetch_status", lambda settings, timeout: status)
+    assert outage.module.lacks_majority(rf.get("/office/")) == expected
