@@ -288,7 +288,7 @@ def summarize(answers: dict[str, StatusAnswer], here: str, known: NodeStatus, se
         feature_version=max(filter(None, (row.feature_version for row in rows)), default=None),
         first_expiry=first_expiry(rows),
     )
-    report.witness_id = "" if abandoned else find_witness(report)
+    report.witness_id = "" if abandoned else find_witness(report, statuses.values())
     for module in PART_SUMMARY.modules(settings, reported=reported_parts(report)):
         report.parts |= module.summary(report)
     found = diagnose(report, here, settings)

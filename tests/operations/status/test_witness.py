@@ -55,3 +55,11 @@ def test_in_a_playground_a_nodes_problem_names_that_nodes_script(monkeypatch):
     problems = [{"code": "diverged", "text": "run `manage.py raft repair --database` on its host"}]
     report = report_of(settings(), a=status("a"), b=status("b", role="leader"), c=status("c", problems=problems))
     assert [each.text for each in report.conditions] == ["run `playground/c raft repair --database` on its host"]
+
+
+@pytest.mark.parametrize("last_contact", [4.0, None])
+def test_a_follower_that_no_longer_hears_its_leader_is_no_witness(last_contact):
+    own = status("a")
+    own["members"]["b"]["last_contact"] = last_contact
+    report = report_of(settings(), a=own, b=SLOW, c=SLOW)
+    assert (report.exit_code, names(report)) == (NO_LEADER, {"no_majority"})
