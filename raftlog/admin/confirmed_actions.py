@@ -7,9 +7,11 @@ from typing import Any, ClassVar, Final
 
 from django.contrib import admin
 from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
+from django.db import connections, transaction
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse
 from django.template.response import TemplateResponse
+from django.urls import URLPattern
 from django.utils import formats, timezone
 
 from raftlog.admin.base import ReadOnlyAdmin
@@ -30,6 +32,14 @@ class ConfirmedActionsAdmin(ReadOnlyAdmin):
         css: ClassVar = {"all": ["raftlog/scheduled.css"]}
         js = ("raftlog/submit_once.js",)
 
+    def get_urls(self) -> list[URLPattern]:
+        """With ATOMIC_REQUESTS, an action would have read first, and could not wait for the running call."""
+        patterns = super().get_urls()
+        for pattern in patterns:
+            for alias in connections:
+                pattern.callback = transaction.non_atomic_requests(using=alias)(pattern.callback)
+        return patterns
+
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         return super().get_queryset(request).using(load_settings().database)
 
@@ -47,8 +57,12 @@ class ConfirmedActionsAdmin(ReadOnlyAdmin):
         return self.has_view_permission(request) and admin.ModelAdmin.has_change_permission(self, request)
 
     def log_each(self, request: HttpRequest, queryset: QuerySet[Any], text: str) -> None:
-        for row in queryset.only("command")[:CONFIRMED_ROWS]:
-            self.log_change(request, row, text)
+        # Imported late, because every process imports the admin and few show these pages.
+        from raftlog.commands.scheduling.schedule_table import operator_transaction
+
+        with operator_transaction(queryset.db):  # on SQLite, the history needs the lock that the running call holds
+            for row in queryset.only("command")[:CONFIRMED_ROWS]:
+                self.log_change(request, row, text)
 
     def confirmation(self, request: HttpRequest, queryset: QuerySet[Any], action: str, title: Any) -> HttpResponse:
         request.current_app = self.admin_site.name

@@ -173,7 +173,7 @@ class ScheduledCallAdmin(ConfirmedActionsAdmin):
         if not request.POST.get("post"):
             return self.confirmation(request, queryset, "cancel", _("Cancel these calls?"))
         self.log_each(request, queryset, "Asked to cancel it.")
-        count, _by_model = queryset.delete()
+        count = schedule_table.cancel_all(queryset)
         self._report(request, count, ngettext("%d call was cancelled.", "%d calls were cancelled.", count))
         return None
 

@@ -6,8 +6,9 @@ import types
 import pytest
 from django.contrib.auth.models import Permission, User
 from django.contrib.messages import get_messages
+from django.core.management import call_command
 from django.db import IntegrityError, connection
-from django.urls import path
+from django.urls import path, resolve
 from django.utils import timezone
 from django.utils.html import escape
 
@@ -15,6 +16,7 @@ import raftlog
 from raftlog.commands import failures
 from raftlog.commands.registry import registry
 from raftlog.commands.scheduling import periodic, schedule_table
+from raftlog.exceptions.database import DatabaseLocked
 from raftlog.models import Schedule, ScheduledCall
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import OutOfStock, add_item, take
@@ -187,3 +189,44 @@ def test_a_traceback_does_not_quote_the_failing_row(as_staff, failed):
     ScheduledCall.objects.filter(pk=failed).update(failure=failures.encode_failure(error))
     page = as_staff("view_scheduledcall", "read_arguments").get(f"{LIST}{failed}/change/").text
     assert ("is violated" in page, "MARKER" in page) == (True, False)
+
+
+@pytest.mark.parametrize("page", ["scheduledcall", "schedule"])
+def test_the_actions_are_outside_atomic_requests_so_that_they_can_wait(as_staff, page):
+    assert connection.alias in resolve(f"/admin/raftlog/{page}/").func._non_atomic_requests
+
+
+@pytest.fixture
+def running_call(monkeypatch):
+    """A context manager in which the first write is refused, as it is while a call outlasts SQLite's timeout."""
+    refusals = [DatabaseLocked("database is locked")]
+
+    def refuse_once(execute, sql, *arguments):
+        if refusals and sql.startswith(("INSERT", "UPDATE", "DELETE")):
+            raise refusals.pop()
+        return execute(sql, *arguments)
+
+    monkeypatch.setattr(schedule_table, "connections", OutsideAtomic())
+    return connection.execute_wrapper(refuse_once)
+
+
+class OutsideAtomic:
+    """Hides the transaction of the test itself."""
+
+    def __getitem__(self, alias):
+        return types.SimpleNamespace(in_atomic_block=False, cursor=connection.cursor)
+
+
+@pytest.mark.parametrize("action", ["run_now", "cancel"])
+def test_an_action_and_its_history_row_wait_for_the_running_call(as_staff, failed, running_call, monkeypatch, action):
+    client = as_staff("view_scheduledcall", "change_scheduledcall", "delete_scheduledcall")
+    monkeypatch.setattr("django.contrib.admin.ModelAdmin.log_change", lambda *_: User.objects.create(username="a row"))
+    with running_call:
+        client.post(LIST, {"action": action, "_selected_action": failed, "post": "yes"})
+    assert not ScheduledCall.objects.filter(failed_at__gt=0).exists()
+
+
+def test_the_subcommand_cancels_after_the_running_call(failed, running_call):
+    with running_call:
+        call_command("raft", "scheduled", str(failed), "--cancel", "--noinput")
+    assert not ScheduledCall.objects.filter(pk=failed).exists()

@@ -111,6 +111,12 @@ def run_now(rows: QuerySet[ScheduledCall], now: int) -> int:
         return due.update(run_after=now, failed_at=0, failure=b"", failed_attempts=0)
 
 
+def cancel_all(rows: QuerySet[ScheduledCall]) -> int:
+    """Delete waiting or failed calls, and return their number."""
+    with operator_transaction(rows.db):
+        return rows.delete()[0]
+
+
 def waiting_periodic(alias: str, command: str) -> QuerySet[ScheduledCall]:
     """Return the waiting call of the command's schedule, if it has one."""
     return ScheduledCall.objects.using(alias).filter(command=command, due_at__isnull=False, failed_at=0)

@@ -242,7 +242,7 @@ def _run_or_cancel(
         output.line(f"{count:,} call(s) are now due", style="green")
     else:
         confirm(output, f"Cancel {len(calls):,} call(s)? They will never run.", options)
-        count, _ = listed.delete()
+        count = schedule_table.cancel_all(listed)
         output.line(f"{count:,} call(s) were cancelled", style="green")
     if count < len(calls):
         output.line(f"{len(calls) - count:,} call(s) had already run, changed or been cancelled", style="yellow")
