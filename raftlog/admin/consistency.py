@@ -98,6 +98,10 @@ def why_outdated(comparison: RowComparison, report: ClusterReport) -> str:
         return _("The nodes report a difference that this comparison did not find.")
     if comparison.incarnations != {node_id: row.logged_incarnation for node_id, row in members_of(report).items()}:
         return _("The members have changed since this comparison.")
+    # Only a node itself reports its divergence.
+    silent = [name for name, row in members_of(report).items() if not row.reachable]
+    if unconfirmed := sorted(set(silent) & set(comparison.found["identical"])):
+        return _("No response from %(nodes)s, whose data may have changed since.") % {"nodes": ", ".join(unconfirmed)}
     return ""
 
 

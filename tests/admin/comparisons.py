@@ -4,8 +4,11 @@ from raftlog.operations.divergence.comparison_requests import RowComparison
 from raftlog.operations.status.report import ClusterReport, MemberReport
 
 
-def members(names="abc", **fields):
-    rows = [MemberReport(node_id=name, kind="voter", logged_incarnation=f"directory-{name}") for name in names]
+def members(names="abc", down="", **fields):
+    rows = [
+        MemberReport(node_id=name, kind="voter", logged_incarnation=f"directory-{name}", reachable=name not in down)
+        for name in names
+    ]
     return ClusterReport(members=rows, **fields)
 
 

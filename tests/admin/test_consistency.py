@@ -51,5 +51,23 @@ def test_a_verdict_ends_with_a_change_of_the_members(page, names):
     assert "identical" not in text
 
 
+def test_a_member_that_does_not_respond_may_have_diverged_since(page):
+    text = page(comparison_of(), members(down="c"))
+    assert "No response from c" in text
+    assert "identical" not in text
+
+
+def test_a_verdict_does_not_depend_on_a_member_that_it_leaves_out(page):
+    comparison = comparison_of()
+    comparison.found.update(identical=["a", "b"], incomplete=["c"], exit_code=2)
+    comparison.found["nodes"]["c"]["result"] = "did not answer"
+    assert "a, b are identical" in page(comparison, members(down="c"))
+
+
 def test_a_removed_member_is_not_named(page):
     assert "differs" not in page(comparison_of(ON_B), members("ac"))
+
+
+def test_the_only_member_needs_no_node_for_the_page(pages, monkeypatch):
+    monkeypatch.setattr("tests.admin.log_pages.URL", "/admin/raftlog/cluster/consistency/")
+    assert "no other database to compare with" in text_of(pages.markup())
