@@ -53,14 +53,20 @@ def split_by_row(change: dict[str, Any]) -> list[dict[str, Any]]:
         return [change]
     ((condition, parameters),) = change["key"].items()
     column = model._meta.pk.column or ""
-    test = re.search(rf"(?:^\(?| AND ){re.escape(column)} (= \?|IN \([?, ]+\))", condition)
-    if test is None or not isinstance(parameters, list):
+    test = re.search(rf"(?:^\(?| AND ){re.escape(column)} (= \?|IN \([?, ]+\))(?=\)*$|\)* AND )", condition)
+    if test is None or not _is_conjunction(condition) or not isinstance(parameters, list):
         return [change]
     first = condition.count("?", 0, test.start())
     keys = parameters[first : first + test[1].count("?")]
     if len(keys) != change["count"]:
         return [change]
     return [change | {"key": {f"{column} = ?": [key]}, "count": 1} for key in keys]
+
+
+def _is_conjunction(condition: str) -> bool:
+    """Whether each changed row has passed every test. Otherwise, a key in the condition may be that of another row."""
+    words = set(re.findall(r"\b[A-Z]+\b", condition.replace("IS NOT NULL", "")))
+    return words <= {"AND", "IN", "IS", "NULL"}
 
 
 def key_as_text(model: type[Model], value: Any) -> str | None:

@@ -277,6 +277,21 @@ def test_the_entries_of_a_child_include_changes_of_its_inherited_fields(log, reg
     assert log.indices("model=bank.member&object=626262", ["bank.view_member"]) == []
 
 
+@pytest.mark.parametrize(
+    "condition",
+    [
+        "NOT (balance > ? AND id = ?)",
+        "NOT (balance > ? AND id IN (?))",
+        "((balance > ? AND id = ?) OR name IS NULL)",
+        "(name IS NULL OR (balance > ? AND id = ?))",
+        "(balance > ? AND id = ? + 1)",
+    ],
+)
+def test_an_addition_belongs_to_no_object_that_its_condition_only_mentions(log, condition):
+    log.payloads.append(entry(Addition("bank_account", condition, [0, 515151], 1, {"balance": 5}, {"name": "other"})))
+    assert 3 not in log.indices("model=bank.account&object=515151", None)
+
+
 @pytest.mark.parametrize("error", [AttributeError, RuntimeError, RecursionError])
 def test_an_object_whose_name_fails_is_shown_by_its_key(log, monkeypatch, error):
     def name(self):
