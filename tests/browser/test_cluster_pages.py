@@ -450,6 +450,42 @@ def test_the_page_of_a_node_that_has_stopped_is_unknown_until_the_node_is_back(b
     tab.page.context.close()
 
 
+def test_a_pointer_that_keeps_moving_on_a_button_does_not_make_the_page_unknown(browser, all_up):
+    tab = open_tab(browser, all_up.followers[0])
+    tab.open("members")
+    tab.wait_until_live()
+    button = tab.page.locator("button[value=remove]").first
+    until = time.monotonic() + 11
+    while time.monotonic() < until:
+        for x in (5, 8):
+            button.hover(position={"x": x, "y": 5})
+        assert tab.page.query_selector(".rl-outdated") is None
+    tab.page.context.close()
+
+
+SET_HIDDEN = """(value) => {
+    Object.defineProperty(document, "hidden", {value, configurable: true});
+    const fetch = window.fetch;
+    let requests = 0;
+    window.fetch = (...all) => (requests++, fetch(...all));
+    document.dispatchEvent(new Event("visibilitychange"));
+    window.fetch = fetch;
+    return requests;
+}"""
+
+
+def test_a_page_that_polls_catches_up_as_soon_as_it_is_visible_again(browser, all_up):
+    tab = open_tab(browser, all_up.followers[0])
+    tab.page.add_init_script("window.WebSocket = class {};")
+    tab.open("members")
+    tab.page.wait_for_selector(".rl-live.rl-on")
+    tab.page.evaluate(SET_HIDDEN, True)
+    tab.page.wait_for_selector(".rl-outdated")
+    assert tab.page.evaluate(SET_HIDDEN, False) == 1
+    tab.wait_for_text("#rl-health", "3 of 3 up")
+    tab.page.context.close()
+
+
 def test_a_new_leader_does_not_guess_what_a_dead_member_lacks_and_a_refused_form_stays(browser, all_up, tmp_path):
     old = all_up.leader
     tab = open_tab(browser, all_up.followers[0])

@@ -93,7 +93,7 @@
     document.addEventListener("visibilitychange", checkAge);
 
     const show = (html) => {
-        if (isAimedAt()) return; // the next update comes soon
+        if (isAimedAt() && Date.now() - shownAt < OUTDATED / 2) return; // the next update comes before the page is outdated
         const made = document.createElement("template");
         made.innerHTML = html;
         const token = document.querySelector("input[name=csrfmiddlewaretoken]");
@@ -205,7 +205,10 @@
     };
 
     // Poll whenever the WebSocket brings nothing: under a WSGI server, behind a proxy, or without a channel layer.
+    let nextPoll = null; // its timer, or null while a poll is in progress
     const poll = async () => {
+        clearTimeout(nextPoll);
+        nextPoll = null;
         if (!isPushed() && !document.hidden) {
             const message = await fetchMessage().catch((error) => ({error}));
             if (isPushed()) {
@@ -218,8 +221,12 @@
                 setStatus(`${status.dataset.polling} ${message.off || whyNotPushed}`.trim(), !message.off);
             }
         }
-        setTimeout(poll, RETRY);
+        nextPoll = setTimeout(poll, RETRY);
     };
+    // A hidden page does not poll, so it is outdated when the visitor returns.
+    document.addEventListener("visibilitychange", () => {
+        if (nextPoll !== null) poll();
+    });
 
     // The server closes the WebSocket unless the page's view keeps issuing tickets for it.
     const renew = async (socket) => {
