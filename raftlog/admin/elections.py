@@ -35,6 +35,8 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
 def fragment_context(report: ClusterReport) -> dict[str, Any]:
     events = _shared.events_of_all(report)
     terms = terms_of(events)
+    if terms and report.leader_id is None:  # the term has ended, but no next term tells when
+        terms[0]["duration"] = "–"
     shown = [event | {"moment": moment(event["at"])} for event in without_repeats(events)[:SHOWN_EVENTS]]
     context = {"report": report, "summary": summary(report, terms), "events": shown, "terms": terms}
     return context | {"bar": bar_of(terms), "bar_width": BAR}

@@ -92,3 +92,10 @@ def test_the_failed_elections_of_an_outage_do_not_displace_earlier_terms(page):
         ("c", "node b stopped responding"),
         ("b", ""),
     ]
+
+
+def test_the_last_term_does_not_go_on_while_there_is_no_leader(page, monkeypatch):
+    events = [event(1, "b", "became leader") | {"kind": "leader", "leader_id": "b"}]
+    monkeypatch.setattr(page._shared, "events_of_all", lambda report: events)
+    assert page.fragment_context(ClusterReport(leader_id="b", term=3))["terms"][0]["duration"] != "–"
+    assert page.fragment_context(ClusterReport(term=3))["terms"][0]["duration"] == "–"
