@@ -26,13 +26,25 @@ class AccountForm(forms.ModelForm):
     class Meta:
         field_classes = {"name": NameField}
 
+    def __init__(self, *args, **kwargs):
+        super().__init__(*args, **kwargs)
+        if self.instance.pk is not None and "name" in self.fields:
+            self.fields["name"].disabled = True  # the commands find an account by its name
+
+
+def with_cents(shown, stored):
+    """Return fieldsets that also have the stored amounts, because the Log shows only the fields of a model's admin."""
+    return [(None, {"fields": shown}), ("As stored, in cents", {"fields": stored, "classes": ["collapse"]})]
+
 
 @admin.register(Account)
 class AccountAdmin(LogLinkMixin, admin.ModelAdmin):
     """Editing a balance or deleting an account would create or lose money, which the demo reports as a failure."""
 
     form = AccountForm
-    fields = list_display = ["name", "balance_in_euros", "deposits_in_euros"]
+    list_display = ["name", "balance_in_euros", "deposits_in_euros"]
+    fieldsets = with_cents(list_display, ["balance", "paid_in"])
+    readonly_fields = ["balance_in_euros", "deposits_in_euros", "balance", "paid_in"]
     search_fields = ["name"]
     inlines = [NoteInline]
     actions = [pay_bonus]
@@ -44,10 +56,6 @@ class AccountAdmin(LogLinkMixin, admin.ModelAdmin):
     @admin.display(description="Deposits (euros)", ordering="paid_in")
     def deposits_in_euros(self, account):
         return euros(account.paid_in or 0)
-
-    def get_readonly_fields(self, request, obj=None):
-        amounts = ["balance_in_euros", "deposits_in_euros"]
-        return amounts if obj is None else ["name", *amounts]  # the commands find an account by its name
 
     def save_model(self, request, obj, form, change):
         if not change:  # only the notes of an existing account can change
@@ -79,9 +87,11 @@ class ReadOnlyAdmin(LogLinkMixin, admin.ModelAdmin):
 
 @admin.register(Transfer)
 class TransferAdmin(ReadOnlyAdmin):
-    fields = list_display = ["number", "reference", "source", "target", "amount_in_euros", "made_at"]
+    list_display = ["number", "reference", "source", "target", "amount_in_euros", "made_at"]
+    fieldsets = with_cents(list_display, ["amount"])
 
 
 @admin.register(Payment)
 class PaymentAdmin(ReadOnlyAdmin):
-    fields = list_display = ["reference", "source", "target", "amount_in_euros", "made_at"]
+    list_display = ["reference", "source", "target", "amount_in_euros", "made_at"]
+    fieldsets = with_cents(list_display, ["amount"])

@@ -85,6 +85,7 @@ def test_a_subscription_ends_with_its_session(clerk, end):
 
 @pytest.mark.parametrize("hangs", [False, True])
 def test_a_browser_is_told_to_reconnect_if_its_permission_cannot_be_checked(clerk, monkeypatch, hangs):
+    monkeypatch.setattr(consumers, "RECHECK_TIMEOUT", 1.5)  # now, because a check may begin before the fault
     closed = threading.Event()
 
     class Consumer(QuietConsumer):
@@ -98,7 +99,6 @@ def test_a_browser_is_told_to_reconnect_if_its_permission_cannot_be_checked(cler
         return closed.wait(5)
 
     def break_database(user):
-        monkeypatch.setattr(consumers, "RECHECK_TIMEOUT", 0.1)
         Consumer.can_subscribe = fail
 
     assert code_after(break_database, clerk, consumer=Consumer) == NO_FEED
