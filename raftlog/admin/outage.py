@@ -6,7 +6,7 @@ from contextlib import suppress
 from typing import Any, Final
 
 from django.conf import settings
-from django.contrib.admin.sites import all_sites
+from django.contrib.admin import AdminSite
 from django.db import DatabaseError
 from django.http import HttpRequest
 from django.template.loader import render_to_string
@@ -44,8 +44,7 @@ def _node_lacks_majority() -> bool:
 
 def explain(request: HttpRequest, title: str, detail: str) -> str | None:
     """Return the page for the site's staff, or with DEBUG for anybody. A stranger learns nothing about the hosts."""
-    namespaces = request.resolver_match.namespaces if request.resolver_match else []
-    site = next((each for each in all_sites if each.name in namespaces), None)
+    site = _site_of(request.resolver_match.func) if request.resolver_match else None
     # The project's templates and context processors may need the database, which leaves the plain page.
     with suppress(DatabaseError), local_reads():
         if site is not None and hasattr(request, "user") and (settings.DEBUG or site.has_permission(request)):
@@ -55,7 +54,14 @@ def explain(request: HttpRequest, title: str, detail: str) -> str | None:
     return None
 
 
-def _cause(request: HttpRequest, site: Any) -> dict[str, Any]:
+def _site_of(view: Any) -> AdminSite | None:
+    """The URL's namespace would not do, because a project's own site usually has the name of the default one."""
+    owner = getattr(view, "model_admin", view)
+    site = getattr(owner, "admin_site", None) or getattr(view, "__self__", None)  # the login page is a plain method
+    return site if isinstance(site, AdminSite) else None
+
+
+def _cause(request: HttpRequest, site: AdminSite) -> dict[str, Any]:
     report, cluster_url = report_of_cluster(), ""
     if may(request, "view_cluster"):
         with suppress(NoReverseMatch):  # the site may lack raftlog's pages

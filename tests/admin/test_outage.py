@@ -22,11 +22,12 @@ urlpatterns = []
 def outage(with_admin, settings, monkeypatch):
     from raftlog.admin import outage
 
-    site = AdminSite("office")
+    unserved, site = AdminSite("office"), AdminSite("office")
+    unserved.register(User)
     monkeypatch.setitem(globals(), "urlpatterns", [path("office/", site.urls), path("shop/", print)])
     settings.ROOT_URLCONF, settings.STATIC_URL = __name__, "/static/"
     monkeypatch.setattr(outage, "report_of_cluster", lambda: reports.report_of(reports.settings(), a=ALONE))
-    return SimpleNamespace(module=outage, site=site)
+    return SimpleNamespace(module=outage, sites=(unserved, site))
 
 
 def request_for(rf, url, user):
@@ -73,3 +74,9 @@ def test_a_leader_whose_majority_has_just_died_is_not_waited_for(outage, rf, mon
     status.members["a"].connected, status.members["b"].connected = True, connected
     monkeypatch.setattr(outage.module, "fetch_status", lambda settings, timeout: status)
     assert outage.module.lacks_majority(rf.get("/office/")) == expected
+
+
+def test_with_debug_the_login_page_is_told_too(outage, rf, settings):
+    settings.DEBUG = True
+    response = unavailable(request_for(rf, "/office/login/", AnonymousUser()), ReadNotConfirmed(""), Effects())
+    assert "Most hosts" in response.content.decode()
