@@ -10,6 +10,7 @@ import importlib.util
 import shutil
 import sys
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -44,11 +45,13 @@ if TYPE_CHECKING:
     from raftlog.backends.sqlite3 import checks as sqlite_checks
     from raftlog.checks import migrations as migration_checks
     from raftlog.checks import relations as relation_checks
+    from raftlog.operations.moving import guard as move_guard
     from raftlog.snapshots import unreplicated
 else:  # every process registers the checks, but a web server runs none
     sqlite_checks = LazyModule("raftlog.backends.sqlite3.checks")
     migration_checks = LazyModule("raftlog.checks.migrations")
     relation_checks = LazyModule("raftlog.checks.relations")
+    move_guard = LazyModule("raftlog.operations.moving.guard")
     unreplicated = LazyModule("raftlog.snapshots.unreplicated")
 
 TAG: Final = "raftlog"
@@ -114,7 +117,8 @@ def check(
                 return []
             if multi_node and len(settings.members) < 2 and not settings.is_temporary:
                 return []
-            with local_reads():
+            # A check asks the routers without a query. A project may call run_checks() by itself.
+            with local_reads(), move_guard.suspended() if conf.is_beside_default() else nullcontext():
                 return [message for message in find(settings) if message.is_serious() or shows_warnings(shown_by)]
 
         run.__name__, run.__doc__ = find.__name__, find.__doc__
