@@ -4,7 +4,7 @@ import pytest
 
 from tests.client.two_databases import Project
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long("integration")
 
 MIGRATION = """
 from django.conf import settings

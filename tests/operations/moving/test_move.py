@@ -93,6 +93,7 @@ def test_routed_queries_fail_until_the_move_and_then_see_only_the_old_rows(proje
     assert "nothing to move" in project.manage(*MOVE)
 
 
+@pytest.mark.long("integration")
 def test_a_join_that_names_an_alias_is_not_stopped(stock):
     stock.append("shop/models.py", "class Signed(Hook):\n    pass\n")
     stock.run("call_command('makemigrations'); call_command('migrate'); Signed.objects.create(name='e')")
@@ -101,6 +102,7 @@ def test_a_join_that_names_an_alias_is_not_stopped(stock):
     assert stock.evaluate("Signed.objects.using('default').get(name='e').name") == "e"
 
 
+@pytest.mark.long("integration")
 def test_the_command_lists_the_models_and_asks(project):
     declined = project.manage("raft", "move", answer="no\n", code=1)
 
@@ -110,6 +112,7 @@ def test_the_command_lists_the_models_and_asks(project):
     assert moved["shop.Hook"] == {"copied": 3, "old_table": "shop_hook_moved"}
 
 
+@pytest.mark.long("integration")
 def test_a_node_can_start_before_the_move(project):
     assert "NotMoved" not in project.manage("raft", "check-host")
 
@@ -122,6 +125,7 @@ def test_rows_that_the_project_has_written_are_not_discarded(project, write):
     assert "mine" in project.evaluate(NAMES, after="call_command('raft', 'move', '--noinput', '--keep', 'shop.hook')")
 
 
+@pytest.mark.long("integration")
 def test_a_table_that_a_script_has_filled_works_even_once_it_is_emptied(project):
     assert project.evaluate(NAMES, after=COPY_BY_SCRIPT) == ["a", "b", "d"]
     assert REMINDER in project.manage("migrate")
@@ -142,6 +146,7 @@ def test_an_interrupted_move_can_be_repeated(project, step):
     assert project.evaluate(NAMES) == ["a", "b", "d", *"e" * has_committed]
 
 
+@pytest.mark.long("integration")
 def test_migrate_creates_a_table_whose_migration_the_replicated_database_has_skipped(stock):
     stock.add_migration("0003_index", "0002_seed", "migrations.RunSQL('CREATE INDEX by_name ON shop_hook (name)')")
     stock.add_raftlog()
@@ -171,6 +176,7 @@ def test_a_migration_that_would_miss_the_old_rows_is_refused(stock, operation):
     assert "shop.0003_change would miss the rows of shop.Hook" in stock.manage("migrate", code=1)
 
 
+@pytest.mark.long("integration")
 def test_a_host_without_the_old_table_waits_for_the_move_too(project):
     in_default(project, "DROP TABLE shop_hook")
     project.manage("migrate")
@@ -198,6 +204,7 @@ def test_an_old_row_does_not_keep_its_owner_from_being_deleted(stock, has_raftlo
     assert in_default(stock, "PRAGMA integrity_check") == [("ok",)]
 
 
+@pytest.mark.long("integration")
 def test_an_app_without_migrations_gets_its_relations(tmp_path):
     with stock_project(tmp_path) as project:
         shutil.rmtree(tmp_path / "shop/migrations")
@@ -214,6 +221,7 @@ def test_an_app_without_migrations_gets_its_relations(tmp_path):
         assert project.evaluate(rows, after=f"{migrate}; call_command(*{MOVE})") == [[None, 2], [1, 1]]
 
 
+@pytest.mark.long("integration")
 def test_a_receiver_that_ignores_the_migrated_alias_does_not_end_the_wait(project):
     receiver = """
         def seed(sender, **kwargs):
@@ -229,18 +237,21 @@ def test_a_receiver_that_ignores_the_migrated_alias_does_not_end_the_wait(projec
     assert project.evaluate(NAMES, after=f"call_command(*{MOVE})") == ["a", "b", "d"]
 
 
+@pytest.mark.long("integration")
 def test_a_model_that_is_no_longer_replicated_does_not_stop_a_move(project):
     project.replicate()
 
     assert "nothing to move" in project.manage(*MOVE)
 
 
+@pytest.mark.long("integration")
 def test_the_plan_says_that_deleted_rows_would_come_back(project):
     project.run(COPY_BY_SCRIPT + "Hook.objects.all().delete()")
 
     assert "bring back" in " ".join(project.manage("raft", "move", answer="no\n", code=1).split())
 
 
+@pytest.mark.long("integration")
 def test_a_scheduled_call_is_retried_until_the_move(project):
     program = """
         from raftlog.commands.transient import is_transient
@@ -252,6 +263,7 @@ def test_a_scheduled_call_is_retried_until_the_move(project):
     assert project.evaluate("is_retried", after=program)
 
 
+@pytest.mark.long("integration")
 def test_without_default_only_migrations_that_create_no_table_are_applied(project):
     project.append("project_settings.py", "DATABASES['default']['NAME'] = '.'\n")  # a directory cannot be opened
     project.add_migration("0003_sql", "0002_seed", "migrations.RunSQL('SELECT 1')")
@@ -263,6 +275,7 @@ def test_without_default_only_migrations_that_create_no_table_are_applied(projec
 
 
 @pytest.mark.postgresql
+@pytest.mark.long("integration")
 def test_a_playground_does_not_take_the_rows_of_a_real_database(tmp_path):
     with stock_project(tmp_path, "postgresql") as project:
         project.define(MODELS)
