@@ -82,7 +82,7 @@ def test_a_healthy_cluster_has_no_emphasized_action():
 
 
 def test_with_a_dead_voter_only_what_keeps_a_majority_is_offered_and_its_replacement_is_advised():
-    offered = ["Transfer leadership to a", "Replace a", "Replace b", "Make c a learner", "Replace c", "Remove c"]
+    offered = ["Make leader: a", "Replace a", "Replace b", "Demote c", "Replace c", "Remove c"]
     assert buttons(report_with("ab")) == offered
     assert buttons(report_with("ab"), "button") == ["Replace c"]
 

@@ -182,7 +182,7 @@ def test_leadership_is_handed_over(browser, all_up):
     tab = open_tab(browser, all_up.followers[0])
     tab.open("members")
     # To whom the page offers it: an election may have come since anybody was asked who leads.
-    button = tab.page.wait_for_selector("button[aria-label^='Transfer leadership to ']")
+    button = tab.page.wait_for_selector("button[aria-label^='Make leader: ']")
     to = button.get_attribute("aria-label").split()[-1]
     button.click()
     tab.page.click("input[value='Yes, I’m sure']")
@@ -328,7 +328,7 @@ def test_tabs_and_buttons_are_reached_by_keyboard(browser, all_up):
     tab.page.keyboard.press("Enter")
     tab.page.wait_for_selector("#rl-members")
     tab.wait_until_live()
-    tab.page.focus("button[aria-label^='Make']")
+    tab.page.focus("button[aria-label^='Demote']")
     name = tab.page.evaluate("document.activeElement.getAttribute('aria-label')")
     time.sleep(2.5)  # live updates come meanwhile
     assert tab.page.evaluate("document.activeElement.getAttribute('aria-label')") == name

@@ -10,7 +10,7 @@ __all__ = ["browser"]  # the fixture
 pytestmark = pytest.mark.long("browser")
 
 # The labels of buttons on the members' page. Each leads to a page that asks for confirmation.
-CONFIRMATIONS = ["Make", "Remove", "Transfer leadership to"]
+CONFIRMATIONS = ["Demote", "Remove", "Make leader"]
 FRAGMENT = '<div id="rl-fragment">'
 
 
