@@ -43,7 +43,7 @@ def _node_lacks_majority() -> bool:
 
 
 def explain(request: HttpRequest, title: str, detail: str) -> str | None:
-    """Return the page for the site's staff, or with DEBUG for anybody. A stranger learns nothing about the hosts."""
+    """Return the page for the site's staff, or with DEBUG for anybody. Others learn nothing about the hosts."""
     site = _site_of(request.resolver_match.func) if request.resolver_match else None
     # The project's templates and context processors may need the database, which leaves the plain page.
     with suppress(DatabaseError), local_reads():

@@ -70,6 +70,6 @@ def has_only_seeded_rows(alias: str, record: Record) -> bool:
     return (
         record.state == WAITING
         and record.digest != MIGRATING
-        and count_in(record.digest) == count_rows(alias, record.table)  # spares the digest of a large table
+        and count_in(record.digest) == count_rows(alias, record.table)  # avoids the digest of a large table
         and record.digest == digest_of_table(alias, record.table)
     )

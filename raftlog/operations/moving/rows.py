@@ -21,7 +21,7 @@ Row = Sequence[Any]
 
 
 class StoredValue(Field):
-    """Stands in for a field, and passes on its column's value as the database has it."""
+    """Replaces a field, and passes on its column's value as the database has it."""
 
     def __init__(self, original: Field[Any, Any]) -> None:
         super().__init__(db_column=original.column)
