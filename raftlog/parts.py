@@ -31,6 +31,7 @@ from pathlib import Path
 from typing import Final, Generic, NamedTuple, TypeVar, cast
 
 from django.apps import AppConfig, apps
+from django.conf import settings as django_settings
 from django.db import connections
 
 from raftlog.conf import Settings
@@ -45,6 +46,7 @@ class Part(NamedTuple):
     help_group: str = ""  # under which `raft --help` lists its subcommands
     vendor: str = ""  # the replicated database has this vendor
     settings: tuple[str, ...] = ()  # one of these keys of RAFTLOG is set
+    django_setting: str = ""  # this setting of Django's is set
     is_app: bool = False  # it is in INSTALLED_APPS
     on_import: bool = False  # the project has imported it
 
@@ -53,6 +55,8 @@ class Part(NamedTuple):
             return True
         if (self.is_app and apps.is_installed(self.package)) or (self.on_import and self.package in sys.modules):
             return True
+        if self.django_setting:
+            return bool(getattr(django_settings, self.django_setting))
         if settings is None:
             return False
         if self.vendor and settings.database in connections.settings:
@@ -62,6 +66,7 @@ class Part(NamedTuple):
 
 PARTS: Final = (
     Part("raftlog.backends.postgresql", vendor="postgresql"),
+    Part("raftlog.contrib.alerts", django_setting="ADMINS"),
     Part(
         "raftlog.contrib.backups",
         help_group="Data",

@@ -4,6 +4,8 @@ from raftlog.backends.postgresql import components as postgresql_components
 from raftlog.backends.postgresql import host_checks as postgresql_host_checks
 from raftlog.backends.postgresql import status as postgresql_status
 from raftlog.checks import ChecksModule
+from raftlog.contrib.alerts import components as alerts_components
+from raftlog.contrib.alerts import status as alerts_status
 from raftlog.contrib.backups import checks as backups_checks
 from raftlog.contrib.backups import components as backups_components
 from raftlog.contrib.backups import history as backups_history
@@ -22,10 +24,10 @@ from raftlog.operations.status.extensions import StatusModule, SummaryModule
 from raftlog.testing.isolation import TestingModule
 
 checks: list[ChecksModule] = [backups_checks]
-components: list[ComponentsModule] = [postgresql_components, backups_components, feed_components]
+components: list[ComponentsModule] = [postgresql_components, alerts_components, backups_components, feed_components]
 history: list[HistoryModule] = [backups_history]
 host_checks: list[HostChecksModule] = [postgresql_host_checks, backups_host_checks]
 metrics: list[MetricsModule] = [backups_metrics]
-status: list[StatusModule] = [postgresql_status, backups_status]
+status: list[StatusModule] = [postgresql_status, alerts_status, backups_status]
 summary: list[SummaryModule] = [backups_summary]
 testing: list[TestingModule] = [feed_testing, locks_testing]

@@ -16,7 +16,7 @@ WAITING_NODE = {"NODE_ID": "d", "ADDRESS": "ws://h:4"}
 CONFIGURATION = {"voters": ["a", "b", "c"], "outgoing": [], "learners": [], "goal_voters": []}
 REFUSED = ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
 ALL_CONDITIONS = dict(CONDITIONS)
-for module in PART_STATUS.modules(reported=["postgresql", "backups"]):
+for module in PART_STATUS.modules(reported=["postgresql", "alerts", "backups"]):
     ALL_CONDITIONS |= module.CONDITIONS
 
 

@@ -1,0 +1,1 @@
+"""Mails the lasting problems of `raft status` to ADMINS (docs/howto/monitoring.md)."""

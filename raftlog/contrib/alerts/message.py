@@ -1,0 +1,55 @@
+"""The wording of a mail. Keeps no state."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from raftlog.conf import Settings
+from raftlog.contrib.alerts.tracker import Changes
+from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.sections import Found
+from raftlog.operations.status.status import sentence
+
+MAX_SUBJECT: Final = 120  # characters
+# The status has no values of rows (rule: secrets). But these conditions name a row's key or quote a database's error,
+# whose text a trigger can choose, and a mail leaves the site.
+_WITHOUT_DETAILS: Final = {
+    "diverged": "has a database that has diverged from the others",
+    "apply_fails": "cannot apply an entry; `manage.py raft status` has the error",
+    "entry_held": "applies nothing more, because of an entry that `manage.py raft status` describes",
+    "failed_entry": "could not apply an entry, so writes may be lost; `manage.py raft status` says what to do",
+}
+
+
+class Mail(NamedTuple):
+    subject: str
+    body: str
+
+
+def summary_of(condition: Found) -> str:
+    return f"{condition.node_id} {_WITHOUT_DETAILS.get(condition.name, condition.text)}".strip()
+
+
+def compose(changes: Changes, report: ClusterReport, settings: Settings) -> Mail:
+    # The problems of the whole cluster come first, since the subject names only one.
+    begun = [condition for key in sorted(changes.begun) for condition in changes.begun[key]]
+    ended = [f"Resolved: {changes.ended[key]}" for key in sorted(changes.ended)]
+    first, *others = [*map(summary_of, begun), *ended]
+    subject = f"{settings.cluster}: {textwrap.shorten(first, MAX_SUBJECT, placeholder=' …')}"
+    paragraphs = [
+        *("\n".join(_with_remedy(condition)) for condition in begun),
+        *ended,
+        f"Now: {sentence(report)} {report.health}",
+        f"Sent by the node {settings.node_id} at {settings.address}. `manage.py raft status` shows the whole cluster.",
+    ]
+    return Mail(f"{subject} (and {len(others)} more)" if others else subject, "\n\n".join(paragraphs) + "\n")
+
+
+def _with_remedy(condition: Found) -> Iterator[str]:
+    yield summary_of(condition)
+    if condition.advice:
+        yield condition.advice
+    for step in condition.steps:
+        yield f"    {step['on']}$ {step['run']}"

@@ -1,0 +1,144 @@
+"""Which problems are mailed, and when. The reports are those of made-up statuses, and time is an argument."""
+
+import pytest
+
+from raftlog.contrib.alerts.components import components
+from raftlog.contrib.alerts.mailer import REPORT_INTERVAL, sender_of
+from raftlog.contrib.alerts.message import compose, summary_of
+from raftlog.contrib.alerts.shared_state import FILE_NAME, StoredState
+from raftlog.contrib.alerts.tracker import Tracker
+from raftlog.operations.node_context import NodeContext
+from tests.operations.status.reports import REFUSED, report_of, settings, status
+
+FULL_DISK = {"disk": {"free": 1, "total": 100}}
+FAILED_CALL = {"warnings": [{"code": "failed_calls", "text": "1 scheduled call has failed"}]}
+NO_LEADER = {"role": "follower", "leader_id": ""}
+
+
+def cluster(**changes):
+    """The report of a, b and c, of which b leads. Each change is an error, or fields of that node's status."""
+    answers = {}
+    for node_id in "abc":
+        change = changes.get(node_id, {})
+        usual = {"uptime": 1000, "role": "leader" if node_id == "b" else "follower"}
+        answers[node_id] = change if isinstance(change, Exception) else status(node_id, **usual | change)
+    return report_of(settings(), **answers)
+
+
+class Inbox:
+    def __init__(self, directory):
+        self.state, self.tracker, self.now = StoredState(directory), Tracker(), 0.0
+
+    def after(self, seconds, **changes):
+        """Return the mails of some seconds in which the cluster has these changes."""
+        report, mails = cluster(**changes), []
+        for _ in range(round(seconds / REPORT_INTERVAL)):
+            self.now += REPORT_INTERVAL
+            self.tracker.observe(report, self.state.current, self.now, self.now)
+            if due := self.tracker.due(self.state.current, self.now):
+                mails.append(compose(due, report, settings()))
+                for key, [condition, *_] in due.begun.items():
+                    self.state.note_mailed(key, summary_of(condition), True, self.now)
+                for key in due.ended:
+                    self.state.note_mailed(key, "", False, self.now)
+        return mails
+
+
+@pytest.fixture
+def inbox(tmp_path):
+    return Inbox(tmp_path)
+
+
+def test_a_problem_is_mailed_once_after_a_minute_with_its_remedy_and_once_at_its_end(inbox):
+    assert inbox.after(60, c=REFUSED) == []
+    [mail] = inbox.after(600, c=REFUSED)
+    assert mail.subject.startswith("raftlog: c cannot be reached")
+    assert "c$ python manage.py raft run" in mail.body
+    [mail] = inbox.after(600)
+    assert mail.subject.startswith("raftlog: Resolved: c cannot be reached")
+
+
+def test_short_problems_are_not_mailed(inbox):
+    for _ in range(3):
+        assert inbox.after(50, c=REFUSED) + inbox.after(40) == []
+
+
+def test_a_node_that_keeps_restarting_is_one_problem(inbox):
+    assert len([mail for _ in range(20) for mail in inbox.after(20, c=REFUSED) + inbox.after(10)]) == 1
+
+
+def test_another_reason_for_being_away_is_the_same_problem(inbox):
+    assert len(inbox.after(100, c=REFUSED) + inbox.after(100, c=TimeoutError("timed out"))) == 1
+
+
+def test_problems_that_begin_or_end_a_report_apart_share_a_mail(inbox):
+    [mail] = inbox.after(10, c=REFUSED) + inbox.after(200, c=REFUSED, b=FAILED_CALL)
+    assert mail.subject == "raftlog: 1 scheduled call has failed. (and 1 more)"
+    [mail] = inbox.after(10, c=REFUSED) + inbox.after(200)
+    assert mail.body.count("Resolved: ") == 2
+
+
+def test_a_problem_that_cannot_be_seen_is_not_resolved(inbox):
+    inbox.after(100, b=FAILED_CALL, c=FULL_DISK)
+    [lost] = inbox.after(300, a=NO_LEADER, b=REFUSED, c=REFUSED)
+    assert lost.subject.startswith("raftlog: No majority")
+    assert "Resolved" not in lost.body
+    restarted = {"uptime": 10, "current_term": 4}
+    [back] = inbox.after(60, b=restarted, c=restarted)  # neither has found its problem again yet
+    assert back.body.count("Resolved: ") == 3
+    assert inbox.after(300, b=FAILED_CALL, c=FULL_DISK) == []
+
+
+def test_a_drained_host_has_half_an_hour_even_if_it_is_down(inbox):
+    inbox.state.note_drained("c", True, inbox.now + 1)
+    assert inbox.after(1800, c=REFUSED) == []
+    assert len(inbox.after(100, c=REFUSED)) == 1
+
+
+def test_an_outdated_observation_does_not_end_a_drain(inbox):
+    inbox.state.note_drained("c", True, 5)
+    inbox.state.note_drained("c", False, 4)
+    assert inbox.after(600, c=REFUSED) == []
+
+
+def test_an_upgrade_is_not_mailed(inbox):
+    old, new = {"database": "SQLite 3.40"}, {"database": "SQLite 3.50", "unencrypted_peers": ["c"]}
+    assert inbox.after(1800, a=new, b=new, c=old) == []
+    [mail] = inbox.after(3600, a=new, b=new, c=old)
+    assert "different database releases" in mail.body
+    assert "encrypt" not in mail.body
+
+
+@pytest.mark.parametrize("code", ["diverged", "apply_fails"])
+def test_no_mail_quotes_a_row_or_an_error_of_the_database(inbox, code):
+    mails = inbox.after(100, c={"problems": [{"code": code, "text": "row 4915112345678"}]}) + inbox.after(100)
+    assert len(mails) == 2
+    assert "4915112345678" not in str(mails)
+
+
+def test_a_subject_has_one_short_line(inbox):
+    [mail] = inbox.after(100, c={"warnings": [{"code": "job_failed", "text": "backup:\nBcc: x " + "y " * 500}]})
+    assert "\n" not in mail.subject
+    assert len(mail.subject) < 150
+
+
+def test_a_restarted_node_remembers_its_mails_and_survives_a_damaged_file(inbox, tmp_path):
+    inbox.after(100, c=REFUSED)
+    assert Inbox(tmp_path).after(600, c=REFUSED) == []
+    (tmp_path / FILE_NAME).write_bytes(b"{")
+    assert len(Inbox(tmp_path).after(600, c=REFUSED)) == 1
+
+
+def test_the_leader_sends_or_else_the_first_node_that_is_left():
+    assert sender_of(cluster(), ["b", "c"]) == "b"
+    assert sender_of(cluster(a=NO_LEADER, b=REFUSED, c=REFUSED), []) == "a"
+    drill = {"cluster_id": "drill-f00"}
+    assert sender_of(cluster(a=drill, b=drill, c=drill), ["b", "c"]) is None
+
+
+@pytest.mark.parametrize(
+    ("options", "debug", "is_dedicated"), [({"MAIL_ADMINS": False}, False, True), ({}, True, True), ({}, False, False)]
+)
+def test_no_thread_runs_if_mail_is_off_with_debug_or_in_a_test(request, options, debug, is_dedicated):
+    request.getfixturevalue("settings").DEBUG = debug
+    assert list(components(NodeContext(settings(**options), None, None, None, True, is_dedicated))) == []
