@@ -4,6 +4,7 @@ import contextlib
 import json
 import urllib.error
 import urllib.request
+from datetime import UTC, datetime
 
 import pytest
 
@@ -49,6 +50,10 @@ def write(host, value):
 
 def has_stopped_serving(status):
     return status and any("a restore on a has replaced" in problem["text"] for problem in status["problems"])
+
+
+def is_archived(status):
+    return status and status["parts"]["backups"]["schedule"]["archived_index"] >= status["commit_index"]
 
 
 def assert_out_of_service(host):
@@ -116,3 +121,25 @@ def test_a_drill_runs_no_scheduled_call_and_writes_no_backup(cluster, tmp_path):
     assert "id is drill-" in added.manage("raft", "recover", "--execute", "--noinput")
     with pytest.raises(RaftlogError, match="Run the drill on a spare host"):
         production.manage(*again)
+
+
+def test_deleted_rows_are_fetched_from_a_drill_while_the_site_keeps_running(cluster, tmp_path):
+    production, spare, _ = cluster
+    for host in (production, spare):
+        change_settings(host, MEMBERS={host.node_id: host.address})
+    production.start()
+    cluster.wait_for_leader(TIMEOUT)
+    production.manage("migrate", "--run-syncdb")
+    production.manage("raft", "backup", "--storage", "backups")
+    for value in ("deleted", "lost", "outdated"):
+        write(production, value)
+    before = datetime.now(UTC).isoformat()
+    rows(production, "Row.objects.exclude(value='outdated').delete(); Row.objects.update(value='updated')")
+    write(production, "later")
+    wait_until(lambda: is_archived(production.status()), "the deletion is archived")
+
+    words = {"2026-03-01 14:59:59": before, "shop.Order": "bench.Row", "17,18": "1,2"}
+    words["orders.json"] = str(tmp_path / "orders.json")
+    follow("fetch-rows", cluster, words, on="b")
+    follow("load-rows", cluster, words)
+    assert rows(production) == "deleted later lost updated"
