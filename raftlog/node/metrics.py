@@ -117,6 +117,7 @@ def _of_node(status: NodeStatus) -> Iterator[Metric]:
         text = "The highest feature version that this node supports."
         yield GaugeMetricFamily("raftlog_supported_feature_version", text, status.supported_feature_version)
     yield from _of_primary(status)
+    yield from _of_schedules(status)
     for module in PART_METRICS.modules(reported=status.parts):
         yield from module.metrics(status)
     if expiry := status.certificate_expiry:
@@ -131,6 +132,15 @@ def _of_primary(status: NodeStatus) -> Iterator[Metric]:
     if failure := status.commit_failure:
         text = "1 while this host cannot commit on the primary."
         yield _gauges("raftlog_commit_failure", text, ["primary", "cause"], {(failure.server, failure.cause): 1})
+
+
+def _of_schedules(status: NodeStatus) -> Iterator[Metric]:
+    successes = {command: times.last_success_at for command, times in status.schedules.items()}
+    text = "Unix time at which a periodic command has last succeeded. Only the leader reports it."
+    yield _gauges("raftlog_schedule_last_success_timestamp_seconds", text, ["command"], successes)
+    due = {command: times.due_at for command, times in status.schedules.items()}
+    text = "Unix time at which a periodic command should succeed next. It is past while the command fails."
+    yield _gauges("raftlog_schedule_due_timestamp_seconds", text, ["command"], due)
 
 
 def of_cluster(report: ClusterReport) -> Iterator[Metric]:

@@ -51,6 +51,13 @@ def check(*command, **options):
     return output
 
 
+def check_alerts(directory, test):
+    """Run one of promtool's unit tests on the directory's alerts.yml."""
+    tests = {"rule_files": ["alerts.yml"], "tests": [{"interval": "1m"} | test]}
+    (directory / "test.yml").write_text(json.dumps(tests))
+    check("promtool", "test", "rules", directory / "test.yml")
+
+
 @pytest.fixture(params=["three hosts", "one host with TLS"])
 def written(request, render, tmp_path):
     members = MEMBERS if request.param == "three hosts" else {"a": "wss://localhost:18001"}
@@ -92,32 +99,33 @@ def test_the_alerts_use_existing_metrics_and_fire_for_an_old_backup_and_a_lost_h
     values["last_backup_timestamp_seconds"] = "3600x100 -200000x100"
     for name in ("failed_scheduled_calls", "overdue_scheduled_calls", "call_queue_wait_seconds"):
         values[name] = "0x100 3x100"
-    fired = 'ALERTS{{alertname="{}",alertstate="firing",job="shop",severity="warning"}}'
+    fired = 'ALERTS{{alertname="{}",alertstate="firing",job="my-shop",severity="warning"}}'
     later = ("VoterDown", "BackupTooOld", "ScheduledCallsFailed", "ScheduledCallsOverdue", "LongCallQueue")
     cases = {"90m": [], "150m": [fired.format(f"Raftlog{name}") for name in later]}
     test = {
-        "input_series": [{"series": f'raftlog_{name}{{job="shop"}}', "values": each} for name, each in values.items()],
+        "input_series": [
+            {"series": f'raftlog_{name}{{job="my-shop"}}', "values": each} for name, each in values.items()
+        ],
         "promql_expr_test": [
             {"expr": "ALERTS", "eval_time": at, "exp_samples": [{"labels": each, "value": 1} for each in alerts]}
             for at, alerts in cases.items()
         ],
     }
-    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["alerts.yml"], "tests": [{"interval": "1m"} | test]}))
-    check("promtool", "test", "rules", tmp_path / "test.yml")
+    check_alerts(tmp_path, test)
 
 
 @pytest.mark.long("deployment")
 def test_the_alerts_name_the_primary_and_its_trouble(render, tmp_path):
     (tmp_path / "alerts.yml").write_text(render()["my-shop-alerts.yml"])
-    failure = {"job": "shop", "instance": "b:8100", "primary": "a", "cause": "disk_full"}
-    condition = {"job": "shop", "instance": "b:8100", "condition": "cannot_be_primary", "peer": "a"}
+    failure = {"job": "my-shop", "instance": "b:8100", "primary": "a", "cause": "disk_full"}
+    condition = {"job": "my-shop", "instance": "b:8100", "condition": "cannot_be_primary", "peer": "a"}
     expected = {
         "RaftlogCannotCommit": (
             failure | {"severity": "critical"},
             "b:8100 cannot commit on the primary, a (disk_full). Run `raft status`.",
         ),
         "RaftlogPrimaryAbandoned": (
-            {"job": "shop", "peer": "a", "severity": "warning"},
+            {"job": "my-shop", "peer": "a", "severity": "warning"},
             "The primary has moved away from a, because commits on its server fail. Run `raft status`.",
         ),
     }
@@ -127,7 +135,6 @@ def test_the_alerts_name_the_primary_and_its_trouble(render, tmp_path):
         return {"series": f"{name}{{{selector}}}", "values": "1x10"}
 
     test = {
-        "interval": "1m",
         "input_series": [series("raftlog_commit_failure", failure), series("raftlog_condition", condition)],
         "alert_rule_test": [
             {
@@ -138,8 +145,40 @@ def test_the_alerts_name_the_primary_and_its_trouble(render, tmp_path):
             for name, (labels, summary) in expected.items()
         ],
     }
-    (tmp_path / "test.yml").write_text(json.dumps({"rule_files": ["alerts.yml"], "tests": [test]}))
-    check("promtool", "test", "rules", tmp_path / "test.yml")
+    check_alerts(tmp_path, test)
+
+
+@pytest.mark.long("deployment")
+def test_the_alerts_notice_their_own_site_and_no_other(render, tmp_path):
+    (tmp_path / "alerts.yml").write_text(render()["my-shop-alerts.yml"])
+    series = {
+        'raftlog_has_leader{job="my-shop"}': "1x100 stale",
+        'raftlog_has_leader{job="staging"}': "0x200",
+        'raftlog_schedule_due_timestamp_seconds{job="my-shop",command="shop.report"}': "3600x100 stale",
+        'raftlog_schedule_due_timestamp_seconds{job="my-shop",command="shop.expire"}': "60+60x100 stale",
+    }
+    firing = {
+        "50m": [],
+        "90m": ['{alertname="RaftlogScheduleNotSucceeding"}'],
+        "110m": ['{alertname="RaftlogNotScraped"}'],
+    }
+    query = 'count by (alertname) (ALERTS{alertstate="firing"})'
+    test = {
+        "input_series": [{"series": name, "values": values} for name, values in series.items()],
+        "promql_expr_test": [
+            {"expr": query, "eval_time": at, "exp_samples": [{"labels": each, "value": 1} for each in alerts]}
+            for at, alerts in firing.items()
+        ],
+    }
+    check_alerts(tmp_path, test)
+
+
+def test_every_query_of_the_rules_and_of_the_dashboard_selects_a_site(render):
+    rules = re.findall(r"expr: (.*)", render()["my-shop-alerts.yml"])
+    panels = re.findall(r'"expr": (.*)', (ROOT / "docs/grafana/raftlog.json").read_text())
+    for queries in (rules, panels):
+        assert queries
+        assert [query for query in queries if re.search(r"raftlog_\w++(?!{job=|=)", query)] == []
 
 
 def test_the_balancer_probes_each_node_and_asks_the_web_server_for_an_allowed_host(render):

@@ -17,6 +17,7 @@ from raftlog.commands.scheduling.schedule import cluster_time
 from raftlog.commands.values import codec
 from raftlog.exceptions.database import TransactionNotProposed
 from raftlog.models import Schedule, ScheduledCall
+from raftlog.node import metrics
 from raftlog.node.worker import scheduler
 from raftlog.raft.server.problems import WarningCode
 from tests.apply.warehouse.commands import add_item, take
@@ -211,6 +212,35 @@ def test_a_pause_lasts_through_a_failover_and_is_in_the_status(raft_cluster, dec
     cluster.kill(cluster.leader())
     wait_until(lambda: node_of(cluster, cluster.leader()).status().paused_schedules == [command.name])
     assert not node_of(cluster, cluster.leader()).status().warnings
+
+
+def test_the_metrics_keep_the_last_success_of_a_schedule_that_fails(raft_cluster, declare):
+    errors = []
+
+    def report() -> None:
+        if errors:
+            raise errors[0]
+
+    command = declare(report, cron="0 3 29 2 *")
+    node = node_of(raft_cluster(nodes=1, schedules=[command]), "a")
+
+    def times():
+        samples = [sample for family in metrics._of_schedules(node.status()) for sample in family.samples]
+        return {sample.name.split("_")[2]: sample.value for sample in samples}
+
+    wait_until(times)
+    assert times().keys() == {"due"}
+    periodic.run_now("default", command.name, cluster_time())
+    wait_until(lambda: "last" in times())
+    succeeded = times()
+    assert succeeded["last"] == Schedule.objects.get().last_run_at / 1e6 < succeeded["due"]
+
+    errors.append(ValueError())
+    periodic.run_now("default", command.name, cluster_time())
+    wait_until(lambda: times()["due"] <= cluster_time() / 1e6)
+    assert times()["last"] == succeeded["last"]
+    periodic.pause(Schedule.objects.all(), cluster_time(), "ada")
+    wait_until(lambda: "due" not in times())
 
 
 @pytest.mark.parametrize("action", ["pause", "reset", "run_now"])

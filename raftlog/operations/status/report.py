@@ -19,6 +19,7 @@ from raftlog.operations.status.sections import (
     FingerprintStatus,
     Found,
     PrimaryStatus,
+    ScheduleTimes,
     ThreadStatus,
     VacuumStatus,
     WriteLockStatus,
@@ -149,6 +150,7 @@ class NodeStatus(CommonStatus, kw_only=True):
     temporary_learners: dict[str, TemporaryLearnerStatus] = {}  # they are not among the `members`
     is_temporary: bool = False  # whether this node runs as one
     paused_schedules: list[str] = []  # the names of their commands, on a leader
+    schedules: dict[str, ScheduleTimes] = {}  # by command, on a leader
     threads: dict[str, ThreadStatus] = {}
     # The process.
     overdue: list[str] = []

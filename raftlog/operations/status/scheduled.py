@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
+from raftlog.apply.metadata.tables import Schedule
 from raftlog.commands.scheduling.periodic import State
 from raftlog.commands.scheduling.scheduled_states import MAX_COUNTED, OVERDUE_AFTER, StateCounts
+from raftlog.operations.status.sections import ScheduleTimes
 from raftlog.raft.server.problems import Problem, WarningCode
 
 
@@ -46,6 +48,15 @@ def scheduled_warnings(counts: StateCounts, states: Mapping[str, State]) -> Iter
 
 def paused_schedules(states: Mapping[str, State]) -> list[str]:
     return sorted(command for command, state in states.items() if state == "paused")
+
+
+def schedule_times(record: Schedule, state: State, earlier: ScheduleTimes | None) -> ScheduleTimes:
+    """The record has only the latest attempt, so after a failure the last success is taken from the `earlier` times."""
+    if record.last_error:
+        last_success_at, due_at = earlier.last_success_at if earlier else None, record.last_run_at
+    else:
+        last_success_at, due_at = record.last_run_at / 1e6 or None, record.next_at
+    return ScheduleTimes(last_success_at=last_success_at, due_at=None if state == "paused" else due_at / 1e6)
 
 
 def _number_of_calls(count: int, singular_verb: str, plural_verb: str) -> str:

@@ -67,6 +67,13 @@ class PrimaryStatus(Struct, kw_only=True):
     epoch: int = 0  # the index of the entry that chose it
 
 
+class ScheduleTimes(Struct, kw_only=True):
+    """Unix times of a periodic command."""
+
+    last_success_at: float | None = None  # None if the leader knows of no success
+    due_at: float | None = None  # when the next success is expected, or None if an operator has paused the schedule
+
+
 class VacuumStatus(Struct, kw_only=True):
     """The progress of a node's latest vacuum or, once that is over, its result."""
 

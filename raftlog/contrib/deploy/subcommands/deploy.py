@@ -288,7 +288,10 @@ def _systemd_steps(planned: Mapping[str, Any], choices: Choices) -> dict[str, li
             "sudo systemctl reload nginx",
         ],
         "On the balancer": [f"sudo cp {directory}/haproxy.cfg /etc/haproxy/", "sudo systemctl restart haproxy"],
-        "On the Prometheus server": [f"add {name}-alerts.yml to rule_files"],
+        "On the Prometheus server": [
+            f"scrape the nodes with the job_name {name}",
+            f"add {name}-alerts.yml to rule_files",
+        ],
     }
 
 
