@@ -49,6 +49,7 @@ class Part(NamedTuple):
     django_setting: str = ""  # this setting of Django's is set
     is_app: bool = False  # it is in INSTALLED_APPS
     on_import: bool = False  # the project has imported it
+    needs_package: bool = False  # it works only beside another package, so only the project may install it
 
     def is_used(self, settings: Settings | None, reported: Collection[str]) -> bool:
         if self.package.rpartition(".")[2] in reported:
@@ -75,6 +76,7 @@ PARTS: Final = (
     Part("raftlog.contrib.deploy", help_group="Everyday"),
     Part("raftlog.contrib.feed", on_import=True),
     Part("raftlog.contrib.locks", help_group="Locks", is_app=True),
+    Part("raftlog.contrib.tasks", help_group="Debugging", is_app=True, needs_package=True),
 )
 
 
@@ -106,8 +108,8 @@ def part_of(module: str) -> Part | None:
 
 
 def available_apps() -> list[str]:
-    """Return the parts that can be added to INSTALLED_APPS."""
-    return [part.package for part in PARTS if part.is_app and _module_names(part.package)]
+    """Return the parts that can be added to any project's INSTALLED_APPS."""
+    return [part.package for part in PARTS if part.is_app and not part.needs_package and _module_names(part.package)]
 
 
 def installed_apps() -> list[AppConfig]:

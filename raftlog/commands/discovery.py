@@ -22,12 +22,12 @@ from django.apps import apps
 from raftlog.conf.locations import is_installed
 
 
-def autodiscover() -> None:
-    """Import each app's `commands` module and its submodules, if they may declare a command. Raises what they raise."""
+def autodiscover(module: str = "commands") -> None:
+    """Import each app's module of this name and its submodules, if they may use raftlog. Raises what they raise."""
     for app in apps.get_app_configs():
         if app.name == "raftlog":  # its package of that name declares none, and is loaded on demand
             continue
-        modules = list(_with_submodules(f"{app.name}.commands"))
+        modules = list(_with_submodules(f"{app.name}.{module}"))
         if not _may_use_raftlog(*modules):  # this reads each module of an unrelated package only once
             continue
         for name in modules:

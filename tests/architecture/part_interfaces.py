@@ -16,6 +16,9 @@ from raftlog.contrib.backups import summary as backups_summary
 from raftlog.contrib.feed import components as feed_components
 from raftlog.contrib.feed import testing as feed_testing
 from raftlog.contrib.locks import testing as locks_testing
+from raftlog.contrib.tasks import checks as tasks_checks
+from raftlog.contrib.tasks import components as tasks_components
+from raftlog.contrib.tasks import status as tasks_status
 from raftlog.node.metrics import MetricsModule
 from raftlog.operations.host_checks import HostChecksModule
 from raftlog.operations.inspection.kept_entries import HistoryModule
@@ -23,11 +26,17 @@ from raftlog.operations.node_context import ComponentsModule
 from raftlog.operations.status.extensions import StatusModule, SummaryModule
 from raftlog.testing.isolation import TestingModule
 
-checks: list[ChecksModule] = [backups_checks]
-components: list[ComponentsModule] = [postgresql_components, alerts_components, backups_components, feed_components]
+checks: list[ChecksModule] = [backups_checks, tasks_checks]
+components: list[ComponentsModule] = [
+    postgresql_components,
+    alerts_components,
+    backups_components,
+    feed_components,
+    tasks_components,
+]
 history: list[HistoryModule] = [backups_history]
 host_checks: list[HostChecksModule] = [postgresql_host_checks, backups_host_checks]
 metrics: list[MetricsModule] = [backups_metrics]
-status: list[StatusModule] = [postgresql_status, alerts_status, backups_status]
+status: list[StatusModule] = [postgresql_status, alerts_status, backups_status, tasks_status]
 summary: list[SummaryModule] = [backups_summary]
 testing: list[TestingModule] = [feed_testing, locks_testing]

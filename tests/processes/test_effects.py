@@ -3,6 +3,7 @@
 import contextlib
 import re
 import shlex
+import subprocess
 
 import pytest
 
@@ -12,11 +13,32 @@ from tests.processes.recipe_project import SETUPS, arguments, begin, evaluate, i
 from tests.recipes import recipe
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.long("scenarios")
+pytestmark = [pytest.mark.parts, pytest.mark.long("scenarios")]
 
 PAGE = "docs/howto/effects.md"
 QUEUE = "docs/howto/recipes.md"
 TASKS = "django_tasks_database_dbtaskresult"
+SCHEDULE = "raftlog.retry_tasks"
+RECORDED = """
+from django.conf import settings
+from raftlog.commands.scheduling.periodic import read_records
+recorded = list(read_records(settings.RAFTLOG.get("DATABASE", "default")))
+"""
+# Lets the time limit of each running task pass, and the delay of each waiting one.
+AGE = """
+from datetime import timedelta
+from django.utils import timezone
+from django_tasks_db.models import DBTaskResult
+def age():
+    past = timezone.now() - timedelta(hours=1)
+    DBTaskResult.objects.filter(status="RUNNING").update(started_at=past)
+    DBTaskResult.objects.filter(status="READY").update(run_after=past)
+def retry():
+    age()
+    count = retry_tasks.propose()
+    age()
+    return count
+"""
 MODELS = """
 class Order(ReplicatedModel):
     email = models.CharField(max_length=50)
@@ -68,7 +90,7 @@ class MailServer(BaseEmailBackend):
             os._exit(1)
         return 1
 """
-BUY = "from shop.commands import buy, retry_receipts\n"
+BUY = "from shop.commands import buy\nfrom raftlog.contrib.tasks.commands import retry_tasks\n"
 # The buyer repeats only a call that has certainly had no effect.
 BUYER = """
 import itertools, os, time
@@ -87,12 +109,16 @@ for number in itertools.count():
 
 @pytest.fixture(scope="module", params=SETUPS)
 def shared(request, tmp_path_factory):
-    settings = recipe(QUEUE, "settings").partition("CACHES")[0] + "EMAIL_BACKEND = 'shop.faults.MailServer'"
+    settings = recipe(QUEUE, "settings").partition("CACHES")[0] + recipe(PAGE, "settings")
+    settings += "\nEMAIL_BACKEND = 'shop.faults.MailServer'"
     files = {f"shop/{name}.py": recipe(PAGE, name) for name in ("tasks", "commands")}
     files |= {"shop/faults.py": FAULTS, "mailbox": ""}
     directory = tmp_path_factory.mktemp("effects")
     with recipe_project(directory, request.param, settings=settings, models=MODELS, files=files) as cluster:
         begin(cluster)
+        host = cluster.leader
+        wait_until(lambda: SCHEDULE in evaluate(host, RECORDED, "recorded"), "the leader has the schedule")
+        host.manage("raft", "scheduled", "--pause", "--schedule", SCHEDULE, "--noinput")  # the tests run it
         yield cluster
 
 
@@ -121,7 +147,7 @@ def work(host):
 
 
 def retry(host):
-    return evaluate(host, BUY, "retry_receipts.propose(minutes=0)")
+    return evaluate(host, BUY + AGE, "retry()")
 
 
 def tasks_of(cluster, address):
@@ -171,22 +197,34 @@ def test_a_task_that_did_not_finish_runs_again_only_with_retries(cluster):
         return [(*tasks_of(cluster, address), len(mails(cluster, address))) for address in addresses]
 
     assert [work(host) for _ in range(3)] == [False, False, True]
-    wait_until(lambda: "shop.retry_receipts" in host.manage("raft", "scheduled"), "the leader has the schedule")
-    assert evaluate(host, BUY, "retry_receipts.propose()") == 0  # the tasks are too recent for it
     assert outcomes() == [("FAILED", 0), ("RUNNING", 0), ("RUNNING", 1)]
-    assert retry(host) == 3
+    assert evaluate(host, BUY, "retry_tasks.propose()") == 1  # the other two are within their time limit
+    assert retry(host) == 2
     assert work(host)
     assert outcomes() == [("SUCCESSFUL", 1), ("SUCCESSFUL", 1), ("SUCCESSFUL", 2)]
     assert len(set(mails(cluster, "die-after"))) == 1
 
 
-def test_a_task_gets_ten_attempts(cluster):
+def test_a_task_gets_ten_attempts_and_is_then_a_problem_of_the_status(cluster):
     order_fault(cluster, "refuse-hopeless", "always")
     worker = [*arguments(recipe(QUEUE, "worker")), "--batch", "--no-startup-delay", "-v0"]
-    imports = f"{BUY}from django.core.management import call_command\nbuy.propose('hopeless')"
-    attempts = f"[call_command(*{worker!r}) or retry_receipts.propose(minutes=0) for _ in range(10)]"
+    imports = f"{BUY}{AGE}from django.core.management import call_command\nbuy.propose('hopeless')"
+    attempts = f"[call_command(*{worker!r}) or retry() for _ in range(10)]"
     assert evaluate(cluster.followers[0], imports, attempts) == [1] * 9 + [0]
     assert tasks_of(cluster, "hopeless") == ["FAILED"]
+
+    def status():
+        command = [cluster.project / "manage.py", "raft", "status", "--json"]
+        return subprocess.run(command, env=cluster.leader.environment, capture_output=True, text=True, check=False)
+
+    wait_until(lambda: "1 of shop.tasks.send_receipt" in status().stdout, "the status has the task")
+    reported = status()
+    assert (reported.returncode, "ConnectionRefusedError" in reported.stdout) == (3, False)
+    order_fault(cluster, "refuse-hopeless", "")
+    cluster.followers[0].manage("raft", "tasks", "--retry")
+    assert work(cluster.followers[0])
+    assert len(mails(cluster, "hopeless")) == 1
+    wait_until(lambda: "tasks_exhausted" not in status().stdout, "the problem has ended")
 
 
 def test_no_receipt_is_lost_when_the_leader_is_killed_among_busy_workers(cluster):

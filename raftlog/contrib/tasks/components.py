@@ -1,0 +1,68 @@
+"""The thread that counts the tasks that need an operator (parts.py).
+
+The status only repeats its last result, so a locked table delays nothing. Followers count too, so that the problem
+does not seem to end with a failover.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Any, Final
+
+from django.db import Error as DatabaseError
+from django.db import connections
+from django.db.models import Count, QuerySet
+
+from raftlog.contrib.tasks.report import PART, TaskCounts
+from raftlog.contrib.tasks.unfinished import find_unfinished
+from raftlog.operations.node_context import NodeContext
+from raftlog.raft.server.component import Component
+from raftlog.raft.server.threads import OnDeath, SetStatus
+from raftlog.utils import clock
+from raftlog.utils.staleness import local_reads
+
+MIN_INTERVAL: Final = 5.0  # seconds between counts
+MAX_INTERVAL: Final = 60.0
+SCAN_SHARE: Final = 0.01  # of the time. No index covers the failed tasks, so a large table is counted less often
+
+
+def components(context: NodeContext) -> Iterator[Component]:
+    if context.is_dedicated and context.has_database and not context.settings.is_temporary:
+        yield TaskCounter(context.settings.node_id, context.service.died)
+
+
+class TaskCounter(Component):
+    def __init__(self, node_id: str, on_death: OnDeath) -> None:
+        super().__init__(node_id, on_death)
+        self._counts: TaskCounts | None = None  # needs no lock, because each update is a single assignment
+        self.add_thread("task-counter", self._main)
+
+    def on_serving(self) -> None:
+        self.wake()
+
+    def status(self) -> dict[str, Any]:
+        return {} if self._counts is None else {"parts": {PART: self._counts}}
+
+    def _main(self, set_status: SetStatus) -> None:
+        interval = MIN_INTERVAL
+        while self.wait_for_work(interval):
+            set_status("counting unfinished tasks")
+            began_at = clock.monotonic()
+            try:
+                # The table may not exist yet. The node reports a database that fails, and the scheduler a query.
+                with suppress(DatabaseError), local_reads():
+                    self._counts = count_tasks()
+            finally:
+                connections.close_all()
+            interval = min(max((clock.monotonic() - began_at) / SCAN_SHARE, MIN_INTERVAL), MAX_INTERVAL)
+            set_status("waiting to count unfinished tasks")
+
+
+def count_tasks() -> TaskCounts:
+    unfinished = find_unfinished()
+    return TaskCounts(exhausted=_by_path(unfinished.exhausted), unknown=_by_path(unfinished.unknown))
+
+
+def _by_path(tasks: QuerySet[Any]) -> dict[str, int]:
+    return dict(tasks.values_list("task_path").annotate(Count("pk")))

@@ -1,0 +1,47 @@
+"""The conditions of `raft status` that concern tasks (parts.py)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+import msgspec
+
+from raftlog.conf import Settings
+from raftlog.contrib.tasks.report import PART, TaskCounts
+from raftlog.operations.status.conditions import JOB_FAILING, RAFT, Condition, describe_condition
+from raftlog.operations.status.report import ClusterReport
+from raftlog.operations.status.sections import Found
+
+CONDITIONS: Final = {
+    "tasks_exhausted": Condition(
+        "Tasks have used up their attempts: {detail}.",
+        "List them, and remove the cause. Then add --retry to run them again, or --discard to delete them:",
+        (f"{{member}}$ {RAFT} tasks",),
+        is_up=True,
+        exit_code=JOB_FAILING,
+    ),
+    "tasks_unknown": Condition(
+        "Unfinished tasks are not retried, because {member} cannot import their code: {detail}.",
+        "Deploy a release that has the code. Or list them, and add --discard to delete them:",
+        (f"{{member}}$ {RAFT} tasks",),
+        is_up=True,
+        exit_code=JOB_FAILING,
+    ),
+}
+
+
+def conditions(report: ClusterReport, settings: Settings) -> Iterator[Found]:
+    """Prefer the leader's view, because its release decides what is retried."""
+    rows = [row for row in report.members if PART in row.parts and row.cluster_id == report.cluster_id]
+    if not rows:
+        return
+    row = max(rows, key=lambda row: (row.node_id == report.leader_id, row.last_applied or 0))
+    counts = msgspec.convert(row.parts[PART], TaskCounts)
+    for name, by_path in (("tasks_exhausted", counts.exhausted), ("tasks_unknown", counts.unknown)):
+        if by_path:
+            yield describe_condition(name, catalog=CONDITIONS, member=row.node_id, detail=_describe(by_path))
+
+
+def _describe(by_path: Mapping[str, int]) -> str:
+    return ", ".join(f"{count:,} of {path}" for path, count in sorted(by_path.items()))

@@ -1,0 +1,88 @@
+"""List, retry or discard the tasks that have used up their attempts, or whose code is missing.
+
+--retry and --discard apply to all tasks that would be listed. A task's arguments and traceback are in the admin of
+django-tasks-db.
+
+examples:
+  manage.py raft tasks
+  manage.py raft tasks --retry                                   give each of them one more attempt
+  manage.py raft tasks --retry --task shop.tasks.send_receipt
+  manage.py raft tasks --discard 0b8f6c1e-6f0b-4c53-9d0a-3f1c2a7e5d44
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+from uuid import UUID
+
+from django.core.management.base import CommandError, CommandParser
+from django.db.models import QuerySet
+
+from raftlog.contrib.tasks.requirements import require_app
+from raftlog.contrib.tasks.unfinished import MAX_RETRIED, find_unfinished, requeue
+from raftlog.management.confirm import add_noinput_argument, confirm
+from raftlog.management.output import Output, table
+
+FRESH_READS = True
+SHOWN: Final = 50  # --json lists all
+
+
+def add_arguments(parser: CommandParser) -> None:
+    parser.add_argument("ids", nargs="*", type=UUID, metavar="ID", help="only these tasks")
+    parser.add_argument("--task", metavar="PATH", help="only the tasks of the function with this dotted path")
+    action = parser.add_mutually_exclusive_group()
+    action.add_argument("--retry", action="store_true", help="give the tasks one more attempt")
+    action.add_argument("--discard", action="store_true", help="delete the tasks")
+    add_noinput_argument(parser)
+
+
+def run(options: dict[str, Any], output: Output) -> None:
+    require_app()
+    unfinished = find_unfinished()
+    tasks = unfinished.exhausted | unfinished.unknown
+    if options["task"]:
+        tasks = tasks.filter(task_path=options["task"])
+    if options["ids"]:
+        tasks = tasks.filter(pk__in=options["ids"])
+    rows = _describe(tasks)
+    ids = [row["id"] for row in rows]
+    if missing := sorted(set(map(str, options["ids"])) - set(ids)):
+        raise CommandError(f"Task {missing[0]} is not among those that `manage.py raft tasks` lists.")
+    # Only the listed tasks are changed, although more may fail during the prompt.
+    batches = [tasks.filter(pk__in=ids[start : start + MAX_RETRIED]) for start in range(0, len(ids), MAX_RETRIED)]
+    if options["retry"]:
+        count = sum(map(requeue, batches))
+        output.result({"retried": count})
+        output.line(f"Returned {count} task(s) to the queue.", style="green")
+        return
+    _show(rows, output)
+    if options["discard"]:
+        if rows:
+            confirm(output, f"Delete {len(rows)} task(s)? They will never run.", options)
+        count = sum(batch.delete()[0] for batch in batches)
+        output.result({"discarded": count})
+        output.line(f"Deleted {count} task(s).", style="green")
+    else:
+        output.result({"tasks": rows})
+
+
+def _describe(tasks: QuerySet[Any]) -> list[dict[str, Any]]:
+    columns = ("pk", "task_path", "worker_ids", "status", "exception_class_path")
+    return [
+        {
+            "id": str(pk),
+            "task": path,
+            "attempts": len(worker_ids),
+            "error": exception if status == "FAILED" else "the worker did not finish",
+        }
+        for pk, path, worker_ids, status, exception in tasks.order_by("enqueued_at").values_list(*columns)
+    ]
+
+
+def _show(rows: list[dict[str, Any]], output: Output) -> None:
+    if not rows:
+        output.line("No task needs attention.")
+        return
+    output.show(table(list(rows[0]), [list(map(str, row.values())) for row in rows[:SHOWN]]))
+    if len(rows) > SHOWN:
+        output.line(f"and {len(rows) - SHOWN:,} more")
