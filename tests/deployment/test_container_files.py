@@ -2,6 +2,7 @@
 
 import json
 import sys
+from types import SimpleNamespace
 
 import pytest
 import yaml
@@ -9,7 +10,7 @@ from django.core.management import CommandError
 from django.db import connections
 
 from raftlog import conf
-from raftlog.contrib.deploy import containers
+from raftlog.contrib.deploy import containers, task_workers
 from raftlog.contrib.deploy.subcommands import deploy as subcommand
 from raftlog.utils import program
 from tests.management.running import raft
@@ -78,7 +79,10 @@ def test_compose_gives_each_host_a_volume_and_publishes_only_the_balancer(deploy
     assert published == {"balancer": ["8001:80", "443:443"]}
     for number in range(3):
         host = services[f"shop-{number}"]
-        assert (host["user"], host["volumes"]) == ("33:33", [f"data-{number}:/data:nocopy"])
+        assert (host["user"], host["volumes"]) == (
+            "33:33",
+            [f"data-{number}:/data:nocopy", f"tmp-{number}:/tmp:nocopy"],
+        )
     assert compose["secrets"] == {"certificate": {"file": "/etc/$$shop.pem"}}
     assert "crt /run/secrets/certificate " in files["haproxy.cfg"]
 
@@ -154,7 +158,7 @@ def test_all_containers_share_one_volume_for_a_local_media_root(deploy, settings
         assert {"name": "media", "mountPath": "/data/media"} in pod["containers"][0]["volumeMounts"]
 
     compose = yaml.safe_load(deploy("--compose")["compose.yaml"])
-    mounts = [compose["services"][f"shop-{number}"]["volumes"][1] for number in range(3)]
+    mounts = [compose["services"][f"shop-{number}"]["volumes"][-1] for number in range(3)]
     assert [(mount["source"], mount["target"]) for mount in mounts] == [("media", "/data/media")] * 3
     assert "media" in compose["volumes"]
     assert "MEDIA_ROOT (/data/media) is neither" in raft("deploy", "--compose", "--image=a:1", "--output=other")[1]
@@ -212,3 +216,57 @@ def test_the_web_pods_and_the_job_are_temporary_learners_and_only_the_web_pods_g
         assert not budget["selector"]["matchLabels"].items() <= labels
         assert container["command"] + container["args"][:3] == ["python", "manage.py", "raft", "run", "--temporary"]
         assert all("emptyDir" in volume for volume in pod["spec"]["volumes"])
+
+
+def test_no_temporary_directory_is_in_memory(deploy):
+    compose = yaml.safe_load(deploy("--compose")["compose.yaml"])
+    owned = [mount.partition(":")[0] for mount in compose["services"]["chown"]["volumes"]]
+    for number in range(3):
+        host = compose["services"][f"shop-{number}"]
+        assert "tmpfs" not in host
+        (volume,) = [mount.partition(":")[0] for mount in host["volumes"] if ":/tmp:" in mount]
+        assert (compose["volumes"][volume], volume in owned) == ({}, True)
+
+    files = deploy("--kubernetes", "--output=kubernetes")
+    for name in ("shop.yaml", "shop-web.yaml", "shop-job.yaml"):
+        *_, workload = yaml.safe_load_all(files[name])
+        assert {"name": "tmp", "emptyDir": {}} in workload["spec"]["template"]["spec"]["volumes"]
+
+
+@pytest.fixture
+def task_backends(settings, monkeypatch):
+    monkeypatch.setattr(task_workers, "apps", SimpleNamespace(is_installed=lambda name: name == "django_tasks_db"))
+    settings.TASKS = {"default": {"BACKEND": task_workers.BACKEND}}
+    return settings.TASKS
+
+
+def test_there_is_no_task_worker_without_django_tasks_db(deploy):
+    files = deploy("--kubernetes") | deploy("--compose", "--output=compose")
+    assert [name for name, text in files.items() if "db_worker" in text] == []
+
+
+def test_each_database_backend_gets_worker_pods_that_serve_no_requests(deploy, refusal, task_backends):
+    task_backends["Slow_mail"] = task_backends["slow-mail"] = task_backends["default"]
+    assert "would share the service worker-slow-mail" in refusal("--kubernetes")
+    task_backends["slow-mail"] = {"BACKEND": "builtins.object"}
+    files = deploy("--kubernetes")
+    for name, alias in (("shop-worker", "default"), ("shop-worker-slow-mail", "Slow_mail")):
+        workload = yaml.safe_load(files[f"{name}.yaml"])
+        pod = workload["spec"]["template"]
+        (container,) = pod["spec"]["containers"]
+        assert (workload["metadata"]["name"], pod["spec"]["terminationGracePeriodSeconds"]) == (name, 645)
+        assert workload["spec"]["selector"]["matchLabels"] == pod["metadata"]["labels"]
+        assert "RAFTLOG_WEB_SERVER" not in [each["name"] for each in container["env"]]
+        assert container["args"][:3] == ["raft", "run", "--temporary"]
+        assert container["args"][-1].endswith(f"manage.py db_worker --backend={alias} '--queue-name=*' --no-reload\n")
+
+
+def test_compose_has_a_task_worker_with_volumes_of_its_own(deploy, task_backends):
+    compose = yaml.safe_load(deploy("--compose")["compose.yaml"])
+    worker = compose["services"]["shop-worker"]
+    assert worker["entrypoint"] + worker["command"][:3] == ["python", "manage.py", "raft", "run", "--temporary"]
+    assert "exec python manage.py db_worker " in worker["command"][-1]
+    assert (worker["restart"], "RAFTLOG_NODE_ID" in worker["environment"]) == ("unless-stopped", False)
+    owned = {mount.partition(":")[0] for mount in compose["services"]["chown"]["volumes"]}
+    assert {mount.partition(":")[0] for mount in worker["volumes"]} == {"data-worker", "tmp-worker"}
+    assert {"data-worker", "tmp-worker"} <= owned == set(compose["volumes"])

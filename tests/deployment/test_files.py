@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from django.core.exceptions import ImproperlyConfigured
@@ -14,7 +15,7 @@ from django.http import HttpResponse
 from django.urls import path
 
 from raftlog import conf
-from raftlog.contrib.deploy import sandbox
+from raftlog.contrib.deploy import sandbox, task_workers
 from raftlog.contrib.deploy.files import render_files
 from raftlog.contrib.deploy.plan import Choices, plan
 from tests import services
@@ -59,7 +60,8 @@ def check_alerts(directory, test):
 
 
 @pytest.fixture(params=["three hosts", "one host with TLS"])
-def written(request, render, tmp_path):
+def written(request, render, tmp_path, monkeypatch):
+    monkeypatch.setattr(task_workers, "apps", SimpleNamespace(is_installed=lambda name: name == "django_tasks_db"))
     members = MEMBERS if request.param == "three hosts" else {"a": "wss://localhost:18001"}
     for name, text in render(members).items():
         (tmp_path / name).write_text(text)
@@ -68,6 +70,7 @@ def written(request, render, tmp_path):
 
 @pytest.mark.long("deployment")
 def test_systemd_accepts_the_units(written):
+    assert (written / "my-shop-worker.service").exists()
     output = check("systemd-analyze", "verify", *written.glob("*.service"))
     assert "my-shop" not in output  # it only prints what it ignores
     for unit in written.glob("*.service"):  # without the sandbox, the exposure is 9.0 of 10

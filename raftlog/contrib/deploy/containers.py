@@ -20,7 +20,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from raftlog.conf import Settings
-from raftlog.contrib.deploy.files import WRITTEN_BY, render_templates
+from raftlog.contrib.deploy.files import WRITTEN_BY, render_templates, render_workers
 from raftlog.contrib.deploy.plan import (
     NODE_STOP_TIMEOUT,
     Choices,
@@ -69,10 +69,6 @@ def kubernetes_files(settings: Settings, choices: ContainerChoices, environment:
     # The addresses leave out the namespace, so the manifests work in any, and never reach the pods of another.
     context = _plan(settings, choices, domain_suffix=f".{name}-nodes")
     _refuse_moving_tag(choices.image)
-    context |= {
-        "manage_arguments": manage_command(),
-        "learner_commands": _learner_commands(settings.database, choices.migration_ttl),
-    }
     templates = {
         f"{name}.yaml": "kubernetes.yaml",
         f"{name}-web.yaml": "kubernetes-web.yaml",
@@ -80,7 +76,8 @@ def kubernetes_files(settings: Settings, choices: ContainerChoices, environment:
         f"{name}-maintenance.patch": "kubernetes-maintenance.yaml",
         f"{name}-alerts.yml": "alerts.yml",
     }
-    return render_templates(templates, context) | {f"{name}.env": _environment_file(environment)}
+    files = render_templates(templates, context) | render_workers("kubernetes-worker.yaml", context)
+    return files | {f"{name}.env": _environment_file(environment)}
 
 
 def compose_files(settings: Settings, choices: ContainerChoices, environment: Mapping[str, str]) -> dict[str, str]:
@@ -122,6 +119,8 @@ def _plan(settings: Settings, choices: ContainerChoices, *, domain_suffix: str =
         "volume_size": choices.volume_size,
         "uses_tls": True,
         "manage": shlex.join(manage_command()),
+        "manage_arguments": manage_command(),
+        "learner_commands": _learner_commands(settings.database, choices.migration_ttl),
         "migrate_commands": [_migrate_if_needed(choices.migration_ttl)],
         "entry_commands": _entry_commands(choices.volume_path),
         # A worker touches a file to show that it is alive, which must not wait for a disk.
@@ -129,6 +128,7 @@ def _plan(settings: Settings, choices: ContainerChoices, *, domain_suffix: str =
         "livez": probe_paths.LIVEZ,
         "routing_delay": ROUTING_DELAY,
         "stop_timeout": ROUTING_DELAY + common["request_timeout"] + NODE_STOP_TIMEOUT,
+        "worker_stop_timeout": common["task_stop_timeout"] + NODE_STOP_TIMEOUT,
     }
 
 
@@ -158,7 +158,7 @@ def _migrate(*options: str) -> str:
 
 
 def _learner_commands(alias: str, ttl: int) -> list[str]:
-    """A web pod does not serve a release before the voters have migrated the replicated database for it."""
+    """A temporary learner does not run a release before the voters have migrated the replicated database for it."""
     refusal = "{ echo 'Roll this release out to the voters first.' >&2; exit 1; }"
     if alias == DEFAULT_DB_ALIAS:
         return [f"{_migrate('--check')} || {refusal}"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -28,10 +29,19 @@ def render_files(plan: Mapping[str, Any], environment: Mapping[str, str]) -> dic
         "haproxy.cfg": "haproxy.cfg",
         f"{name}-alerts.yml": "alerts.yml",
     }
-    files = render_templates(templates, plan)
+    files = render_templates(templates, plan) | render_workers("worker.service", plan)
     # Both systemd and a shell can read this quoting.
     escaped = {key: re.sub(r'([\\"$`])', r"\\\1", value) for key, value in sorted(environment.items())}
     return files | {f"{name}.env": "".join([f"# {WRITTEN_BY}\n", *(f'{k}="{v}"\n' for k, v in escaped.items())])}
+
+
+def render_workers(template: str, plan: Mapping[str, Any]) -> dict[str, str]:
+    """Return file name -> content, with a file for each task worker."""
+    files: dict[str, str] = {}
+    for worker in plan["task_workers"]:
+        file_name = f"{plan['name']}-{worker.name}{Path(template).suffix}"
+        files |= render_templates({file_name: template}, {**plan, "worker": worker})
+    return files
 
 
 def render_templates(templates: Mapping[str, str], plan: Mapping[str, Any]) -> dict[str, str]:
@@ -55,6 +65,11 @@ def as_json(value: str | list[str] | dict[str, str]) -> str:
 def compose_string(value: str) -> str:
     """Quote a value for Compose, which substitutes variables."""
     return as_json(value.replace("$", "$$"))
+
+
+@register.filter
+def shell_command(arguments: list[str]) -> str:
+    return shlex.join(arguments)
 
 
 @register.filter

@@ -22,6 +22,7 @@ from raftlog.apply.port import BackendPort
 from raftlog.conf import Settings
 from raftlog.conf.addresses import parse_address
 from raftlog.contrib.deploy.sandbox import sandbox
+from raftlog.contrib.deploy.task_workers import TASK_STOP_TIMEOUT, task_workers
 from raftlog.operations.recovery.local_state import local_media_root
 from raftlog.operations.status import probe_paths
 from raftlog.raft.transport.handshake import CLIENT_PATH, PEER_PATH
@@ -100,6 +101,7 @@ def plan(settings: Settings, members: Mapping[str, str], choices: Choices) -> di
         "listen_address": _bracketed(settings.bind[0]),
         "directory": str(Path.cwd()),
         "environment_file": str(choices.output / f"{choices.name}.env"),
+        "program": list(program.argv()),
         "node_command": [*program.argv(), "raft", "run"],
         "stop_timeout": round(settings.shutdown_timeout) + NODE_STOP_TIMEOUT,
         "web_command": [sys.executable, *gunicorn],
@@ -134,6 +136,8 @@ def common_plan(settings: Settings, choices: Choices) -> dict[str, Any]:
         "readyz": probe_paths.READYZ,
         "internal_paths": [PEER_PATH, CLIENT_PATH, probe_paths.DASHBOARD, *probe_paths.PATHS],
         "request_timeout": request_timeout,
+        "task_workers": task_workers(),
+        "task_stop_timeout": TASK_STOP_TIMEOUT,
         "forwarding_headers": FORWARDING_HEADERS,
         "max_backup_age": round(1.5 * (settings.backup_interval or DAY)),
     }

@@ -1,7 +1,8 @@
 """Write the files that run this project in production, with systemd, on Kubernetes or in Docker Compose.
 
 Run this in the directory and with the environment that the services should have. Nothing is installed or started; the
-output lists the commands that do. The files always include Prometheus alert rules.
+output lists the commands that do. The files always include Prometheus alert rules and, if django-tasks-db is
+installed, a service for `db_worker`.
 
 By default, the files are for systemd, nginx and HAProxy, and you run this on each host. The units, the nginx
 configuration and the environment file are for this host. The other two files are the same on all hosts.
@@ -45,6 +46,7 @@ from raftlog.contrib.deploy.containers import ContainerChoices
 from raftlog.contrib.deploy.environment import service_environment
 from raftlog.contrib.deploy.files import render_files
 from raftlog.contrib.deploy.plan import HTTP_OFFSET, WEB_OFFSET, Choices, plan
+from raftlog.contrib.deploy.task_workers import task_worker_notes, task_workers
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output
 from raftlog.middleware import ServiceUnavailableMiddleware
@@ -172,6 +174,7 @@ def _for_kubernetes(settings: Settings, options: dict[str, Any]) -> Deployment:
         f"kubectl create secret generic {name} --from-env-file={directory}/{name}.env",
         f"kubectl apply -f {directory}/{name}.yaml",
         f"kubectl rollout status statefulset/{name}",
+        *(f"kubectl apply -f {directory}/{name}-{worker.name}.yaml" for worker in task_workers()),
     ]
     return Deployment(
         containers.kubernetes_files(settings, choices, service_environment(options["env"])),
@@ -278,13 +281,15 @@ def _postgresql_steps(settings: Settings, members: Mapping[str, str], choices: C
 
 def _systemd_steps(planned: Mapping[str, Any], choices: Choices) -> dict[str, list[str]]:
     name, directory = choices.name, shlex.quote(os.path.relpath(choices.output))
+    units = [f"{name}-{service}" for service in ("node", "web", *(each.name for each in planned["task_workers"]))]
+    unit_files = " ".join(f"{directory}/{unit}.service" for unit in units)
     return {
         "On this host": [
             *(["manage.py collectstatic --noinput"] if planned["static"] else []),
-            f"sudo cp {directory}/{name}-node.service {directory}/{name}-web.service /etc/systemd/system/",
+            f"sudo cp {unit_files} /etc/systemd/system/",
             f"sudo cp {directory}/{name}-nginx.conf /etc/nginx/conf.d/",
             "sudo systemctl daemon-reload",
-            f"sudo systemctl enable --now {name}-node {name}-web",
+            f"sudo systemctl enable --now {' '.join(units)}",
             "sudo systemctl reload nginx",
         ],
         "On the balancer": [f"sudo cp {directory}/haproxy.cfg /etc/haproxy/", "sudo systemctl restart haproxy"],
@@ -301,6 +306,7 @@ def _notes(settings: Settings, choices: Choices) -> Iterator[str]:
         yield "The web server needs gunicorn {0}.{1} or newer: pip install 'gunicorn>={0}.{1}'".format(*GUNICORN)
     if django_settings.DEBUG:
         yield "DEBUG is on. Turn it off before the site is public."
+    yield from task_worker_notes()
     if not settings.metrics_token:
         yield "Prometheus cannot scrape the nodes until you set RAFTLOG['METRICS_TOKEN'] or RAFTLOG_METRICS_TOKEN."
     if not settings.backup_storage:

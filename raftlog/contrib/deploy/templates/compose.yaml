@@ -20,7 +20,6 @@ x-host: &host
   user: "{{ user }}:{{ user }}"
   init: true
   mem_limit: {{ memory_limit|cut:"i" }}
-  tmpfs: ["/tmp:mode=1777"]
   env_file: [{path: {{ name }}.env, format: raw}]
   # Makes the node's certificate, and runs the management command in `command`.
   entrypoint:
@@ -62,6 +61,7 @@ x-host: &host
   depends_on:
     chown: {condition: service_completed_successfully}
 
+# Each /tmp is a volume. A tmpfs would count against mem_limit, and can get a whole backup or a large upload.
 services:
 {% for host in hosts %}
   {{ host.node_id }}:
@@ -72,6 +72,40 @@ services:
       RAFTLOG_ADDRESS: wss://{{ host.address }}:{{ node_port }}
     volumes:
       - "data-{{ forloop.counter0 }}:{{ volume_path }}:nocopy"
+      - "tmp-{{ forloop.counter0 }}:/tmp:nocopy"
+{% if media_root %}
+      - {type: volume, source: media, target: {{ media_root|compose_string }}, volume: {nocopy: true}}
+{% endif %}
+
+{% endfor %}
+{% for worker in task_workers %}
+  # A task worker, which joins as a temporary learner.
+  {{ name }}-{{ worker.name }}:
+    <<: *host
+    environment:
+      PYTHONUNBUFFERED: "1"
+      RAFTLOG_BIND: ":{{ node_port }}"
+      RAFTLOG_MEMBERS: {{ members|json }}
+    entrypoint: {{ manage_arguments|json }}
+    command:
+      - raft
+      - run
+      - --temporary
+      - --
+      - sh
+      - -ec
+      - |
+{% for command in learner_commands %}
+        {{ command }}
+{% endfor %}
+        exec {{ manage }} {{ worker.arguments|shell_command }}
+    healthcheck: {disable: true}
+    stop_grace_period: {{ worker_stop_timeout }}s
+    depends_on:
+      {{ hosts.0.node_id }}: {condition: service_healthy}
+    volumes:
+      - "data-{{ worker.name }}:{{ volume_path }}:nocopy"
+      - "tmp-{{ worker.name }}:/tmp:nocopy"
 {% if media_root %}
       - {type: volume, source: media, target: {{ media_root|compose_string }}, volume: {nocopy: true}}
 {% endif %}
@@ -88,6 +122,11 @@ services:
     volumes:
 {% for host in hosts %}
       - data-{{ forloop.counter0 }}:/volumes/{{ forloop.counter0 }}
+      - tmp-{{ forloop.counter0 }}:/volumes/tmp-{{ forloop.counter0 }}
+{% endfor %}
+{% for worker in task_workers %}
+      - data-{{ worker.name }}:/volumes/{{ worker.name }}
+      - tmp-{{ worker.name }}:/volumes/tmp-{{ worker.name }}
 {% endfor %}
 {% if media_root %}
       - media:/volumes/media
@@ -106,6 +145,11 @@ services:
 volumes:
 {% for host in hosts %}
   data-{{ forloop.counter0 }}: {}
+  tmp-{{ forloop.counter0 }}: {}
+{% endfor %}
+{% for worker in task_workers %}
+  data-{{ worker.name }}: {}
+  tmp-{{ worker.name }}: {}
 {% endfor %}
 {% if media_root %}
   media: {}

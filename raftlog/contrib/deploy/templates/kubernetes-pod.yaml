@@ -47,7 +47,7 @@
           env:
             - {name: PYTHONUNBUFFERED, value: "1"}
             - {name: RAFTLOG_BIND, value: ":{{ node_port }}"}
-{% if not is_job %}
+{% if not is_job and not worker %}
             - {name: RAFTLOG_WEB_SERVER, value: "127.0.0.1:{{ web_port }}"}
 {% endif %}
             # The initial members. Leave them as they are when you add voters.
