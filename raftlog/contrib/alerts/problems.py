@@ -11,6 +11,8 @@ from raftlog.operations.status.sections import Found
 AWAY: Final = "away"  # stands for every reason why a member is out of contact, since they alternate
 NEVER_MAILED: Final = frozenset({"cannot_encrypt", "mail_fails"})
 WITHOUT_LEADER: Final = frozenset({"not_formed", "no_majority", "majority_lost", "election"})
+COMPARES_MEMBERS: Final = frozenset({"all_diverged", "databases_differ", "mixed_releases", "backup_keys_differ"})
+SEEN_ONLY_LOCALLY: Final = frozenset({"unreadable_table"})  # so each leader would report it under its own ID
 # Seconds that a restarted node or a new leader may need to find a problem again, as by its next attempt at a backup.
 REDISCOVERY_TIME: Final = 90.0
 
@@ -27,15 +29,27 @@ def split_key(key: str) -> tuple[str, str]:
     return node_id, name
 
 
-def problems_in(report: ClusterReport, exempt: Collection[str]) -> Problems:
-    """Return the problems, except those of the `exempt` nodes."""
+def problems_in(report: ClusterReport) -> Problems:
     unreachable = {row.node_id for row in report.members if not row.reachable}
     problems: Problems = {}
     for condition in report.conditions:
-        if condition.name not in NEVER_MAILED and condition.node_id not in exempt:
-            is_away = condition.node_id in unreachable or condition.name in ("silent", "cut_off")
-            problems.setdefault(key_of(condition.node_id, AWAY if is_away else condition.name), []).append(condition)
+        node_id, name = condition.node_id, condition.name
+        if node_id in unreachable or name in ("silent", "cut_off"):
+            key = key_of(node_id, AWAY)
+        else:
+            key = key_of("" if name in SEEN_ONLY_LOCALLY else node_id, name)
+        if name not in NEVER_MAILED:
+            problems.setdefault(key, []).append(condition)
     return problems
+
+
+def worth_mailing(problems: Problems, report: ClusterReport, exempt: Collection[str]) -> Problems:
+    """Leave out the problems of the `exempt` nodes.
+
+    A failed backup is also a failed job of the leader, which would seem to end and begin again with each failover.
+    """
+    duplicate = key_of(report.leader_id or "", "job_failed") if key_of("", "backups_missing") in problems else None
+    return {key: found for key, found in problems.items() if key != duplicate and split_key(key)[0] not in exempt}
 
 
 def would_show(report: ClusterReport, key: str, term_age: float) -> bool:
@@ -46,9 +60,13 @@ def would_show(report: ClusterReport, key: str, term_age: float) -> bool:
     node_id, name = split_key(key)
     if report.leader_id is None or report.witness_id:
         return False
+    if name in COMPARES_MEMBERS and not all(row.reachable for row in report.members if row.logged_address):
+        return False
     if not node_id:
         return name in WITHOUT_LEADER or term_age >= REDISCOVERY_TIME
     row = next((row for row in report.members if row.node_id == node_id), None)
     if row is None:  # it was removed
         return True
-    return row.reachable and (name == AWAY or row.uptime >= REDISCOVERY_TIME)
+    if name == AWAY:
+        return row.reachable
+    return row.up and row.uptime >= REDISCOVERY_TIME  # the reason why a node is not up may hide its other problems

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final, NamedTuple
 
-from raftlog.contrib.alerts.problems import Problems, problems_in, split_key, would_show
+from raftlog.contrib.alerts.problems import Problems, problems_in, split_key, worth_mailing, would_show
 from raftlog.contrib.alerts.shared_state import AlertState
 from raftlog.operations.status.report import ClusterReport
 
@@ -40,8 +40,8 @@ class Tracker:
             for node_id, drained in state.drained.items()
             if drained.is_set and unix_time < drained.changed_at + MAINTENANCE_TIME
         }
-        self._present = problems_in(report, in_maintenance)
-        existing = problems_in(report, ())
+        existing = problems_in(report)
+        self._present = worth_mailing(existing, report, in_maintenance)
         known = {*self._first_seen, *_open_problems(state)}
         self._absent_since = {
             key: self._absent_since.get(key, now)

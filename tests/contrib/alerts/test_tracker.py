@@ -1,17 +1,21 @@
 """Which problems are mailed, and when. The reports are those of made-up statuses, and time is an argument."""
 
 import pytest
+from msgspec.structs import replace
 
 from raftlog.contrib.alerts.components import components
 from raftlog.contrib.alerts.mailer import REPORT_INTERVAL, sender_of
 from raftlog.contrib.alerts.message import compose, summary_of
+from raftlog.contrib.alerts.problems import problems_in
 from raftlog.contrib.alerts.shared_state import FILE_NAME, StoredState
 from raftlog.contrib.alerts.tracker import Tracker
 from raftlog.operations.node_context import NodeContext
+from raftlog.operations.status.conditions import describe_condition
 from tests.operations.status.reports import REFUSED, report_of, settings, status
 
 FULL_DISK = {"disk": {"free": 1, "total": 100}}
 FAILED_CALL = {"warnings": [{"code": "failed_calls", "text": "1 scheduled call has failed"}]}
+DIVERGED = {"problems": [{"code": "diverged", "text": "the database has diverged"}]}
 NO_LEADER = {"role": "follower", "leader_id": ""}
 
 
@@ -89,6 +93,37 @@ def test_a_problem_that_cannot_be_seen_is_not_resolved(inbox):
     assert inbox.after(300, b=FAILED_CALL, c=FULL_DISK) == []
 
 
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ({"c": DIVERGED}, dict.fromkeys("abc", DIVERGED)),
+        (dict.fromkeys("abc", DIVERGED), {"a": DIVERGED, "b": DIVERGED, "c": REFUSED}),
+        ({"c": FULL_DISK}, {"c": FULL_DISK | {"cluster_id": "another"}}),
+        ({"a": {"database": "SQLite 3.50"}, "c": {"database": "SQLite 3.40"}}, {"c": REFUSED}),
+    ],
+)
+def test_a_problem_that_another_one_hides_is_not_resolved(inbox, before, after):
+    assert len(inbox.after(2000, **before)) == 1
+    [mail] = inbox.after(300, **after)
+    assert "Resolved" not in mail.body
+
+
+def test_a_backup_that_fails_under_each_leader_is_one_problem(inbox):
+    backups = {"last_backup": {"storage": "backups"}, "schedule": {"has_failed": True}}
+    failing = {"parts": {"backups": backups}, "warnings": [{"code": "job_failed", "text": "backup: no space"}]}
+    [mail] = inbox.after(200, b=failing)
+    assert "backups cannot be found" in mail.subject
+    assert inbox.after(300, b={"role": "follower"}, c=failing | {"role": "leader", "current_term": 4}) == []
+    assert len(inbox.after(100, b={"role": "follower"}, c={"role": "leader", "current_term": 4})) == 1
+
+
+def test_tables_that_need_a_migration_are_one_problem_whichever_leader_reads_them():
+    def keys(node_id):
+        return problems_in(replace(cluster(), conditions=[describe_condition("unreadable_table", node_id)])).keys()
+
+    assert keys("a") == keys("b")
+
+
 def test_a_drained_host_has_half_an_hour_even_if_it_is_down(inbox):
     inbox.state.note_drained("c", True, inbox.now + 1)
     assert inbox.after(1800, c=REFUSED) == []
@@ -109,7 +144,7 @@ def test_an_upgrade_is_not_mailed(inbox):
     assert "encrypt" not in mail.body
 
 
-@pytest.mark.parametrize("code", ["diverged", "apply_fails"])
+@pytest.mark.parametrize("code", ["diverged", "apply_fails", "may_differ", "job_failed"])
 def test_no_mail_quotes_a_row_or_an_error_of_the_database(inbox, code):
     mails = inbox.after(100, c={"problems": [{"code": code, "text": "row 4915112345678"}]}) + inbox.after(100)
     assert len(mails) == 2
@@ -117,7 +152,7 @@ def test_no_mail_quotes_a_row_or_an_error_of_the_database(inbox, code):
 
 
 def test_a_subject_has_one_short_line(inbox):
-    [mail] = inbox.after(100, c={"warnings": [{"code": "job_failed", "text": "backup:\nBcc: x " + "y " * 500}]})
+    [mail] = inbox.after(100, c={"warnings": [{"code": "warning", "text": "backup:\nBcc: x " + "y " * 500}]})
     assert "\n" not in mail.subject
     assert len(mail.subject) < 150
 
