@@ -176,6 +176,19 @@ def test_the_alerts_notice_their_own_site_and_no_other(render, tmp_path):
     check_alerts(tmp_path, test)
 
 
+@pytest.mark.long("deployment")
+def test_a_schedule_that_falls_due_between_a_scrape_and_the_evaluation_raises_no_alert(render, tmp_path):
+    (tmp_path / "alerts.yml").write_text(render()["my-shop-alerts.yml"])
+    series = 'raftlog_schedule_due_timestamp_seconds{job="my-shop",command="shop.each_minute"}'
+    scrapes = " ".join(f"_ {60 * minute + 45}" for minute in range(30))  # at second 30 of each minute
+    test = {
+        "interval": "30s",
+        "input_series": [{"series": series, "values": scrapes}],
+        "alert_rule_test": [{"alertname": "RaftlogScheduleNotSucceeding", "eval_time": "25m", "exp_alerts": []}],
+    }
+    check_alerts(tmp_path, test)
+
+
 def test_every_query_of_the_rules_and_of_the_dashboard_selects_a_site(render):
     rules = re.findall(r"expr: (.*)", render()["my-shop-alerts.yml"])
     panels = re.findall(r'"expr": (.*)', (ROOT / "docs/grafana/raftlog.json").read_text())

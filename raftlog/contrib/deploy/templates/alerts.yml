@@ -59,7 +59,8 @@ groups:
         labels: {severity: warning}
         annotations: {summary: "{% verbatim %}{{ $value }} scheduled calls are late. Run `raft scheduled` and `raft activity`.{% endverbatim %}"}
       - alert: RaftlogScheduleNotSucceeding
-        expr: time() - max by (job, command) (raftlog_schedule_due_timestamp_seconds{job="{{ name }}"}) > 0
+        # Compares with the time of the scrape, because a frequent schedule falls due again before the next one.
+        expr: max by (job, command) (timestamp(raftlog_schedule_due_timestamp_seconds{job="{{ name }}"}) - raftlog_schedule_due_timestamp_seconds{job="{{ name }}"}) > 0
         for: 15m
         labels: {severity: warning}
         annotations: {summary: "{% verbatim %}The periodic command {{ $labels.command }} has not succeeded since it was due. Run `raft scheduled`.{% endverbatim %}"}
