@@ -21,6 +21,7 @@ from raftlog.backends.postgresql.execution.call import Call, raise_if_not_captur
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS
 from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.backends.postgresql.transaction import catalog_guard
+from raftlog.backends.postgresql.transaction.commit import is_due_to_foreign_table
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.sql.statements import StatementKind
 
@@ -154,9 +155,10 @@ def _is_due_to_the_message(error: psycopg.Error) -> bool:
     """Return whether the statement should run again on the usual path, instead of failing with this error.
 
     This is so if the statement has exceeded the row limit, if the error has a position and so quotes the whole message,
-    or if raftlog.admit() has found that the message's assumptions no longer hold.
+    or if raftlog.admit() has found that the message's assumptions no longer hold. A write to a foreign table cannot
+    be prepared, and need not be if it changes nothing else.
     """
     diagnostics = error.diag
-    if error.sqlstate == MANY_ROWS or diagnostics.statement_position is not None:
+    if error.sqlstate == MANY_ROWS or diagnostics.statement_position is not None or is_due_to_foreign_table(error):
         return True
     return "raftlog.admit(" in (diagnostics.context or "") and diagnostics.severity_nonlocalized == "ERROR"

@@ -80,6 +80,10 @@ _NOTIFIED: Final = (
     "the transaction was rolled back, because it has a NOTIFY or LISTEN in code that raftlog cannot rewrite, which "
     "would not reach all hosts. Call pg_notify() from a SQL or PL/pgSQL function that this role owns instead"
 )
+_FOREIGN_TABLE: Final = (
+    "the transaction was rolled back, because it has used a postgres_fdw table, and PostgreSQL cannot prepare that for "
+    "replication. Read the table outside a transaction, or reach its database through another alias in DATABASES"
+)
 _MADE_READ_ONLY: Final = (
     "the transaction was rolled back, because a function has made it read-only after it had written, so raftlog cannot "
     "record its commit. Run SET TRANSACTION READ ONLY as a statement of its own"
@@ -456,6 +460,8 @@ def explain_failure(error: psycopg.Error, current: CurrentTransaction) -> str:
         return _NOTIFIED
     if error.diag.source_function == "CheckForSessionAndXactLocks":
         return _LOCKED_TWICE
+    if is_due_to_foreign_table(error):
+        return _FOREIGN_TABLE
     if isinstance(error, errors.ReadOnlySqlTransaction):
         if "raftlog.mark(" in (error.diag.context or ""):
             return _MADE_READ_ONLY
@@ -464,6 +470,11 @@ def explain_failure(error: psycopg.Error, current: CurrentTransaction) -> str:
         if not current.effects.may_be_read_only:
             return _DEFERRED_AGAIN
     return ""
+
+
+def is_due_to_foreign_table(error: psycopg.Error) -> bool:
+    """Return whether PREPARE has failed because the transaction has used postgres_fdw."""
+    return isinstance(error, errors.FeatureNotSupported) and error.diag.source_function == "pgfdw_xact_callback"
 
 
 def _final_statements(checks: Sequence[str]) -> list[str]:
