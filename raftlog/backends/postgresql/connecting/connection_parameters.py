@@ -18,6 +18,7 @@ from urllib.parse import urlsplit
 import psycopg
 from django.db import connections
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
+from psycopg.pq import PGconn
 
 from raftlog.conf import SettingsError, SettingsProblem, load_settings
 
@@ -26,6 +27,7 @@ NEEDS_DIRECT: Final = (
     "its own. Set RAFTLOG['DIRECT_CONNECTION'] to the parameters that reach the server itself, for example 'port=5432'"
 )
 _LOCAL: Final = re.compile(r"[/@]|localhost$|127\.|::1$")
+_ADDRESS: Final = ("service", "host", "hostaddr", "port", "dbname", "user")  # the user is the default for dbname
 _CREDENTIALS: Final = ("user", "password", "passfile", "sslcert", "sslkey", "sslpassword")
 _ACROSS_HOSTS: Final = {
     "connect_timeout": 2,
@@ -85,16 +87,30 @@ def project_role(alias: str, node_role: str) -> str:
 def published_address(alias: str) -> str:
     """Return the host, port and name by which other hosts reach this host's database, as a libpq connection string."""
     settings = load_settings()
-    local_parameters = connections[alias].get_connection_params() | direct_parameters()
-    host = str(local_parameters.get("host") or os.environ.get("PGHOST", ""))
+    local_parameters = _resolve_address(connections[alias].get_connection_params() | direct_parameters())
+    host = local_parameters.get("host") or local_parameters.get("hostaddr", "")
     member = urlsplit(settings.members.get(settings.node_id) or settings.address).hostname or ""
     if not host or (_LOCAL.match(host) and not _LOCAL.match(member)):
         host = member
     elif host.startswith(("/", "@")):  # a socket, and a member on this machine
         host = "localhost"
-    port = local_parameters.get("port") or os.environ.get("PGPORT", 5432)
+    port = local_parameters.get("port", 5432)
     defaults = {"host": host, "port": port, "dbname": local_parameters.get("dbname")}
     return make_conninfo(**defaults | conninfo_to_dict(settings.published_connection))  # type: ignore[arg-type]
+
+
+def _resolve_address(parameters: dict[str, Any]) -> dict[str, str]:
+    """Return the address that libpq would use, which may come from a service file or from the environment.
+
+    libpq reads those only when it begins a connection. An invalid `sslmode` stops it before it opens a socket.
+    """
+    given = {name: parameters[name] for name in _ADDRESS if parameters.get(name)}
+    attempt = PGconn.connect_start(make_conninfo(**given, sslmode="invalid").encode())
+    try:
+        found = {option.keyword.decode(): option.val.decode() for option in attempt.info if option.val}
+    finally:
+        attempt.finish()
+    return found | {name: str(value) for name, value in given.items()}  # libpq reports none without its service
 
 
 def parameters_for(local_parameters: dict[str, Any], address: str) -> dict[str, Any]:
