@@ -14,6 +14,7 @@ from raftlog.apply.administration import Administration, Query
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.fingerprint import EMPTY
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL
+from raftlog.backends.postgresql.apply import replaced
 from raftlog.backends.postgresql.catalog.table_schema import IS_UNLOGGED
 from raftlog.backends.postgresql.connecting.side import connected
 from raftlog.backends.postgresql.gate.gate import Gate
@@ -136,9 +137,10 @@ class DatabaseAdministration(Administration):
                 raw.execute("; ".join(statements).encode())
 
     def move_aside(self, data_dir: Path, stamp: str) -> list[str]:
-        """Dump the database, and then atomically drop raftlog's schema and whatever the log will create again."""
+        """Dump the database, and then atomically remove raftlog's schema and whatever the log will create again."""
         self.connection.close()
         with self.connection.wrap_database_errors, connected(self.alias) as raw:
+            replaced.drop(raw)
             found = raw.execute(_SQL["tables_and_views"].encode()).fetchall()
             if not found:
                 return []
@@ -146,6 +148,8 @@ class DatabaseAdministration(Administration):
             target = self._dump(data_dir, stamp)
             others = raw.execute(_SQL["objects_from_entries"].encode()).fetchall()
             with raw.transaction():
+                replaced.move_relations(raw, found)
+                replaced.exclude_readers(raw)
                 for kind, name in found:
                     raw.execute(f"DROP {kind} IF EXISTS {name} CASCADE".encode())
                 for kind, name in others:
@@ -155,6 +159,7 @@ class DatabaseAdministration(Administration):
                 raw.execute("DROP SCHEMA IF EXISTS raftlog CASCADE")
                 extension_tables.reset(raw)
                 privileges.reset_default_privileges(raw)
+            replaced.drop(raw)
         dropped = f"{len(found)} tables and views of DATABASES[{self.alias!r}]"
         return [f"{dropped} are now in {target} (restore them with pg_restore)"]
 

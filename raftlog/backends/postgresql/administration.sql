@@ -1,7 +1,7 @@
 -- name: is_project_relation
 -- The condition that pg_class c in pg_namespace n belongs to the project, and not to an extension such as PostGIS.
 n.nspname NOT IN ('raftlog', 'information_schema')
-AND n.nspname NOT LIKE 'pg\_%'
+AND n.nspname !~ '^(pg_|raftlog_replaced_)'
 AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))
 
 -- name: project_tables
@@ -72,7 +72,7 @@ JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE a.amname = 'btree'
     AND i.indisvalid
     AND c.relpersistence = 'p'
-    AND n.nspname NOT LIKE 'pg\_%%';
+    AND n.nspname !~ '^(pg_|raftlog_replaced_)';
 
 -- name: role_without_privilege
 -- This session's role, if it may not switch triggers off.

@@ -17,6 +17,7 @@ from raftlog.backends.postgresql.server_checks.inspection import (
     ServerInfo,
     TryServers,
 )
+from raftlog.backends.postgresql.snapshot.lock_monitor import LockMonitor
 from raftlog.conf import Settings
 from raftlog.operations.node_context import NodeContext
 from raftlog.raft.server.component import Component
@@ -30,6 +31,7 @@ def components(context: NodeContext) -> Iterator[Component]:
         return
     yield IndexBuilder(settings, service, send)
     yield RoleSurvey(settings, service, send)
+    yield LockMonitor(settings, service.died)
     supervisor = PrimarySupervisor(settings, service, send)
     yield supervisor
     yield PrimaryProbe(settings, service, supervisor, context.send_to_member)

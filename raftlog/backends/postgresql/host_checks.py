@@ -2,23 +2,30 @@
 
 from __future__ import annotations
 
+import tempfile
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
+import psycopg
 from django.db import DatabaseError, connections
 
 from raftlog.apply.administration import administration_of
 from raftlog.apply.port import port_of
 from raftlog.backends.postgresql.server_checks import configuration, connection_limits, survey
 from raftlog.backends.postgresql.server_checks.inspection import Attempt, InspectionFailure, PublishedServer, ServerInfo
+from raftlog.backends.postgresql.snapshot import lock_limit
+from raftlog.backends.postgresql.snapshot.database import try_pg_dump
+from raftlog.backends.postgresql.snapshot.pg_dump import pg_restore_problem
 from raftlog.conf import Settings, SettingsError
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.divergence.definitions import compare_members
 from raftlog.operations.host_checks import FAILED, OK, WARNING, HostResults, MissingLines, Row
 from raftlog.operations.status.status import in_directory
 
 
 def check_host(settings: Settings, options: dict[str, Any]) -> HostResults:
-    own_rows = list(connection_rows(settings))
+    own_rows = [*connection_rows(settings), *program_rows(settings), *lock_rows(settings)]
     server_rows, missing = check_servers(settings, options["timeout"], options["processes"], options["threads"])
     return HostResults(own_rows + server_rows, missing)
 
@@ -34,6 +41,35 @@ def connection_rows(settings: Settings) -> Iterator[Row]:
         yield "direct connection", FAILED if problem else OK, problem or "reaches the same database"
     for subject, remedy in setup_problems:
         yield subject, FAILED, remedy
+
+
+def program_rows(settings: Settings) -> Iterator[Row]:
+    """Run pg_dump, and pg_restore on its output. Backups need only the first, so the second is only a warning."""
+    with tempfile.TemporaryDirectory(prefix="raftlog-") as directory:
+        archive = Path(directory, "trial.dump")
+        try:
+            try_pg_dump(settings.database, archive)
+        except (SnapshotError, SettingsError, OSError) as error:
+            yield "pg_dump", FAILED, f"this host can make no backup and no snapshot: {error}"
+            return
+        yield "pg_dump", OK, "works with this server"
+        if problem := pg_restore_problem(archive):
+            advice = "You need it to read a database that was moved aside. Install the same version as pg_dump."
+            yield "pg_restore", WARNING, f"{problem}. {advice}"
+        else:
+            yield "pg_restore", OK, "reads what pg_dump writes"
+
+
+def lock_rows(settings: Settings) -> Iterator[Row]:
+    try:
+        usage = lock_limit.measure(settings.database)
+    except (psycopg.Error, SettingsError) as error:
+        yield "locks", WARNING, f"not tested: {str(error).strip()}"
+        return
+    if usage.is_near_limit:
+        yield "locks", FAILED, f"{usage.describe()} in postgresql.conf, and restart PostgreSQL."
+    else:
+        yield "locks", OK, usage.describe()
 
 
 def check_servers(settings: Settings, timeout: float, processes: int, threads: int) -> tuple[list[Row], MissingLines]:

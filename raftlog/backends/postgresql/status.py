@@ -1,4 +1,4 @@
-"""The conditions of `raft status` that concern the primary (rule: primary health; parts.py)."""
+"""The conditions of `raft status` that concern the servers and the primary (rule: primary health; parts.py)."""
 
 from __future__ import annotations
 
@@ -32,6 +32,11 @@ CONDITIONS: Final = {
         "It becomes eligible by itself once a majority can commit on its database server.",
         is_up=True,
     ),
+    "too_few_locks": Condition(
+        "may be unable to restore a backup or a snapshot: {detail}",
+        "Set that in postgresql.conf on each host, and restart the PostgreSQL servers one at a time.",
+        is_up=True,
+    ),
 }
 describe = partial(describe_condition, catalog=CONDITIONS)
 
@@ -41,12 +46,17 @@ class PostgreSQLStatus(msgspec.Struct, kw_only=True):
 
     # Why the node has handed over the role of the primary, and may not have that role again yet.
     server_failure: str = ""
+    # How near a restore would come to the server's limit of locks, if that is too near.
+    lock_shortage: str = ""
 
 
 def conditions(report: ClusterReport, settings: Settings) -> Iterator[Found]:
     for row in report.members:
-        if failure := msgspec.convert(row.parts.get("postgresql", {}), PostgreSQLStatus).server_failure:
-            yield describe("cannot_be_primary", row.node_id, detail=failure)
+        status = msgspec.convert(row.parts.get("postgresql", {}), PostgreSQLStatus)
+        if status.server_failure:
+            yield describe("cannot_be_primary", row.node_id, detail=status.server_failure)
+        if status.lock_shortage:
+            yield describe("too_few_locks", row.node_id, detail=status.lock_shortage)
     yield from _of_primary(report)
 
 

@@ -35,7 +35,7 @@ from raftlog.operations.divergence.table_reader import COMPUTED, TableRewritten
 _TEXT_OID: Final = psycopg.postgres.types["text"].oid
 _FILLED_VIEWS: Final = (
     "SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace "
-    "WHERE c.relkind = 'm' AND c.relispopulated"
+    "WHERE c.relkind = 'm' AND c.relispopulated AND n.nspname !~ '^raftlog_replaced_'"
 )
 _BLOCKS_OTHERS: Final = (
     "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY(pg_blocking_pids(pid)))"

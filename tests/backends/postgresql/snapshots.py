@@ -2,6 +2,7 @@
 
 import os
 import shutil
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,6 +14,7 @@ from tests.backends import postgresql
 
 ALIAS = "replicated"
 CLUSTER = "c" * 32
+SETTINGS = SimpleNamespace(database=ALIAS)  # as much as the checks of a host need
 
 
 def snapshot_of(path, **keywords):

@@ -25,5 +25,6 @@ FROM pg_class c
 JOIN pg_namespace n ON n.oid = relnamespace
 WHERE relkind = 'm'
     AND relispopulated
+    AND nspname !~ '^raftlog_replaced_'
     AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))
 ORDER BY 1;

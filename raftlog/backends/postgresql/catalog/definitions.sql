@@ -170,20 +170,33 @@ UNION ALL
 {{ constraints }}
     AND conrelid = ANY (relations)
 
+-- name: replaced_schemas
+-- The schemas that a restore has replaced, and has yet to drop (rule: replaced schemas).
+ARRAY(SELECT oid FROM pg_namespace WHERE starts_with(nspname, 'raftlog_replaced_'))
+
 -- name: other_objects
 WITH hidden AS MATERIALIZED (
-    -- The members of extensions, temporary objects and raftlog's own.
+    -- The members of extensions, temporary objects, raftlog's own, and replaced objects with their parts.
     SELECT objid AS id
     FROM pg_depend
     WHERE deptype = 'e'
         OR refclassid = 'pg_namespace'::regclass
-            AND refobjid IN (SELECT oid FROM pg_namespace WHERE nspname ~ '^(pg_temp_|raftlog$)')
+            AND refobjid IN (SELECT oid FROM pg_namespace WHERE nspname ~ '^(pg_temp_|raftlog$|raftlog_replaced_)')
     UNION ALL
-    SELECT oid FROM pg_class WHERE relname IN ({{ own_table_names }})
+    SELECT oid FROM pg_class WHERE relname IN ({{ own_table_names }}) OR relnamespace = ANY ({{ replaced_schemas }})
+    UNION ALL
+    SELECT objid
+    FROM pg_depend
+    WHERE refclassid IN ('pg_class'::regclass, 'pg_type'::regclass)
+        AND refobjid = ANY (ARRAY(
+            SELECT objid
+            FROM pg_depend
+            WHERE refclassid = 'pg_namespace'::regclass AND refobjid = ANY ({{ replaced_schemas }})
+        ))
 )
 SELECT oid, 'schema', 'schema ' || quote_ident(nspname), nspname::text, xmin, ''
 FROM pg_namespace
-WHERE nspname !~ '^(pg_|information_schema$|raftlog$)' AND oid NOT IN (TABLE hidden)
+WHERE nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)' AND oid NOT IN (TABLE hidden)
 
 UNION ALL
 {{ constraints }}
@@ -236,6 +249,7 @@ UNION ALL
 SELECT oid, 'default privileges', 'default privileges ' || (pg_identify_object(tableoid, oid, 0)).identity,
     defaclacl::text, xmin, raftlog.privileges(defaclrole, defaclacl)
 FROM pg_default_acl
+WHERE defaclnamespace <> ALL ({{ replaced_schemas }})
 
 -- Of rarer objects, only the name is compared.
 UNION ALL
@@ -253,6 +267,7 @@ relations CONSTANT oid[] := ARRAY(
         AND relkind NOT IN ('i', 'I', 't')
         AND relpersistence <> 't'
         AND relnamespace <> 'raftlog'::regnamespace
+        AND relnamespace <> ALL ({{ replaced_schemas }})
         AND relname NOT IN ({{ own_table_names }})
         AND NOT {{ is_in_extension }}
         AND NOT EXISTS (

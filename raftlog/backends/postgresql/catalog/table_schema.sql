@@ -94,6 +94,7 @@ AND NOT {{ is_in_extension }}
 c.relpersistence = 'p'
 AND c.relname NOT IN ({{ own_table_names }})
 AND n.nspname NOT IN ('pg_catalog', 'information_schema', 'raftlog')
+AND NOT starts_with(n.nspname, 'raftlog_replaced_')
 AND NOT {{ is_read_only_extension }}
 
 -- name: has_own_trigger

@@ -31,6 +31,7 @@ SET_CANONICAL: Final = "SET LOCAL role = none; " + "; ".join(
 
 _SQL: Final = load_sql(__name__)
 IDLE_TIMEOUT: Final = _SQL["idle_timeout"]
+SUSPEND_EVENT_TRIGGERS: Final = _SQL["suspend_event_triggers"]
 
 
 @contextmanager
@@ -104,7 +105,7 @@ def make_tables(cursor: psycopg.Cursor, make_versions: Callable[[], None]) -> No
     """Create any of raftlog's tables, functions and triggers that are missing. Call outside a transaction."""
     with transaction_block(cursor, "BEGIN READ WRITE"):
         cursor.execute("SET LOCAL client_min_messages = warning")
-        cursor.execute(_SQL["suspend_event_triggers"])
+        cursor.execute(SUSPEND_EVENT_TRIGGERS)
         cursor.execute(f"SELECT pg_advisory_xact_lock({ADVISORY_KEY})")
         schema = own_schema(cursor)
         _search_only(cursor, schema)

@@ -6,11 +6,11 @@ To create a snapshot, a read transaction reads the log position and exports its 
 On the primary, that transaction first locks the tables (table_locks.py).
 The rows of the materialized views follow pg_dump's output, which would only run their queries again.
 
-To install one, a single transaction renames the project's schemas, creates the schemas of the dump under the original
-names, and finally drops the renamed ones. Readers see the old data until the commit, and block only while the old
-schemas are dropped. An extension that is not relocatable, such as PostGIS, is dropped and recreated, which blocks the
-extension's readers from that point. If the role may not move an extension, as is usual for a non-superuser, the
-transaction instead drops the project's objects at the start, and all readers block until the transaction ends.
+To install one, a single transaction renames the project's schemas, and creates the schemas of the dump under the
+original names. The renamed ones are dropped afterwards (apply/replaced.py). Readers see the old data until the commit,
+and block only just before it. An extension that is not relocatable, such as PostGIS, is dropped and recreated, which
+blocks the extension's readers from that point. If the role may not move an extension, as is usual for a non-superuser,
+the transaction instead moves the tables and drops the other objects at the start, and all readers block until it ends.
 
 The `raftlog` schema is local to this host, so it is neither dumped nor replaced. Tablespaces and publications are also
 host-specific and are left out. Owners and privileges are kept (privileges.py).
@@ -33,6 +33,7 @@ from django.db import connections
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL, quoted
 from raftlog.apply.transactions.write_set import UpkeepStatement
+from raftlog.backends.postgresql.apply import replaced
 from raftlog.backends.postgresql.catalog import unreadable_values
 from raftlog.backends.postgresql.catalog.rewrites import is_rewritten_since_snapshot
 from raftlog.backends.postgresql.catalog.table_schema import HAS_UNUSUAL_COLUMN, Schema
@@ -54,12 +55,14 @@ from raftlog.sql.files import load_sql
 
 POLL: Final = 0.2  # seconds between progress reports
 LOCK_ATTEMPTS: Final = 20  # after which the primary makes its snapshot without locking first, as a follower does
-OLD_SCHEMA_PREFIX: Final = "raftlog_replaced_"  # an installation renames the old schemas, and later drops them
+_RELATION_KINDS: Final = ("table", "view", "materialized view", "foreign table")
 
+_WITHOUT_REPLACED: Final = f"--exclude-schema={replaced.PREFIX}*"
 _DUMP_OPTIONS: Final = (
     "--format=plain",
     "--encoding=UTF8",
     "--exclude-schema=raftlog",
+    _WITHOUT_REPLACED,
     "--no-blobs",
     "--compress=1",  # shrinks the text to a third at little cost
     # The change feed is local to this node.
@@ -74,7 +77,7 @@ _DUMP_OPTIONS: Final = (
 _SIZE: Final = "SELECT pg_database_size(current_database())"
 _DEAD_ROWS: Final = "SELECT pg_stat_get_dead_tuples(to_regclass(%s))"  # estimated from the sample of the latest ANALYZE
 _SQL: Final = load_sql(
-    __name__, old_schema_prefix=OLD_SCHEMA_PREFIX, own_table_names=OWN_TABLES_SQL, has_unusual_column=HAS_UNUSUAL_COLUMN
+    __name__, old_schema_prefix=replaced.PREFIX, own_table_names=OWN_TABLES_SQL, has_unusual_column=HAS_UNUSUAL_COLUMN
 )
 OBJECTS_WITHOUT_SCHEMA: Final = _SQL["objects_without_schema"]
 
@@ -155,13 +158,14 @@ def install(
     failure = _failure_message(path, header, f"could not be installed into DATABASES[{alias!r}]")
     with snapshot_session(alias, failure) as connection, port.unblocking(connection):
         port.end_transactions(connection)
-        position, renamed = _restore(connection, alias, path, header, on_progress)
-        for name in renamed:
-            # A schema that belongs to an extension, such as pg_repack's, has been dropped with that extension.
-            connection.execute(f"DROP SCHEMA IF EXISTS {name} CASCADE".encode())
+        position = _restore(connection, alias, path, header, on_progress)
+        replaced.exclude_readers(connection)
         extension_tables.drop_extensions_missing_from(connection, header.rows)
         port.note_replaced(connection)
         connection.execute("COMMIT")
+    failure = _failure_message(path, header, "was installed, but the old tables could not be dropped yet")
+    with snapshot_session(alias, failure) as connection, port.unblocking(connection):
+        replaced.drop(connection, partial(on_progress, header.database_bytes, header.database_bytes))
     with port.applying():  # completes the schema `raftlog`, and grants what the new tables need
         pass
     connections[alias].close()
@@ -195,7 +199,7 @@ def dry_run(alias: str, path: Path, header: SnapshotHeader, on_progress: Progres
         failure = _failure_message(path, header, "cannot be restored on this host")
         connection = stack.enter_context(snapshot_session(alias, failure, **overrides))
         stack.enter_context(port_of(connections[alias]).unblocking(connection))
-        position, _ = _restore(connection, alias, path, header, on_progress)
+        position = _restore(connection, alias, path, header, on_progress)
         connection.execute("ROLLBACK")
         return position
 
@@ -224,7 +228,17 @@ def dump(alias: str, target: Path, on_progress: Progress = ignore_progress) -> N
         def report() -> None:
             on_progress(min(target.stat().st_size, size), size)
 
-        run_pg_dump(connection, alias, "--format=custom", "--compress=1", f"--file={target}", meanwhile=report)
+        arguments = ("--format=custom", "--compress=1", _WITHOUT_REPLACED, f"--file={target}")
+        run_pg_dump(connection, alias, *arguments, meanwhile=report)
+
+
+def try_pg_dump(alias: str, target: Path) -> None:
+    """Write an archive without any schema, with the connection and options of a snapshot. Raises SnapshotError.
+
+    Only running pg_dump shows whether its version and its libpq suit the server and the options in DATABASES.
+    """
+    with snapshot_session(alias, f"pg_dump could not be tried on DATABASES[{alias!r}]") as connection:
+        run_pg_dump(connection, alias, *_DUMP_OPTIONS, "--format=custom", "--exclude-schema=*", f"--file={target}")
 
 
 def estimated_size(alias: str) -> int:
@@ -314,17 +328,16 @@ def _drop_objects_without_schema(connection: psycopg.Connection[Any]) -> None:
             connection.execute(f"DROP {kind} IF EXISTS {name} CASCADE".encode())
 
 
-def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
-    """Rename the project's schemas, but leave extensions under the old names. Returns the new names."""
+def _rename_schemas(connection: psycopg.Connection[Any]) -> None:
+    """Rename the project's schemas, but leave extensions under the old names."""
     names = [name for (name,) in connection.execute(_SQL["project_schemas"]).fetchall()]
     extensions = [
         (extension, schema, is_relocatable)
         for extension, schema, is_relocatable in connection.execute(_SQL["extensions"]).fetchall()
         if schema in names
     ]
-    renamed = [f"{OLD_SCHEMA_PREFIX}{number}" for number in range(len(names))]
-    for name, new_name in zip(names, renamed, strict=True):
-        connection.execute(f"ALTER SCHEMA {quoted(name)} RENAME TO {new_name}".encode())
+    for number, name in enumerate(names):
+        connection.execute(f"ALTER SCHEMA {quoted(name)} RENAME TO {replaced.PREFIX}{number}".encode())
     recreated = {"public", *(schema for _, schema, _ in extensions)} & set(names)
     for name in sorted(recreated):
         connection.execute(f"CREATE SCHEMA {quoted(name)}; GRANT USAGE ON SCHEMA {quoted(name)} TO PUBLIC".encode())
@@ -336,7 +349,14 @@ def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
         connection.execute(f"CREATE EXTENSION IF NOT EXISTS {name} {where}".encode())
         if is_relocatable:
             connection.execute(f"ALTER EXTENSION {name} SET {where}".encode())
-    return renamed
+
+
+def _empty_schemas(connection: psycopg.Connection[Any]) -> None:
+    """Move the project's tables and views aside, and drop its other objects, but leave its schemas and extensions."""
+    objects = connection.execute(_SQL["project_objects"]).fetchall()
+    replaced.move_relations(connection, [(kind, name) for kind, name in objects if kind in _RELATION_KINDS])
+    for kind, name in connection.execute(_SQL["project_objects"]).fetchall():
+        connection.execute(f"DROP {kind.removesuffix(' object')} IF EXISTS {name} CASCADE".encode())
 
 
 # Loading the new content
@@ -344,23 +364,18 @@ def _rename_schemas(connection: psycopg.Connection[Any]) -> list[str]:
 
 def _restore(
     connection: psycopg.Connection[Any], alias: str, path: Path, header: SnapshotHeader, on_progress: Progress
-) -> tuple[Position, list[str]]:
-    """Begin a transaction, and load the snapshot in it.
-
-    Returns the snapshot's position, and the schemas with the old content.
-    """
+) -> Position:
+    """Begin a transaction, and load the snapshot in it. Returns the snapshot's position."""
+    replaced.drop(connection)  # what an interrupted installation has left
     connection.execute("BEGIN READ WRITE; SET LOCAL client_min_messages = warning")
     connection.execute("SET LOCAL backend_flush_after = 256")  # pages, which is the maximum (rule: large files)
     _drop_objects_without_schema(connection)
     connection.execute(_SQL["create_placeholders"])
     try:
         with connection.transaction():
-            renamed = _rename_schemas(connection)
-    except psycopg.errors.InsufficientPrivilege:
-        # The role may not move a schema or an extension aside, so drop the project's objects one by one instead.
-        renamed = []
-        for kind, name in connection.execute(_SQL["project_objects"]).fetchall():
-            connection.execute(f"DROP {kind.removesuffix(' object')} IF EXISTS {name} CASCADE".encode())
+            _rename_schemas(connection)
+    except psycopg.errors.InsufficientPrivilege:  # the role may not move a schema or an extension aside
+        _empty_schemas(connection)
     project_role = port_of(connections[alias]).project_role(connection)
     with load(connection, path, header.database_bytes, on_progress, project_role):
         # A bare ANALYZE would lock the catalogs that all databases of the server share, until the commit.
@@ -369,7 +384,7 @@ def _restore(
     position = _read_position(connection, alias)
     if (position.index, position.term) != (header.index, header.term):
         raise SnapshotError(f"{path} holds entry {position.index}, but its header says {header.index}: use another one")
-    return position, renamed
+    return position
 
 
 def _failure_message(path: Path, header: SnapshotHeader, problem: str) -> str:

@@ -13,7 +13,7 @@ SELECT
     relnamespace::regnamespace::text = 'raftlog' OR relname IN ({{ own_table_names }})
 FROM pg_class
 WHERE relkind IN ('r', 'm')
-    AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$)'
+    AND relnamespace::regnamespace::text !~ '^(pg_|information_schema$|{{ old_schema_prefix }})'
 ORDER BY 2;
 
 -- name: counted_tables
@@ -24,7 +24,7 @@ JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relkind = 'r'
     AND c.relpersistence = 'p'
     AND n.nspname NOT IN ('raftlog', 'information_schema')
-    AND n.nspname NOT LIKE 'pg\_%'
+    AND n.nspname !~ '^(pg_|{{ old_schema_prefix }})'
     AND c.relname NOT IN ('raftlog_change', 'raftlog_changefeed')
 ORDER BY 1, 2;
 
@@ -32,13 +32,14 @@ ORDER BY 1, 2;
 SELECT oid::bigint
 FROM pg_class c
 WHERE {{ has_unusual_column }}
+    AND relnamespace::regnamespace::text !~ '^{{ old_schema_prefix }}'
 ORDER BY oid;
 
 -- name: project_schemas
 SELECT nspname
 FROM pg_namespace
 WHERE nspname NOT IN ('raftlog', 'information_schema')
-    AND nspname NOT LIKE 'pg\_%'
+    AND nspname !~ '^(pg_|{{ old_schema_prefix }})'
 ORDER BY 1
 
 -- name: extensions

@@ -8,6 +8,7 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import IO, Any, Final
 
 import psycopg
@@ -49,8 +50,19 @@ def run_pg_dump(
             output = errors.read().decode("utf-8", "replace").strip()
             raise SnapshotError(
                 f"pg_dump failed ({process.returncode}): {output}. "
-                "Check that pg_dump is at least as new as the server, and run `manage.py raft check-host`"
+                "Check that pg_dump is at least as new as the server, and that it knows the OPTIONS in DATABASES"
             )
+
+
+def pg_restore_problem(archive: Path) -> str:
+    """Return why pg_restore cannot read this archive of pg_dump, or "" if it can."""
+    try:
+        done = subprocess.run(["pg_restore", "--file=-", archive], capture_output=True, check=False)
+    except OSError as error:
+        return f"pg_restore cannot be run: {error.strerror}"
+    if done.returncode:
+        return f"pg_restore failed ({done.returncode}): {done.stderr.decode('utf-8', 'replace').strip()}"
+    return ""
 
 
 def application_name(connection: psycopg.Connection[Any]) -> str:

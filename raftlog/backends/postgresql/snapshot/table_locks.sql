@@ -9,7 +9,7 @@ JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relkind IN ('r', 'p')
     AND c.relpersistence = 'p'
     AND n.nspname NOT IN ('raftlog', 'information_schema')
-    AND n.nspname NOT LIKE 'pg\_%';
+    AND n.nspname !~ '^(pg_|raftlog_replaced_)';
 
 -- name: terminate_if_waiting_for_us
 -- Ends the session with this application_name if it waits for the current session, by way of any others.
