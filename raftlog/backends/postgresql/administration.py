@@ -18,6 +18,7 @@ from raftlog.backends.postgresql.apply import replaced
 from raftlog.backends.postgresql.catalog.table_schema import IS_UNLOGGED
 from raftlog.backends.postgresql.connecting.side import connected
 from raftlog.backends.postgresql.gate.gate import Gate
+from raftlog.backends.postgresql.own_objects.setup import SUSPEND_EVENT_TRIGGERS
 from raftlog.backends.postgresql.schema.roles import problems_of_this_host
 from raftlog.backends.postgresql.snapshot import extension_tables, privileges
 from raftlog.backends.postgresql.snapshot.database import OBJECTS_WITHOUT_SCHEMA, dump
@@ -148,6 +149,7 @@ class DatabaseAdministration(Administration):
             target = self._dump(data_dir, stamp)
             others = raw.execute(_SQL["objects_from_entries"].encode()).fetchall()
             with raw.transaction():
+                raw.execute(SUSPEND_EVENT_TRIGGERS)
                 replaced.move_relations(raw, found)
                 replaced.exclude_readers(raw)
                 for kind, name in found:

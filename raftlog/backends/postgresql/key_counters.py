@@ -16,7 +16,8 @@ from raftlog.backends.postgresql.snapshot.sql_dump import sequence_positions
 
 _USED_SEQUENCES: Final = (
     "SELECT format('%I.%I', schemaname, sequencename), last_value FROM pg_sequences "
-    "WHERE schemaname !~ '^(pg_|raftlog$)' AND last_value IS NOT NULL AND increment_by > 0 AND NOT cycle"
+    "WHERE schemaname !~ '^(pg_|raftlog$|raftlog_replaced_)' "
+    "AND last_value IS NOT NULL AND increment_by > 0 AND NOT cycle"
 )
 
 

@@ -25,6 +25,10 @@ _PROBLEMS: Final = {
     "is unlogged": (
         "is unlogged, so it would be emptied on a host that crashes, but not on the others; remove UNLOGGED"
     ),
+    "has reserved name": (
+        "would be in no backup and could be dropped, because a restore gives names that begin with raftlog_replaced_ "
+        "to the schemas that it discards. Choose another name"
+    ),
     "needs temporary": "depends on a temporary object, which other hosts do not have. Make that object permanent",
 }
 

@@ -38,6 +38,11 @@ BEGIN
     FROM pg_class c
     WHERE c.oid = ANY (relations) AND {{ is_unlogged }} AND age(c.xmin) <= 0;
 
+    RETURN QUERY
+    SELECT format('schema %I', nspname), 'has reserved name'
+    FROM pg_namespace
+    WHERE scope IS NULL AND starts_with(nspname, 'raftlog_replaced_') AND age(xmin) <= 0;
+
     -- An object that belongs to a table, such as a default, has no schema of its own, but its identity names the table's.
     IF pg_my_temp_schema() <> 0 THEN
         RETURN QUERY

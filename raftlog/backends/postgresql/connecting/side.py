@@ -54,6 +54,12 @@ def snapshot_session(alias: str, failure: str, **overrides: Any) -> Iterator[psy
         if error.diag.source_function == "get_role_oid":
             hint = "Have a superuser create that role on this host's server (CREATE ROLE …)"
             raise SnapshotError(f"{failure}: {error.diag.message_primary}. {hint}") from error
+        if "max_locks_per_transaction" in (error.diag.message_hint or ""):
+            hint = (
+                "Raise max_locks_per_transaction in postgresql.conf, and restart PostgreSQL. "
+                "`manage.py raft check-host` names the value on a host that has the tables"
+            )
+            raise SnapshotError(f"{failure}: {error.diag.message_primary}. {hint}") from error
         raise SnapshotError(f"{failure}: {str(error).strip()}. See PostgreSQL's log, and try again") from error
 
 

@@ -11,12 +11,15 @@ import psycopg
 import pytest
 
 from raftlog.apply.administration import administration_of
+from raftlog.apply.key_counters import key_counters_of
 from raftlog.backends.postgresql.apply import replaced
 from raftlog.backends.postgresql.host_checks import lock_rows
 from raftlog.backends.postgresql.snapshot import database as module
 from raftlog.backends.postgresql.snapshot import lock_limit
 from raftlog.client.node_log import log_for
 from raftlog.client.transaction_log import InlineLog
+from raftlog.exceptions.database import NotReplicable
+from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.host_checks import FAILED, OK
 from raftlog.snapshots import make as snapshots
 from tests.backends import postgresql
@@ -32,7 +35,7 @@ OBJECTS = """
 CREATE SCHEMA other;
 CREATE TYPE other.mood AS ENUM ('good');
 CREATE DOMAIN other.short AS text CONSTRAINT is_short CHECK (length(VALUE) < 9);
-CREATE SEQUENCE other.counter;
+CREATE SEQUENCE other.counter; SELECT nextval('other.counter');
 CREATE FUNCTION other.twice(int) RETURNS int RETURN 2 * $1;
 CREATE TABLE other.parts (n serial PRIMARY KEY, mood other.mood, p int REFERENCES parent) PARTITION BY LIST (n);
 CREATE TABLE other."50% part" PARTITION OF other.parts DEFAULT;
@@ -41,6 +44,10 @@ CREATE MATERIALIZED VIEW other.kept AS TABLE other.names;
 COMMENT ON INDEX parent_pkey IS 'index'; COMMENT ON CONSTRAINT parent_pkey ON parent IS 'constraint';
 COMMENT ON CONSTRAINT is_short ON DOMAIN other.short IS 'check'; COMMENT ON SCHEMA other IS 'schema';
 ALTER DEFAULT PRIVILEGES IN SCHEMA other GRANT SELECT ON TABLES TO PUBLIC"""
+AUDIT = """
+CREATE TABLE audit (tag text);
+CREATE FUNCTION note() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.audit VALUES (tg_tag); END';
+CREATE EVENT TRIGGER audit ON ddl_command_end EXECUTE FUNCTION note()"""
 INVENTORY = "SELECT value ->> 1 FROM json_each(raftlog.inventory(NULL, NULL)::json) ORDER BY 1"
 
 
@@ -124,7 +131,8 @@ def test_leftovers_are_in_no_snapshot_dump_or_comparison(database, snapshot, raw
             with reader.snapshot() as read:
                 compared = read.tables(), read.unreplicated_tables(), read.computing_tables()
             tables = administration.project_tables(query), administration.own_schemas(query)
-            return rows, compared, tables, query(INVENTORY)
+            inventory = query(INVENTORY)
+        return rows, compared, tables, inventory, key_counters_of(database.connection).read_database()
 
     expected = seen()
     assert crash_after(1, snapshot)
@@ -154,6 +162,33 @@ def test_a_transaction_that_has_read_old_rows_ends_before_the_new_ones_appear(da
         assert crash_after(1, snapshot)
         with pytest.raises(psycopg.OperationalError):
             reader.execute("TABLE parent")
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "CREATE SCHEMA raftlog_replaced_2024",
+        "CREATE SCHEMA raftlog_replaced_orders",
+        "ALTER SCHEMA other RENAME TO raftlog_replaced_1",
+        "DO $$ BEGIN EXECUTE 'CREATE SCHEMA raftlog_' || 'replaced_1'; END $$",
+    ],
+)
+def test_a_project_cannot_give_a_schema_such_a_name(database, statement):
+    database.run("CREATE SCHEMA other")
+    with pytest.raises(NotReplicable, match="Choose another name"):
+        database.run(statement)
+    assert database.run("SELECT nspname FROM pg_namespace WHERE nspname ~ 'replaced'") == []
+
+
+@pytest.mark.long("variants")
+def test_an_event_trigger_of_the_project_sees_neither_the_move_nor_the_drop(database, snapshot, raw, tmp_path):
+    database.run(AUDIT)
+    expected = raw.execute("TABLE audit").fetchall()
+    snapshot_of(tmp_path / "audited")
+    snapshots.install_snapshot(ALIAS, tmp_path / "audited")
+    assert raw.execute("TABLE audit").fetchall() == expected
+    assert administration_of(database.connection).move_aside(tmp_path / "data", "now")
+    assert leftovers(raw) == []
 
 
 @pytest.fixture(scope="module")
@@ -225,3 +260,14 @@ def test_the_check_fails_near_the_limit_and_names_the_setting(django_db_blocker,
         raw.execute("SELECT pg_advisory_xact_lock(n) FROM generate_series(1, %s::int) AS n", [room])  # it has that room
     assert result == FAILED
     assert re.search(r"Raise max_locks_per_transaction from 10 to 2\d in postgresql.conf", text)
+
+
+@pytest.mark.long("variants")
+def test_a_restore_beyond_the_limit_names_the_setting_and_changes_nothing(django_db_blocker, small_server, tmp_path):
+    with django_db_blocker.unblock(), filled(small_server, "site", many_tables.in_tenants(400)) as (database, raw):
+        set_applied_index(database, 7)
+        snapshot_of(tmp_path / "snapshot")
+        with pytest.raises(SnapshotError, match=r"out of shared memory\. Raise max_locks_per_transaction"):
+            snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+        assert raw.execute("SELECT name FROM tenant15.t24").fetchall() == [("first",)]
+        assert leftovers(raw) == []
