@@ -11,8 +11,9 @@ index it has seen. The browser then receives these messages:
 
 Messages contain no column values; the browser fetches the values from the project's own views.
 
-All browsers on an event loop share one feed reader. Each has a queue of up to `queue_limit` messages. Its
-permission is checked again on a timer, so that the cost does not depend on the number of changes.
+All browsers on an event loop share one feed reader, and the encoding of each change. Each has a queue of up to
+`queue_limit` messages. Its permission is checked again on a timer, so that the cost does not depend on the number of
+changes.
 """
 
 from __future__ import annotations
@@ -22,7 +23,6 @@ import contextlib
 import json
 import logging
 from collections.abc import Mapping
-from datetime import datetime
 from typing import Annotated, Any, ClassVar, Final, cast
 from weakref import WeakKeyDictionary
 
@@ -36,7 +36,8 @@ from django.db.models import ForeignKey, Model
 
 from raftlog.apply.metadata.table_names import names_in_feed
 from raftlog.contrib.feed.current_scope import current_scope
-from raftlog.contrib.feed.reader import RETRY, Change, ChangeFeed, FeedProgress, FeedReset, changes
+from raftlog.contrib.feed.messages import Message, Value
+from raftlog.contrib.feed.reader import RETRY, Change, ChangeFeed, FeedReset, changes
 from raftlog.exceptions.apply import ChangeFeedOff
 from raftlog.operations.inspection.secrets import is_hidden, without_secrets
 from raftlog.utils.log_fields import log_fields
@@ -58,37 +59,34 @@ MAX_MESSAGE: Final = 16 << 10  # characters that a browser may send
 MAX_MODELS: Final = 100  # per subscription
 RECHECK_INTERVAL: Final = 10.0  # seconds between two checks of a subscriber's permission
 RECHECK_TIMEOUT: Final = 10.0  # seconds for one such check
-MAX_SAFE_INTEGER: Final = 2**53 - 1  # JavaScript rounds a larger number
-
-Value = Change | FeedReset | FeedProgress
 
 
 class Broadcast:
     """Reads the feed for all subscribers of one event loop, while there are any. Use it only from that loop."""
 
     def __init__(self) -> None:
-        # The queues that have missed nothing since they joined.
-        self._queues: set[asyncio.Queue[Value | None]] = set()
+        # The queues that have missed nothing since they joined, each with the models that it follows.
+        self._queues: dict[asyncio.Queue[Message | None], Mapping[str, type[Model]]] = {}
         # The task that reads the feed, or None if there are no subscribers.
         self._task: asyncio.Task[None] | None = None
         # Set once the task has found its starting index or has failed. join() creates a new event for each task.
         self._has_begun = asyncio.Event()
 
-    async def join(self, queue: asyncio.Queue[Value | None]) -> None:
-        """Put all later changes into the queue, followed by None if the feed ends. A full queue is dropped."""
-        self._queues.add(queue)
+    async def join(self, queue: asyncio.Queue[Message | None], models: Mapping[str, type[Model]]) -> None:
+        """Put all later changes of `models` into the queue, and None if the feed ends. A full queue is dropped."""
+        self._queues[queue] = models
         if self._task is None or self._task.done():
             self._has_begun = asyncio.Event()
             self._task = asyncio.create_task(self._run(self._has_begun))
         await self._has_begun.wait()
 
-    def leave(self, queue: asyncio.Queue[Value | None]) -> None:
-        self._queues.discard(queue)
+    def leave(self, queue: asyncio.Queue[Message | None]) -> None:
+        self._queues.pop(queue, None)
         if not self._queues and self._task is not None:
             self._task.cancel()
             self._task = None
 
-    def has(self, queue: asyncio.Queue[Value | None]) -> bool:
+    def has(self, queue: asyncio.Queue[Message | None]) -> bool:
         """Return whether the queue has missed nothing since joining."""
         return queue in self._queues
 
@@ -115,11 +113,14 @@ class Broadcast:
         self._put(None)
 
     def _put(self, value: Value | None) -> None:
-        for queue in list(self._queues):
+        message = None if value is None else Message(value)
+        for queue, models in list(self._queues.items()):
+            if message is not None and not message.concerns(models):
+                continue
             if queue.full():
-                self._queues.discard(queue)
+                del self._queues[queue]
             else:
-                queue.put_nowait(value)
+                queue.put_nowait(message)
 
 
 # Each loop's thread adds only its own item, so the dictionary needs no lock.
@@ -247,20 +248,19 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
 
     async def _send_changes(self, models: Mapping[str, type[Model]], since: int | None) -> None:
         broadcast = _broadcasts.setdefault(asyncio.get_running_loop(), Broadcast())
-        queue: asyncio.Queue[Value | None] = asyncio.Queue(self.queue_limit)
+        queue: asyncio.Queue[Message | None] = asyncio.Queue(self.queue_limit)
         try:
-            await broadcast.join(queue)
+            await broadcast.join(queue, models)
             index = await self._start_subscription(since, models)
             # The feed supplies the changes from before join(). One that is also in the queue is sent only once.
             index = await self._catch_up(changes(index, tables=models, timeout=0), models)
-            while (broadcast.has(queue) or not queue.empty()) and (value := await queue.get()) is not None:
+            while (broadcast.has(queue) or not queue.empty()) and (message := await queue.get()) is not None:
+                value = message.value
                 if isinstance(value, FeedReset) and value.index < index:
                     index = value.index - 1  # the log was rewound, so the following changes are new
                 if (value.entry_index if isinstance(value, Change) else value.index) <= index:
                     continue
-                message = _message(value, models)
-                if isinstance(value, FeedReset) or message["rows"]:
-                    await self._send_json(message)
+                await self._send_text(message.text_for(models))
         except ChangeFeedOff as error:
             await self.close(NO_FEED, str(error)[:120])
         else:
@@ -275,7 +275,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         """Send the earlier changes, and return the index reached. Waits if the database is unavailable."""
         while True:
             async for value in before:
-                await self._send_json(_message(value, models))
+                await self._send_text(Message(value).text_for(models))
             if not before.has_read_error and before.index is not None:
                 return before.index
             await asyncio.sleep(RETRY)
@@ -288,17 +288,17 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
         newest = await self._catch_up(changes(tables=models, timeout=0), models)
         index = newest if since is None else since
         labels = sorted({model._meta.label_lower for model in models.values()})
-        await self._send_json({"type": "subscribed", "index": index, "models": labels})
+        await self._send_text(json.dumps({"type": "subscribed", "index": index, "models": labels}))
         if index <= newest:
             return index
         # The browser may have followed another log, as before `raft init --adopt`. If this host is only behind the
         # browser's previous one, the reset is needless but harmless.
-        await self._send_json(_message(FeedReset(newest), models))
+        await self._send_text(Message(FeedReset(newest)).text_for(models))
         return newest
 
-    async def _send_json(self, message: dict[str, Any]) -> None:
+    async def _send_text(self, text: str) -> None:
         if not self._is_closed:
-            await self.send(text_data=json.dumps(message))
+            await self.send(text_data=text)
 
 
 class _Subscription(msgspec.Struct):
@@ -309,19 +309,6 @@ class _Subscription(msgspec.Struct):
 
 
 _decoder = msgspec.json.Decoder(_Subscription)
-
-
-def _for_browser(key: Any) -> Any:
-    """Return a key of any field as a JSON value from which a browser gets all of it."""
-    if isinstance(key, tuple):
-        return [_for_browser(value) for value in key]
-    if isinstance(key, bytes):
-        return key.hex()
-    if isinstance(key, datetime):
-        return key.isoformat()
-    if key is None or (isinstance(key, int | float) and abs(key) <= MAX_SAFE_INTEGER):
-        return key
-    return str(key)
 
 
 def _has_secret_keys(model: type[Model]) -> bool:
@@ -350,19 +337,3 @@ def _model(label: str) -> type[Model]:
         return cast("type[Model]", apps.get_model(label))
     except (LookupError, ValueError):
         raise LookupError(f"there is no model {label[:60]!r}: use the form app_label.model") from None
-
-
-def _message(value: Value, models: Mapping[str, type[Model]]) -> dict[str, Any]:
-    if not isinstance(value, Change):
-        return {"type": "reset", "index": value.index}
-    rows = [
-        {
-            "model": models[row.table]._meta.label_lower,
-            "operation": row.operation,
-            "pk": _for_browser(row.pk),
-            "columns": row.columns,
-        }
-        for row in value.rows
-        if row.table in models
-    ]
-    return {"type": "change", "index": value.index, "rows": rows}

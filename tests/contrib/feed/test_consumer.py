@@ -14,6 +14,7 @@ from django.db import OperationalError, models
 from django.test.utils import isolate_apps
 
 from raftlog.contrib.feed import consumers as channels
+from raftlog.contrib.feed import messages
 from raftlog.contrib.feed import reader as reading
 from raftlog.contrib.feed.consumers import ChangesConsumer
 from raftlog.contrib.feed.reader import Change, ChangedRow, FeedReset
@@ -220,10 +221,10 @@ def test_only_the_connection_of_a_browser_that_does_not_read_is_closed(node):
     class Slow(ChangesConsumer):
         queue_limit = 2
 
-        async def _send_json(self, message):
-            if message["type"] == "change":
+        async def send(self, text_data):
+            if json.loads(text_data)["type"] == "change":
                 await self.scope["gate"].wait()
-            await super()._send_json(message)
+            await super().send(text_data)
 
     async def main():
         browser = WebsocketCommunicator(Slow.as_asgi(), "/changes/")
@@ -359,10 +360,10 @@ def test_a_browser_gets_a_reset_when_the_log_goes_back(node):
     async def main():
         browser, index = await subscribed()
         assert index > 2
-        (queue,) = channels._broadcasts[asyncio.get_running_loop()]._queues
-        queue.put_nowait(FeedReset(1))
+        broadcast = channels._broadcasts[asyncio.get_running_loop()]
+        broadcast._put(FeedReset(1))
         assert await browser.receive_json_from(5) == {"type": "reset", "index": 1}
-        queue.put_nowait(Change(2, (ChangedRow(Article._meta.db_table, "insert", (7,)),), entry_index=2))
+        broadcast._put(Change(2, (ChangedRow(Article._meta.db_table, "insert", (7,)),), entry_index=2))
         assert (await browser.receive_json_from(5))["index"] == 2
         await browser.disconnect()
 
@@ -393,9 +394,53 @@ def test_a_browser_that_returns_after_a_restore_gets_a_reset_and_the_new_changes
 def test_a_browser_gets_the_whole_key_of_any_field(node, key, sent):
     async def main():
         browser, index = await subscribed()
-        (queue,) = channels._broadcasts[asyncio.get_running_loop()]._queues
-        queue.put_nowait(Change(index + 1, (ChangedRow(Article._meta.db_table, "insert", key),), entry_index=index + 1))
+        broadcast = channels._broadcasts[asyncio.get_running_loop()]
+        broadcast._put(Change(index + 1, (ChangedRow(Article._meta.db_table, "insert", key),), entry_index=index + 1))
         assert (await browser.receive_json_from(5))["rows"][0]["pk"] == sent
         await browser.disconnect()
+
+    async_to_sync(main)()
+
+
+def test_each_row_is_encoded_once_and_reaches_only_the_browsers_of_its_model(node, monkeypatch):
+    encoded = []
+    monkeypatch.setattr(messages, "_for_browser", lambda key: encoded.append(key) or key)
+    article, page = Article._meta.label_lower, Page._meta.label_lower
+    written = [(article, 1), (article, 2), (page, 3), (article, 4)]
+    rows = tuple(ChangedRow(LABELS[label]._meta.db_table, "insert", (key,)) for label, key in written)
+    subscriptions = [[article], [page], [article, page], [page, article]] * 2
+
+    async def main():
+        browsers = []
+        for labels in subscriptions:
+            browsers.append(await connected(User(*(label.replace(".", ".view_") for label in labels))))
+            await browsers[-1].send_json_to({"subscribe": labels})
+            index = (await browsers[-1].receive_json_from(5))["index"] + 1000
+        channels._broadcasts[asyncio.get_running_loop()]._put(Change(index, rows, entry_index=index))
+        for browser, labels in zip(browsers, subscriptions, strict=True):
+            received = [(row["model"], row["pk"]) for row in (await browser.receive_json_from(5))["rows"]]
+            assert received == [(label, key) for label, key in written if label in labels]
+            await browser.disconnect()
+
+    async_to_sync(main)()
+    assert sorted(encoded) == [1, 2, 3, 4]
+
+
+def test_models_that_share_a_table_each_keep_their_label():
+    message = messages.Message(Change(1, (ChangedRow("shared", "insert", (7,)),), entry_index=1))
+    for model in (Article, Page):
+        (row,) = json.loads(message.text_for({"shared": model}))["rows"]
+        assert row["model"] == model._meta.label_lower
+
+
+def test_a_change_takes_no_place_in_the_queue_of_a_browser_that_follows_other_models(node):
+    async def main():
+        broadcast, queue = channels.Broadcast(), asyncio.Queue(1)
+        await broadcast.join(queue, {"followed": Article})
+        for index, table in enumerate(["other", "followed", "other"]):
+            broadcast._put(Change(index, (ChangedRow(table, "insert", (7,)),), entry_index=index))
+        assert broadcast.has(queue)
+        assert queue.get_nowait().tables == ("followed",)
+        broadcast.leave(queue)
 
     async_to_sync(main)()

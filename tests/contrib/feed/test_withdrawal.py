@@ -21,7 +21,7 @@ class QuietConsumer(ChangesConsumer):
     """Has a feed in which nothing happens, because a test database has none."""
 
     async def _send_changes(self, models, since):
-        await self._send_json({"type": "subscribed"})
+        await self._send_text('{"type": "subscribed"}')
         await asyncio.Event().wait()
 
 
