@@ -15,6 +15,7 @@ import contextlib
 import dataclasses
 import datetime
 import enum
+import functools
 import importlib
 import struct
 import sys
@@ -22,7 +23,7 @@ import uuid
 from collections.abc import Callable
 from decimal import Decimal
 from hashlib import blake2b
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import msgspec
@@ -87,6 +88,11 @@ class TypedResult:
 def encode(value: Any) -> bytes:
     """Raises CannotEncode, naming the place in `value` and the type."""
     return _encode(_pack, value)
+
+
+def as_typed_result(function: str, encoded: bytes) -> bytes:
+    """Return the encoding of a TypedResult, given that of its value."""
+    return _encoder.encode(_Nested(EXT_TYPED_RESULT, [function, msgspec.Raw(encoded)]))
 
 
 def _encode(pack: Callable[[Any], Any], value: Any) -> bytes:
@@ -198,7 +204,7 @@ def _pack(value: Any) -> Any:
     if kind in _PLAIN:
         return value
     if kind is int:
-        return _pack_int(value)
+        return value if MIN_INT <= value <= MAX_INT else _refuse_int(value)
     if kind is dict:
         return _pack_dict(value)
     if kind is list:
@@ -209,9 +215,7 @@ def _pack(value: Any) -> Any:
     return packer(value) if packer is not None else _pack_subclass(value)
 
 
-def _pack_int(value: int) -> int:
-    if MIN_INT <= value <= MAX_INT:
-        return value
+def _refuse_int(value: int) -> NoReturn:
     raise CannotEncode("", f"is {_shown_int(value)}, beyond 64 bits; pass it as str or Decimal")
 
 
@@ -224,14 +228,21 @@ def _pack_dict(value: dict[Any, Any]) -> dict[Any, Any] | _Nested:
     are_plain = True
     for key, item in value.items():
         try:
-            packed_key = _pack(key)
-            if type(key) is not str and _is_container(key, packed_key):
-                raise CannotEncode("", f"is a {type(key).__name__} as a key; join its parts into one str")
-            are_plain = are_plain and type(packed_key) is not Ext
-            packed.append((packed_key, _pack(item)))
+            packed_key = key
+            if type(key) is not str:
+                packed_key = _pack_key(key)
+                are_plain = are_plain and type(packed_key) is not Ext
+            packed.append((packed_key, item if type(item) in _PLAIN else _pack(item)))
         except CannotEncode as error:
             raise CannotEncode(f"[{key!r}]{error.path}", error.reason) from None
     return dict(packed) if are_plain else _Nested(EXT_PAIRS, packed)
+
+
+def _pack_key(key: Any) -> Any:
+    packed = _pack(key)
+    if _is_container(key, packed):
+        raise CannotEncode("", f"is a {type(key).__name__} as a key; join its parts into one str")
+    return packed
 
 
 def _is_container(value: Any, packed: Any) -> bool:
@@ -240,12 +251,12 @@ def _is_container(value: Any, packed: Any) -> bool:
 
 
 def _pack_list(value: list[Any] | tuple[Any, ...]) -> list[Any]:
-    packed = []
-    for position, item in enumerate(value):
-        try:
-            packed.append(_pack(item))
-        except CannotEncode as error:
-            raise CannotEncode(f"[{position}]{error.path}", error.reason) from None
+    packed: list[Any] = []
+    try:
+        for item in value:
+            packed.append(item if type(item) in _PLAIN else _pack(item))
+    except CannotEncode as error:
+        raise CannotEncode(f"[{len(packed)}]{error.path}", error.reason) from None
     return packed
 
 
@@ -300,6 +311,19 @@ def _pack_member(member: named.EnumMember) -> Ext:
     return Ext(EXT_MEMBER, _encoder.encode(fields))
 
 
+def _pack_enum(member: enum.Enum) -> Ext:
+    """Only a declared member with an immutable value always has the same encoding."""
+    kind, name = type(member), member._name_
+    if type(member._value_) in named.SCALARS and kind.__members__.get(name) is member:
+        return _pack_declared_member(kind, name)
+    return _pack_member(named.member_of(member))
+
+
+@functools.lru_cache(maxsize=1024)
+def _pack_declared_member(kind: Any, name: str) -> Ext:
+    return _pack_member(named.member_of(kind.__members__[name]))
+
+
 def _pack_record(record: named.Record) -> _Nested:
     # An attribute that cannot be stored, such as a datetime in a zone of pytz, is refused by comparison.py.
     attributes = {name: value for name, value in record.attributes.items() if try_to_encode(value) is not None}
@@ -323,7 +347,7 @@ def _plain_timedelta(value: datetime.timedelta) -> datetime.timedelta:
 def _pack_subclass(value: Any) -> Any:
     """Encode members and records with their names, and other subclasses (such as SafeString) as the underlying type."""
     if isinstance(value, enum.Enum):
-        return _pack_member(named.member_of(value))
+        return _pack_enum(value)
     if named.is_record_class(type(value)):
         return _pack_record(named.record_of(value))
     if isinstance(value, getattr(sys.modules.get(_REST_EXCEPTIONS), "ErrorDetail", ())):

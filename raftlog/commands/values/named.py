@@ -11,18 +11,26 @@ import datetime
 import enum
 import functools
 import inspect
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from decimal import Decimal
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 from uuid import UUID
 
 import msgspec
 from django.utils.functional import cached_property
 
 SCALARS: Final = frozenset({type(None), bool, int, str, bytes})
-_BUILT_IN: Final = SCALARS | {float, Decimal, UUID, datetime.datetime, datetime.date, datetime.time, datetime.timedelta}
+BUILT_IN: Final = SCALARS | {float, Decimal, UUID, datetime.datetime, datetime.date, datetime.time, datetime.timedelta}
 _NO_DEFAULT: Final = object()
 _CONSTANT_FACTORIES: Final = (list, tuple, dict, set, frozenset, str, bytes, int, float, bool, Decimal)
+_COLLECTIONS: Final = (list, tuple, set, frozenset)
+
+_T = TypeVar("_T")
+
+
+def _once_per_class(function: Callable[[Any], _T]) -> Callable[[Any], _T]:
+    """Cache a fact about a class, because a value may hold thousands of its instances."""
+    return functools.lru_cache(maxsize=1024)(function)
 
 
 class Mismatch(Exception):
@@ -94,13 +102,19 @@ class Default(NamedTuple):
 
 
 def is_record_class(kind: Any) -> bool:
-    if not isinstance(kind, type) or issubclass(kind, enum.Enum | EnumMember):
+    return isinstance(kind, type) and _has_fields(kind)
+
+
+@_once_per_class
+def _has_fields(kind: type) -> bool:
+    if issubclass(kind, enum.Enum | EnumMember):
         return False
     is_named_tuple = issubclass(kind, tuple) and hasattr(kind, "_field_defaults")
     return is_named_tuple or issubclass(kind, msgspec.Struct) or dataclasses.is_dataclass(kind)
 
 
-def declared_fields(kind: Any) -> dict[str, Default]:
+@_once_per_class
+def declared_fields(kind: Any) -> Mapping[str, Default]:
     if issubclass(kind, tuple):
         named_tuple: Any = kind
         return {name: Default(named_tuple._field_defaults.get(name, _NO_DEFAULT)) for name in named_tuple._fields}
@@ -135,18 +149,25 @@ def other_attributes(instance: Any, fields: Collection[str]) -> dict[str, Any]:
 
 
 def is_built_in(value: Any) -> bool:
-    if type(value) is dict:
-        return all(type(key) in _BUILT_IN and is_built_in(item) for key, item in value.items())
-    if type(value) in (set, frozenset):
-        return all(type(item) in _BUILT_IN for item in value)
-    return all(map(is_built_in, value)) if type(value) in (list, tuple) else type(value) in _BUILT_IN
+    kind = type(value)
+    if kind is dict:
+        return _are_leaves(value) and (_are_leaves(value.values()) or all(map(is_built_in, value.values())))
+    if kind is list or kind is tuple:
+        return _are_leaves(value) or all(map(is_built_in, value))
+    if kind is set or kind is frozenset:
+        return _are_leaves(value)
+    return kind in BUILT_IN
+
+
+def _are_leaves(values: Iterable[Any]) -> bool:
+    return BUILT_IN.issuperset(map(type, values))
 
 
 def _is_at_default(value: Any, default: Default) -> bool:
     """A factory is called only if its result is constant, because any other may read a clock or allocate a number."""
     factory = default.factory
     if factory is None:
-        return is_same(value, default.value)
+        return default.value is not _NO_DEFAULT and is_same(value, default.value)
     if type(value) is factory and is_record_class(factory):
         record = record_of(value)
         return len(record.at_default) == len(record)
@@ -196,9 +217,14 @@ def set_attribute(instance: Any, name: str, value: Any) -> None:
 
 def attributes_of(instance: Any) -> dict[str, Any]:
     """Return what an instance holds in its slots and its `__dict__`."""
-    slots = [name for base in type(instance).__mro__ for name in vars(base).get("__slots__", ())]
-    names = [name for name in slots if name not in ("__dict__", "__weakref__") and hasattr(instance, name)]
-    return {name: getattr(instance, name) for name in names} | getattr(instance, "__dict__", {})
+    in_slots = {name: getattr(instance, name) for name in _slots_of(type(instance)) if hasattr(instance, name)}
+    return in_slots | getattr(instance, "__dict__", {})
+
+
+@_once_per_class
+def _slots_of(kind: type) -> tuple[str, ...]:
+    slots = (name for base in kind.__mro__ for name in vars(base).get("__slots__", ()))
+    return tuple(name for name in slots if name not in ("__dict__", "__weakref__"))
 
 
 # Whole values
@@ -209,7 +235,7 @@ def plain(stored: Any, *, strict: bool = False) -> Any:
 
     If `strict`, raise Mismatch instead where the replacement would not equal the original.
     """
-    if type(stored) in SCALARS:
+    if type(stored) in BUILT_IN:
         return stored
     if isinstance(stored, EnumMember):
         if strict and not stored.equals_value:
@@ -218,9 +244,13 @@ def plain(stored: Any, *, strict: bool = False) -> Any:
     if isinstance(stored, dict):
         if strict and isinstance(stored, Record):
             raise Mismatch("has no named fields")
-        return {plain(key, strict=strict): plain(item, strict=strict) for key, item in stored.items()}
-    if isinstance(stored, list | tuple | set | frozenset):
-        return type(stored)(plain(item, strict=strict) for item in stored)
+        replaced = {}
+        for key, item in stored.items():
+            plain_key = key if type(key) is str else plain(key, strict=strict)
+            replaced[plain_key] = item if type(item) in BUILT_IN else plain(item, strict=strict)
+        return replaced
+    if isinstance(stored, _COLLECTIONS):
+        return type(stored)([item if type(item) in BUILT_IN else plain(item, strict=strict) for item in stored])
     return stored
 
 

@@ -95,8 +95,11 @@ class ReaderBuilder:
 
     def _plain(self, annotation: Any) -> Reader:
         hints.refuse_unsupported(annotation)
+        unconverted = _unconverted_types(annotation)
 
         def read(stored: Any) -> Any:
+            if type(stored) in unconverted:
+                return stored
             plain = named.plain(stored, strict=self._strict)
             value = _convert(plain, annotation)
             if self._strict and value is not plain:
@@ -246,6 +249,16 @@ def _restore_attributes(instance: Any, stored: dict[str, Any]) -> None:
     for name, computed in named.attributes_of(instance).items():
         if name in stored and not named.is_same(computed, stored[name]):
             named.set_attribute(instance, name, stored[name])
+
+
+def _unconverted_types(annotation: Any) -> abc.Set[type]:
+    """Return types whose values msgspec would return unchanged for this annotation."""
+    for kind in named.BUILT_IN:
+        if annotation is kind:
+            return {kind}
+        if annotation == kind | None:
+            return {kind, type(None)}
+    return named.BUILT_IN if annotation is Any else set()
 
 
 def _convert(plain: Any, annotation: Any) -> Any:

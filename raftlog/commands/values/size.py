@@ -14,7 +14,7 @@ from django.utils.functional import Promise
 
 from raftlog.commands.values import named
 
-_NUMBERS: Final = frozenset({int, float, bool, type(None)})
+_BOUNDED: Final = named.BUILT_IN - {str, bytes, Decimal}  # these count only as an item
 _STORED: Final = frozenset({str, bytes, list, tuple, set, frozenset, dict})  # of a record's other attributes
 
 
@@ -39,7 +39,7 @@ def _least_size(value: Any, limit: int, known: dict[int, tuple[Any, int]]) -> in
             break
         if type(part) is str:
             size += len(part)
-        elif type(part) not in _NUMBERS:
+        elif type(part) not in _BOUNDED:
             size += _least_size(part, limit, known)
     known[id(value)] = value, size
     return size
@@ -51,11 +51,11 @@ def _split(value: Any) -> tuple[int, Collection[Any]]:
         return 0, [value.value]
     if isinstance(value, dict):
         return len(value), [*value.keys(), *value.values()]
-    if isinstance(value, list | tuple | set | frozenset):
+    if isinstance(value, (list, tuple, set, frozenset)):
         return len(value), value
-    if isinstance(value, str | bytes | bytearray | memoryview):
+    if isinstance(value, (str, bytes, bytearray, memoryview)):
         return len(value), ()
-    if isinstance(value, Decimal | Promise):
+    if isinstance(value, (Decimal, Promise)):
         return len(str(value)), ()
     if named.is_record_class(type(value)):
         fields = {name: getattr(value, name) for name in named.declared_fields(type(value))}

@@ -111,7 +111,9 @@ class ValueType:
 def _is_encodable(scalar: Any) -> bool:
     if type(scalar) is int:
         return codec.MIN_INT <= scalar <= codec.MAX_INT
-    return type(scalar) is not str or scalar.isascii()  # other text may contain a surrogate
+    if type(scalar) is not str or scalar.isascii():
+        return True
+    return codec.try_to_encode(scalar) is not None  # the text may contain a surrogate
 
 
 def _does_not_fit(value: Any, detail: str) -> CannotEncode:
@@ -122,9 +124,9 @@ def _does_not_fit(value: Any, detail: str) -> CannotEncode:
 def encode_result(function: str, checked: Any) -> bytes:
     """Encode a result, with its function's name if it needs an annotation: outcome() is not told the function."""
     encoded = codec.encode(checked)
-    if type(checked) not in named.SCALARS:
+    if not named.is_built_in(checked):
         try:
             compare(checked, codec.decode(encoded))
         except CannotEncode:
-            return codec.encode(codec.TypedResult(function, checked))
+            return codec.as_typed_result(function, encoded)
     return encoded
