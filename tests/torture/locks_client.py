@@ -125,10 +125,10 @@ def tell_of_messages(work: LockWork) -> None:
         Path(work.directory, "renewing").write_text(work.name)
         renew(self, due)
 
-    def asking(self: Attempt) -> dict[str, Any]:
+    def asking(self: Attempt, is_poller: bool = True) -> dict[str, Any]:
         if self._claims and not self._claims[0].token and self._claims[0].owner == self.owner:
             Path(work.directory, "asking").write_text(work.name)
-        return arguments(self)
+        return arguments(self, is_poller)
 
     Renewer._renew = renewing  # type: ignore[method-assign]
     Attempt.arguments = asking  # type: ignore[method-assign]

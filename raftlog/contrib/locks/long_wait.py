@@ -39,7 +39,7 @@ def _describe_holder(name: str) -> str:
     """Return "" if this host knows of no holder."""
     holder = None
     with suppress(DatabaseError, RaftlogError):
-        holder = next((claim for claim in claims_of(name) if claim.token), None)
+        holder = next((claim for claim in claims_of(name, 1) if claim.token), None)
     connections.close_all()
     if holder is None:
         return ""

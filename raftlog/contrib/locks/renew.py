@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import atexit
 import logging
-import os
 import threading
 from functools import partial
 from typing import Any, Final
@@ -14,7 +13,7 @@ from django.db import connections
 from raftlog.contrib.locks import commands
 from raftlog.contrib.locks.lease import SURE, Lease, microseconds
 from raftlog.exceptions import RaftlogError
-from raftlog.utils import clock
+from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.locks")
@@ -45,12 +44,10 @@ class Renewer:
         # After a failure, nothing is proposed before this time, by clock.monotonic().
         self._retry_at = 0.0
         self._is_stopping = False
-        self._pid = os.getpid()
 
     def _condition(self) -> threading.Condition:
         """Return the condition, after checking for a fork, because uWSGI forks without running Python's hooks."""
-        if self._pid != os.getpid():
-            self._start_over()
+        forks.notice()
         return self._changed
 
     def keep(self, lease: Lease) -> None:
@@ -216,6 +213,5 @@ class Renewer:
 
 
 renewer = Renewer()
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=renewer._start_over)
+forks.in_child(renewer._start_over)
 atexit.register(renewer.flush, USUAL_WAIT)

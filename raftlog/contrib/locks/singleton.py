@@ -9,7 +9,6 @@ from __future__ import annotations
 import atexit
 import functools
 import logging
-import os
 import threading
 from collections.abc import Callable
 from typing import Final, ParamSpec, TypeVar, overload
@@ -27,6 +26,7 @@ from raftlog.exceptions import (
     PayloadTooLarge,
     SessionExpired,
 )
+from raftlog.utils import forks
 from raftlog.utils.log_fields import log_fields
 
 __all__ = ["Election", "election", "run", "singleton"]
@@ -104,8 +104,7 @@ class Election:
 
 # This process's elections by name. election() adds them from any thread. A forked child starts with none.
 _elections: dict[str, Election] = {}
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=_elections.clear)
+forks.in_child(_elections.clear)
 
 
 @atexit.register

@@ -3,7 +3,6 @@
 import asyncio
 import os
 import signal
-import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from datetime import UTC, datetime
@@ -28,54 +27,8 @@ from raftlog.exceptions.commands import CommandCrashed, NotMigrated
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.utils import clock
 from raftlog.utils.staleness import local_reads
+from tests.contrib.locks.contenders import HELD, WAITING, Contender, count, hold, waiting
 from tests.waiting import wait_until
-
-HELD = Claim.objects.filter(token__isnull=False)
-WAITING = Claim.objects.filter(token=None)
-
-
-def hold(inside=lambda lease: None, name="x", **options):
-    with lock(name, **options) as lease:
-        inside(lease)
-
-
-class Contender(threading.Thread):
-    """Holds a lock in its own thread, until leaves(). Its thread sets `lease`, or `error` if it gets no lock."""
-
-    def __init__(self, name="x", **options):
-        super().__init__()
-        self.options = {"name": name, "ttl": 30, "timeout": 60} | options
-        self.entered, self.may_leave = threading.Event(), threading.Event()
-        self.lease = self.error = None
-        self.start()
-
-    def run(self):
-        try:
-            with lock(**self.options) as self.lease:
-                self.entered.set()
-                assert self.may_leave.wait(60)
-        except (raftlog.exceptions.LockNotAcquired, raftlog.exceptions.LockLost) as error:
-            self.error = error
-        finally:
-            connection.close()
-
-    def enters(self):
-        assert self.entered.wait(60)
-        return self
-
-    def leaves(self):
-        self.may_leave.set()
-        self.join(60)
-        assert not self.is_alive()
-
-
-def count(node, name):
-    """How often a command was proposed."""
-    return sum(name.encode() in payload for payload in node.proposed)
-
-
-def waiting():
-    return list(WAITING.order_by("ticket").values_list("label", flat=True))
 
 
 def test_a_lock_is_held_inside_the_block_and_its_token_grows(lock_node):
@@ -132,11 +85,11 @@ def test_a_waiter_that_notices_its_lock_late_renews_it_first():
     """If more than a third of the ttl is over, the lock is renewed before it is used."""
     made = attempt.Attempt(attempt.Wanted("x", ttl=9.0))
     made.answered({"token": 0, "elapsed": 0, "ahead": 0}, clock.monotonic() - 1.0)
-    made.note_claims([Claim(owner=made.owner, ticket=39, token=40, ttl=9_000_000, expires_at=9_000_000, renewed=41)])
-    assert made.handed_over().token == 40
-    assert 6 < made.handed_over().remaining <= 9 * 0.85 - 1
+    claims = [Claim(owner=made.owner, ticket=39, token=40, ttl=9_000_000, expires_at=9_000_000, renewed=41)]
+    assert made.handed_over(claims).token == 40
+    assert 6 < made.handed_over(claims).remaining <= 9 * 0.85 - 1
     made.answered({"token": 0, "elapsed": 0, "ahead": 0}, clock.monotonic() - 4.0)
-    assert made.handed_over() is None
+    assert made.handed_over(claims) is None
     assert made.should_ask()
 
 

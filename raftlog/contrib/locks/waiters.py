@@ -1,0 +1,136 @@
+"""The waiters of one process for one lock, which share the work of waiting.
+
+Each waiter has its own place in the lock's queue, so the order is the same as among processes. But only one of them,
+the *poller*, reads the lock's rows and renews all their places. The others sleep until the rows show that it is their
+turn. If the poller is held up, for example by its event loop, a waiter whose place is about to expire takes over.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Final
+
+from raftlog.client.answer import PendingAnswer
+from raftlog.contrib.locks.acquire import QUEUE_TTL, Attempt
+from raftlog.contrib.locks.models import Claim
+from raftlog.utils import clock, forks
+
+RENEWAL_INTERVAL: Final = QUEUE_TTL / 3  # seconds
+# How many waiters send their first request at once. Renewals would otherwise wait behind a whole burst, so that places
+# expire and their waiters make the burst longer.
+JOINING: Final = 32
+
+
+class LocalWaiters:
+    """Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()  # protects all fields
+        self._attempts: dict[str, Attempt] = {}  # by owner, in order of arrival
+        # By owner, for each waiter that has not been woken since it last read the rows.
+        self._wake_ups: dict[str, PendingAnswer[bool]] = {}
+        self._poller: Attempt | None = None
+        self._joined: deque[PendingAnswer[bool]] = deque(maxlen=JOINING)  # for each of the latest arrivals
+        self._renew_at = clock.monotonic() + RENEWAL_INTERVAL
+
+    def is_poller(self, attempt: Attempt) -> bool:
+        return attempt is self._poller
+
+    def add(self, attempt: Attempt) -> None:
+        with self._lock:
+            self._attempts[attempt.owner] = attempt
+            self._poller = self._poller or attempt
+
+    def remove(self, attempt: Attempt) -> bool:
+        """Return whether any waiter is left."""
+        with self._lock:
+            del self._attempts[attempt.owner]
+            self._wake_ups.pop(attempt.owner, None)
+            if attempt is self._poller:
+                self._poller = next(iter(self._attempts.values()), None)
+                if self._poller is not None:
+                    self._wake(self._poller.owner)
+            return bool(self._attempts)
+
+    @contextmanager
+    def joining(self) -> Iterator[PendingAnswer[bool] | None]:
+        """Surround a waiter's first request. Yields the end of an earlier one to wait for, if there is any."""
+        joined = PendingAnswer[bool]()
+        with self._lock:
+            earlier = self._joined[0] if len(self._joined) == JOINING else None
+            self._joined.append(joined)
+        try:
+            yield earlier
+        finally:
+            joined.set(True)
+
+    def longest_joining(self) -> float:
+        """Return the seconds after which an earlier waiter that has not joined must be held up."""
+        return QUEUE_TTL * len(self._attempts) / JOINING
+
+    def take_over(self, attempt: Attempt) -> None:
+        with self._lock:
+            self._poller = attempt
+
+    def next_wake_up(self, attempt: Attempt) -> PendingAnswer[bool]:
+        """Call this before is_poller(), so that becoming the poller in between is not missed."""
+        with self._lock:
+            self._wake_ups[attempt.owner] = PendingAnswer()
+            return self._wake_ups[attempt.owner]
+
+    def wake_due(self, claims: list[Claim]) -> None:
+        """Wake each waiter that holds the lock by these rows, or may take it. The holders come first in `claims`."""
+        with self._lock:
+            for position, claim in enumerate(claims):
+                if (attempt := self._attempts.get(claim.owner)) and (claim.token or position < attempt.wanted.limit):
+                    self._wake(claim.owner)
+
+    def places_to_renew(self) -> list[str]:
+        """Return the owners whose places the caller must renew now. The poller repeats its own request instead."""
+        with self._lock:
+            if (now := clock.monotonic()) < self._renew_at:
+                return []
+            self._renew_at = now + RENEWAL_INTERVAL
+            return [owner for owner, each in self._attempts.items() if each.is_queued and each is not self._poller]
+
+    def note_renewed(self, owners: list[str], sent_at: float) -> None:
+        with self._lock:
+            for owner in owners:
+                if attempt := self._attempts.get(owner):
+                    attempt.place_renewed(sent_at)
+
+    def _wake(self, owner: str) -> None:
+        if wake_up := self._wake_ups.pop(owner, None):
+            wake_up.set(True)
+
+
+_by_name: dict[str, LocalWaiters] = {}
+_lock = threading.Lock()  # protects `_by_name`
+
+
+def forget_all() -> None:
+    """For a forked child, and for the end of a test."""
+    global _by_name, _lock
+    _by_name, _lock = {}, threading.Lock()
+
+
+forks.in_child(forget_all)
+
+
+@contextmanager
+def waiting(attempt: Attempt) -> Iterator[LocalWaiters]:
+    """Make the attempt one of this process's waiters for its lock."""
+    forks.notice()
+    by_name, lock, name = _by_name, _lock, attempt.wanted.name
+    with lock:
+        waiters = by_name.setdefault(name, LocalWaiters())
+        waiters.add(attempt)
+    try:
+        yield waiters
+    finally:
+        with lock:
+            if not waiters.remove(attempt):
+                del by_name[name]
