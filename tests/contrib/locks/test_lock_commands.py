@@ -81,8 +81,17 @@ def waiting():
 
 def test_a_free_lock_is_given_with_the_counter_as_token(log):
     assert log.acquire("a")["token"] == log.counter
-    assert log.acquire("b") == {"token": 0, "elapsed": 0, "ahead": 0}
-    assert log.acquire("c")["ahead"] == 1
+    assert log.acquire("b") == {"token": 0, "elapsed": 0}
+    log.acquire("c")
+    assert [claim.owner for claim in commands.holders_and_waiters("x")] == ["a", "b", "c"]
+
+
+def test_one_call_renews_the_places_that_still_exist_but_no_lock(log):
+    for owner in "abc":
+        log.acquire(owner)
+    before = dict(Claim.objects.values_list("owner", "expires_at"))
+    assert log.run(commands.renew_places, owners=["a", "b", "gone"], queue_ttl=60 * SECOND) == ["b"]
+    assert dict(Claim.objects.values_list("owner", "expires_at")) == before | {"b": 60 * SECOND}
 
 
 def test_a_token_is_not_issued_again_after_the_tables_were_restored(log):
@@ -202,14 +211,14 @@ def test_sqlite_and_postgresql_give_the_same_answers(database):
     log.wait(11)
     answers += [log.renew("a"), log.acquire("d", limit=2), log.release("d", "a"), log.acquire("e")]
     assert answers == [
-        {"token": START, "elapsed": 0, "ahead": 0},
-        {"token": 0, "elapsed": 0, "ahead": 0},
-        {"token": 0, "elapsed": 0, "ahead": 1},
+        {"token": START, "elapsed": 0},
+        {"token": 0, "elapsed": 0},
+        {"token": 0, "elapsed": 0},
         ["a"],
         [],
-        {"token": START + 11 * SECOND + 1, "elapsed": 11 * SECOND, "ahead": 0},
+        {"token": START + 11 * SECOND + 1, "elapsed": 11 * SECOND},
         1,
-        {"token": START + 11 * SECOND + 2, "elapsed": 11 * SECOND, "ahead": 0},
+        {"token": START + 11 * SECOND + 2, "elapsed": 11 * SECOND},
     ]
     log.run(commands.complete, name="x", owner="e", key="k")
     assert Done.objects.count() == 1
@@ -222,7 +231,7 @@ def test_a_lock_lasts_no_longer_when_log_time_is_set_back(log):
     log.wait(-3600)
     assert log.renew("b") == []
     log.wait(5)
-    assert log.acquire("b") == {"token": log.counter, "elapsed": 11 * SECOND, "ahead": 0}
+    assert log.acquire("b") == {"token": log.counter, "elapsed": 11 * SECOND}
 
 
 def test_a_holder_stops_in_time_even_if_log_time_runs_at_its_fastest():
@@ -351,7 +360,11 @@ class LocksModel(RuleBasedStateMachine):
                 self.waiters.append([owner, self.now + 6 * SECOND])
                 self.asked[owner] = asked_at
                 self.renewed[owner] = self.log.counter
-        assert answer == {"token": expected, "elapsed": self.now, "ahead": 0 if expected else place}
+        assert answer == {"token": expected, "elapsed": self.now}
+        if not expected:
+            assert [each.owner for each in commands.holders_and_waiters("x").filter(token=None)] == [
+                each for each, _ in self.waiters
+            ]
         if expected:
             self.holders[owner] = (expected, self.now + 10 * SECOND)
             self.renewed[owner] = self.log.counter

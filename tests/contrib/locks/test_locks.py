@@ -84,11 +84,11 @@ def test_a_release_gives_the_lock_to_a_waiter_without_another_entry(lock_node, m
 def test_a_waiter_that_notices_its_lock_late_renews_it_first():
     """If more than a third of the ttl is over, the lock is renewed before it is used."""
     made = attempt.Attempt(attempt.Wanted("x", ttl=9.0))
-    made.answered({"token": 0, "elapsed": 0, "ahead": 0}, clock.monotonic() - 1.0)
+    made.answered({"token": 0, "elapsed": 0}, clock.monotonic() - 1.0)
     claims = [Claim(owner=made.owner, ticket=39, token=40, ttl=9_000_000, expires_at=9_000_000, renewed=41)]
     assert made.handed_over(claims).token == 40
     assert 6 < made.handed_over(claims).remaining <= 9 * 0.85 - 1
-    made.answered({"token": 0, "elapsed": 0, "ahead": 0}, clock.monotonic() - 4.0)
+    made.answered({"token": 0, "elapsed": 0}, clock.monotonic() - 4.0)
     assert made.handed_over(claims) is None
     assert made.should_ask()
 
