@@ -11,13 +11,13 @@ The results are immutable, so all threads share them. Rule: reads by condition.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import count
 from typing import Any, Final, NamedTuple
 
-from raftlog.sql.tokens import Token, TokenKind, postgresql_tokens, sqlite_tokens, without_comments
+from raftlog.sql.long_lists import TOKENIZERS, shorten_lists
+from raftlog.sql.tokens import Token, TokenKind, without_comments
 
 # The unquoted aliases that Django generates. Any other word after a table may be a keyword, such as RIGHT.
 _ALIAS: Final = re.compile(r"[A-Z]+\d+|SUBQUERY")
@@ -82,20 +82,22 @@ class _NotUnderstood(Exception):
 @lru_cache(maxsize=4096)
 def analyse(sql: str, placeholder: str) -> Query | None:
     """Return None if the statement is not understood. `placeholder` is "?" for SQLite and "%s" for PostgreSQL."""
-    tokens = sqlite_tokens(sql) if placeholder == "?" else postgresql_tokens(sql)
-    parameters = [token.text for token in tokens if token.kind == TokenKind.OTHER].count(placeholder)
+    short, omitted = shorten_lists(sql, placeholder)
+    tokens = TOKENIZERS[placeholder](short)
+    offsets = [token.start for token in tokens if (token.kind, token.text) == (TokenKind.OTHER, placeholder)]
+    parameters = sum(1 + omitted.get(offset, 0) for offset in offsets)
     if placeholder == "?":
         is_in_order = not re.search(r"\?\d", sql)
     else:  # psycopg also finds placeholders in strings, names and comments
         is_in_order = "%%s" not in sql and sql.replace("%%", "").count("%") == parameters
     if not is_in_order:
         return None
-    if insert := re.fullmatch(_INSERT_OR_IGNORE, without_comments(sql, tokens)):
+    if insert := re.fullmatch(_INSERT_OR_IGNORE, without_comments(short, tokens)):
         columns = tuple(insert["columns"][1:-1].split('", "'))
         return Query((Source(insert["table"], ()),), parameters, columns)
     parser = _Parser()
     try:
-        parser.statement(_nested(tokens, placeholder))
+        parser.statement(_nested(tokens, placeholder, omitted))
     except (_NotUnderstood, RecursionError):
         return None
     return Query(tuple(map(Source, parser.tables, map(tuple, parser.terms))), parameters)
@@ -106,11 +108,11 @@ def _require(condition: object) -> None:
         raise _NotUnderstood
 
 
-def _nested(tokens: Sequence[Token], placeholder: str) -> _Items:
-    """Convert tokens to items, with a list for each pair of parentheses."""
+def _nested(tokens: Sequence[Token], placeholder: str, omitted: Mapping[int, int]) -> _Items:
+    """Convert tokens to items, with a list for each pair of parentheses. `omitted` is that of Shortened."""
     stack: list[_Items] = [[]]
-    positions = count()
-    for kind, text, _, _ in tokens:
+    position = -1  # of the last parameter
+    for kind, text, start, _ in tokens:
         items = stack[-1]
         if kind == TokenKind.STRING:
             items.append(None)
@@ -122,8 +124,11 @@ def _nested(tokens: Sequence[Token], placeholder: str) -> _Items:
         elif text == ")":
             stack.pop()
             _require(stack)
+        elif text == placeholder:
+            position += 1 + omitted.get(start, 0)
+            items.append(position)
         else:
-            items.append(next(positions) if text == placeholder else text)
+            items.append(text)
     _require(len(stack) == 1)
     return stack[0][:-1] if stack[0][-1:] == [";"] else stack[0]
 
@@ -304,7 +309,7 @@ class _Parser:
                     return (Equal(column, result),)
                 values, separators = listed[::2], listed[1::2]
                 if values and all(type(item) is int for item in values) and all(item == "," for item in separators):
-                    return (Equal(column, range(values[0], values[0] + len(values))),)
+                    return (Equal(column, range(values[0], values[-1] + 1)),)
         return ()
 
     def _equal(self, left: _Items, right: _Items, scope: _Scope) -> Terms:

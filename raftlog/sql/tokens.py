@@ -53,26 +53,12 @@ _POSTGRESQL: Final = (
 )
 _UPPER: Final = str.maketrans(string.ascii_lowercase, string.ascii_uppercase)  # str.upper() would turn ß into SS
 _NESTING: Final = {"(": 1, ")": -1}
-_LONG_TEXT: Final = 400  # characters
-_LONG_LIST: Final = re.compile(r"IN \((%s|\?)(?>(?:, \1){50,})\)")
-# The branches of a CASE of bulk_update(), which all compare the same column. The first group is the first branch.
-_LONG_CASE: Final = re.compile(r'((WHEN \("\w+"\."\w+" = (%s|\?)\) THEN )(?:\3|NULL) )(?>(?:\2(?:\3|NULL) ){8,})')
 _COMMENT_EDGE: Final = re.compile(r"/\*|\*/")
 
 
 def nesting(word: str) -> int:
     """Return by how much a word changes the depth of parentheses."""
     return _NESTING.get(word, 0)
-
-
-def shorten_lists(sql: str) -> str:
-    """Return `sql` with only two items in each long IN list or CASE, for an analysis that does not count parameters.
-
-    Django writes one for each value, so every length is a new text with thousands of tokens.
-    """
-    if len(sql) <= _LONG_TEXT:
-        return sql
-    return _LONG_CASE.sub(r"\1\1", _LONG_LIST.sub(r"IN (\1, \1)", sql))
 
 
 def sqlite_tokens(sql: str) -> list[Token]:

@@ -4,7 +4,7 @@ import pytest
 
 from raftlog.backends.sqlite3.sql import statements as sqlite
 from raftlog.sql.conditions import analyse
-from raftlog.sql.tokens import Words, postgresql_tokens, shorten_lists, sqlite_tokens
+from raftlog.sql.tokens import Words, postgresql_tokens, sqlite_tokens
 
 
 def kinds_and_texts(tokens):
@@ -115,24 +115,3 @@ def test_insert_target_names_the_table_and_its_columns():
 )
 def test_the_table_to_which_a_statement_writes_is_found(sql, table):
     assert Words(sqlite_tokens(sql)).write_target() == table
-
-
-@pytest.mark.parametrize("placeholder", ["%s", "?"])
-def test_long_lists_of_any_length_have_the_same_short_text(placeholder):
-    def query(length):
-        return f"SELECT 1 FROM t WHERE a IN ({', '.join([placeholder] * length)}) AND b"
-
-    assert shorten_lists(query(5_000)) == shorten_lists(query(5_001)) == query(2)
-    assert shorten_lists(query(3)) == query(3)
-
-
-@pytest.mark.parametrize("placeholder", ["%s", "?"])
-def test_the_branches_of_a_bulk_update_of_any_length_have_the_same_short_text(placeholder):
-    def update(*values):
-        branches = "".join(f'WHEN ("t"."id" = {placeholder}) THEN {value} ' for value in values)
-        return f'UPDATE "t" SET "a" = CASE {branches}ELSE NULL END'
-
-    short = update(placeholder, placeholder)
-    assert shorten_lists(update(*[placeholder] * 500)) == shorten_lists(update(*[placeholder, "NULL"] * 300)) == short
-    with_call = update(*[placeholder] * 50, "nextval('s')", *[placeholder] * 50)
-    assert shorten_lists(with_call) == update(placeholder, placeholder, "nextval('s')", placeholder, placeholder)

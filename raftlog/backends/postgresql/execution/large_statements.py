@@ -31,7 +31,7 @@ from raftlog.backends.postgresql.transaction.lifecycle import Transaction
 from raftlog.sql import large_statements
 from raftlog.sql.conditions import Equal, analyse
 from raftlog.sql.files import load_sql
-from raftlog.sql.tokens import shorten_lists
+from raftlog.sql.long_lists import shorten_lists
 
 _SQL: Final = load_sql(__name__)
 _END_LIMIT: Final = ("RELEASE raftlog_large", "SET LOCAL raftlog.rows_left = ''")
@@ -71,7 +71,7 @@ def _may_change_many_rows(schema: Schema, call: Call, info: WriteInfo) -> bool:
     if info.inserts_into is not None:
         return schema.find(info.inserts_into[0]) is not None
 
-    analysis = analyse(shorten_lists(call.sql), "%s")
+    analysis = analyse(shorten_lists(call.sql, "%s").sql, "%s")
     table = None if analysis is None else schema.find(analysis.sources[0].table)
     if analysis is None or table is None:
         return info.word != "INSERT"

@@ -15,9 +15,10 @@ from raftlog.backends.postgresql.sql import session_effects
 from raftlog.backends.postgresql.sql.rewriting import is_rewritten
 from raftlog.backends.postgresql.sql.session_effects import NO_EFFECTS, Effect, SessionEffects
 from raftlog.sql.large_statements import may_be_large
+from raftlog.sql.long_lists import shorten_lists
 from raftlog.sql.relations import relation_positions
 from raftlog.sql.statements import KINDS, StatementKind
-from raftlog.sql.tokens import Token, TokenKind, Words, postgresql_statements, postgresql_tokens, shorten_lists
+from raftlog.sql.tokens import Token, TokenKind, Words, postgresql_statements, postgresql_tokens
 
 MAX_NAME_BYTES: Final = 63
 _KINDS: Final = {
@@ -188,7 +189,8 @@ class SeveralInfo(StatementInfo):
 
 
 def describe(sql: str) -> StatementInfo:
-    return _describe(sql if ";" in sql else shorten_lists(sql))  # the parts of several statements must stay as they are
+    # The parts of several statements must stay as they are.
+    return _describe(sql if ";" in sql else shorten_lists(sql, "%s").sql)
 
 
 @lru_cache(maxsize=4096)

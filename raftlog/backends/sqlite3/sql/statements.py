@@ -16,9 +16,10 @@ from typing import Any, Final
 from raftlog.backends.sqlite3.sql import pragmas
 from raftlog.backends.sqlite3.sql.row_writes import RowWrite, row_writes
 from raftlog.sql.large_statements import may_be_large
+from raftlog.sql.long_lists import shorten_lists
 from raftlog.sql.relations import relation_positions
 from raftlog.sql.statements import KINDS, StatementKind
-from raftlog.sql.tokens import Token, Words, shorten_lists, sqlite_tokens, without_comments
+from raftlog.sql.tokens import Token, Words, sqlite_tokens, without_comments
 
 _KINDS: Final = KINDS | {
     "SELECT": StatementKind.READ,
@@ -159,7 +160,7 @@ _Common = tuple[str, StatementKind, str, bool]  # the arguments of StatementInfo
 
 def describe(whole_sql: str) -> StatementInfo:
     """Analyse a statement. Raises ValueError, with the reason, if the statement is never allowed."""
-    sql = shorten_lists(whole_sql)
+    sql = shorten_lists(whole_sql, "?").sql
     words = Words(sqlite_tokens(sql))
     keyword_position = words.main_keyword()
     word = words[keyword_position]
