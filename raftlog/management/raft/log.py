@@ -9,6 +9,9 @@ still replace. Row values are labeled with the names that their columns had at t
 host's database does not know those names.
 Calls that have committed together have the same index.
 
+A long line, such as that of a bulk write, is cut unless you pass --full. --grep searches the whole line, and also shows
+its first match in the part that was cut. --json always has the whole entry.
+
 Values whose names suggest a secret, and the rows that a database error quotes, are hidden unless you pass
 --show-secrets. --grep does not find them either.
 
@@ -23,6 +26,7 @@ were rejected, so the outcomes in a copied directory are unknown unless a call f
 examples:
   manage.py raft log                                     the last 50 entries
   manage.py raft log --from 1200 --limit 200             200 entries, starting at index 1200
+  manage.py raft log --from 1200 --to 1200 --full        all rows of one entry
   manage.py raft log --command shop.buy --since "2026-03-01 12:00"
   manage.py raft log --kind transaction --grep 'shop_item.*id=7'
   manage.py raft log --follow                            new entries as they are committed, until Ctrl-C
@@ -49,6 +53,8 @@ from raftlog.operations.inspection.redacting_reader import RedactingReader
 from raftlog.utils import clock
 
 FOLLOW_INTERVAL: Final = 0.3  # seconds between polls for new entries
+MAX_LINE: Final = 2_000  # characters of an entry that are shown without --full
+AROUND_MATCH: Final = 200  # characters that are shown on each side of where a match of --grep begins
 # The forms of ISO 8601 that nobody types with another meaning. The standard reads "14.59" as a fraction of an hour,
 # and "14-15" as 14:00 at the offset -15:00.
 _UNAMBIGUOUS_TIME: Final = re.compile(
@@ -78,6 +84,7 @@ def add_arguments(parser: CommandParser) -> None:
     values = parser.add_mutually_exclusive_group()
     values.add_argument("--no-arguments", action="store_true", help="hide arguments, actors, row values and SQL text")
     values.add_argument("--show-secrets", action="store_true", help="also show session keys, passwords and tokens")
+    parser.add_argument("--full", action="store_true", help="do not cut long lines")
     parser.add_argument("--follow", action="store_true", help="keep printing new entries")
     parser.add_argument("--node", metavar="ID", help="read from this member")
     parser.add_argument("--data-dir", metavar="PATH", help="read from this data directory")
@@ -105,7 +112,7 @@ def show(reader: Reader, matches: Matches, options: dict[str, Any], output: Outp
         last = min(last, last_to_follow(reader, options))
     if options["first"] is None:
         for entry in reversed(reader.newest(matches, first, last, limit)[0][:limit]):
-            show_entry(entry, output)
+            show_entry(entry, options, output)
     else:
         shown_index = 0
         for shown, entry in enumerate(filter(matches, reader.entries(first, last))):
@@ -113,14 +120,14 @@ def show(reader: Reader, matches: Matches, options: dict[str, Any], output: Outp
                 output.line(f"More: manage.py raft log --from {entry['index']}", style="dim")
                 return
             shown_index = entry["index"]
-            show_entry(entry, output)
+            show_entry(entry, options, output)
     while options["follow"]:
         clock.sleep(FOLLOW_INTERVAL)
         source.refresh()
         for entry in reader.entries(max(last + 1, source.first_index), last_to_follow(reader, options)):
             last = entry["index"]
             if matches(entry):
-                show_entry(entry, output)
+                show_entry(entry, options, output)
 
 
 def last_to_follow(reader: Reader, options: dict[str, Any]) -> int:
@@ -131,9 +138,21 @@ def last_to_follow(reader: Reader, options: dict[str, Any]) -> int:
     return last if known is None else min(last, known.applied_index)
 
 
-def show_entry(entry: dict[str, Any], output: Output) -> None:
+def show_entry(entry: dict[str, Any], options: dict[str, Any], output: Output) -> None:
     output.result(plain(entry))
-    output.line(format_entry(entry))
+    line = format_entry(entry)
+    output.line(line if options["full"] else cut(line, options["grep"]))
+
+
+def cut(line: str, pattern: str | None) -> str:
+    """Return the start of a long line, and the surroundings of the first match of `pattern` that it leaves out."""
+    if len(line) <= MAX_LINE:
+        return line
+    parts = [line[:MAX_LINE]]
+    matches = re.finditer(pattern, line) if pattern else iter(())
+    if match := next((each for each in matches if each.end() > MAX_LINE - AROUND_MATCH), None):
+        parts.append(line[max(match.start() - AROUND_MATCH, 0) : match.start() + AROUND_MATCH])
+    return " … ".join([*parts, f"(--full shows all {len(line):,} characters)"])
 
 
 def format_entry(entry: dict[str, Any]) -> str:

@@ -9,13 +9,14 @@ from django.core.management import CommandError
 from django.test import override_settings
 from django.utils import timezone
 
+from raftlog.apply.transactions.write_set import FORMAT, Inserts, WriteSet, encode_write_set
 from raftlog.commands.failures import encode_failure
 from raftlog.commands.values import codec
 from raftlog.management.output import utc
 from raftlog.management.raft.log import build_filter, format_entry, parse_time
 from raftlog.operations.inspection import read_log
 from raftlog.operations.inspection.entries import describe_position
-from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, EntryBatch, Run, client_payload
+from raftlog.raft.consensus.entries import COMMAND, NO_OP_PAYLOAD, TRANSACTION, EntryBatch, Run, client_payload
 from raftlog.raft.log.storage import open_storage
 from raftlog.raft.server.ports import FAILED
 from raftlog.utils import clock
@@ -77,6 +78,22 @@ def test_without_the_database_only_a_failure_or_a_stale_term_is_a_known_outcome(
     directory.log.sync()
     assert [entry["outcome"] for entry in json_shown("--from", "31")] == ["unknown", "failed", "rejected"]
     assert shown()[-1].endswith("[user '7'] [rejected: stale group] shop.buy")
+
+
+def test_a_bulk_write_is_cut_but_can_be_searched_and_shown_whole(directory):
+    rows = Inserts(0, [[key, f"item {key}"] for key in range(500)])
+    tables = [("shop_item", b"12345678")]
+    write_set = WriteSet(format=FORMAT, base=30, flags=0, tables=tables, steps=[rows], read_tables=[], read_rows=[])
+    payload = client_payload(TRANSACTION, SESSION, 1, 0, encode_write_set(write_set))
+    directory.log.append(EntryBatch(31, [Run(1, 2, START + 31 * SECOND)], [payload]))
+    directory.log.sync()
+
+    [line], [whole] = shown("--limit", "1"), shown("--limit", "1", "--full")
+    assert whole.count("insert shop_item") == len(json_shown("--limit", "1")[0]["changes"]) == 500
+    assert line == f"{whole[:2_000]} … (--full shows all {len(whole):,} characters)"
+    [found] = shown("--show-secrets", "--grep", "0=432 ")
+    assert "insert shop_item column 0=432 " in found
+    assert len(found) < 3_000
 
 
 def test_a_page_names_the_command_for_the_next_one(directory):
