@@ -3,12 +3,15 @@
 All systems stay up and take short turns in a shuffled order, because a machine's speed drifts. The ratios are those of
 the first system to each other one, within each round. Requires Linux and a C compiler.
 
+In the loads `list` and `list-follower`, one caller places 200 orders in each call or transaction.
+
 systems:
   raftlog-sqlite, raftlog-pg, postgresql. Append @COMMIT or @DIRECTORY to use another build of raftlog.
 
 examples:
   python -m benchmarks.commands
   python -m benchmarks.commands --systems raftlog-sqlite,raftlog-sqlite@../before --loads 64 --rounds 9 --json
+  python -m benchmarks.commands --systems raftlog-sqlite,postgresql --loads list,list-follower --rtt 0,1 --seconds 3
 """
 
 from __future__ import annotations
@@ -29,21 +32,31 @@ from benchmarks.processes import family, family_cpu_seconds, resident_megabytes
 from benchmarks.turns import shuffled, summarize
 from benchmarks.whole_site.systems import HOSTS, System, started_systems
 
-SYSTEMS: Final = "raftlog-sqlite,raftlog-sqlite@622a33b5,postgresql"  # in that commit, every host ran each command
+SYSTEMS: Final = "raftlog-sqlite,raftlog-sqlite@8ca889ed,postgresql"  # that commit is release 0.1.0
 SETTINGS: Final = "benchmarks.commands.shop.settings"
 WARM_UP: Final = 0.4  # seconds before each turn
-# A load -> the number of callers on the leader and on each follower, and the number of items that they buy.
+
+
+class Load(NamedTuple):
+    callers: tuple[int, int, int]  # on the leader and on each follower
+    items: int = 100  # how many different ones they buy
+    command: str = "buy"
+    list_length: int = 1  # the orders of each call or transaction
+
+
 LOADS: Final = {
-    "1": ((1, 0, 0), 100),
-    "1-follower": ((0, 1, 0), 100),
-    "16": ((6, 5, 5), 100),
-    "64": ((22, 21, 21), 100),
-    "64-one-item": ((22, 21, 21), 1),
+    "1": Load((1, 0, 0)),
+    "1-follower": Load((0, 1, 0)),
+    "16": Load((6, 5, 5)),
+    "64": Load((22, 21, 21)),
+    "64-one-item": Load((22, 21, 21), items=1),
+    "list": Load((1, 0, 0), command="buy_all", list_length=200),
+    "list-follower": Load((0, 1, 0), command="buy_all", list_length=200),
 }
 
 
 class Turn(NamedTuple):
-    """Calls per second, and milliseconds of the servers' CPU time for each call, with that of a command worker."""
+    """Orders per second, and milliseconds of the servers' CPU time for each order, with that of a command worker."""
 
     rate: float
     leader_cpu: float
@@ -61,7 +74,7 @@ class Shop:
             host: system.processes.start(f"app-{host}", command, env=system.environment(host), **pipes)
             for host in HOSTS
         }
-        self._calls = 0
+        self._orders = 0
         self.ask("a", "fill")
         system.analyze()
 
@@ -88,14 +101,14 @@ class Shop:
         return list(map(self._receive, HOSTS))
 
     def measure(self, load: str, seconds: float) -> Turn:
-        counts, items = LOADS[load]
+        counts, items, command, list_length = LOADS[load]
         callers = {host: count for host, count in zip(HOSTS, counts, strict=True) if count}
         begin = time.monotonic() + WARM_UP
         for host, count in callers.items():
-            self._send(host, "call", count, items, begin, begin + seconds)
+            self._send(host, "call", count, items, begin, begin + seconds, command, list_length)
         before, after = self._cpu_at(begin), self._cpu_at(begin + seconds)
         totals, counted = zip(*map(self._receive, callers), strict=True)
-        self._calls += sum(totals)
+        self._orders += sum(totals)
         on_leader, *on_followers = (1000 * (after[host] - before[host]) / sum(counted) for host in HOSTS)
         return Turn(sum(counted) / seconds, on_leader, mean(on_followers))
 
@@ -115,14 +128,14 @@ class Shop:
     def check(self) -> None:
         """Exit unless each call has taken effect once, on every host, and under the same leader."""
         for host in HOSTS:
-            if (found := self.ask(host, "totals")) != [self._calls, self._calls]:
-                sys.exit(f"{self._calls} calls were acknowledged, but {host} has (orders, sold items) = {found}")
+            if (found := self.ask(host, "totals")) != [self._orders, self._orders]:
+                sys.exit(f"{self._orders} orders were acknowledged, but {host} has (orders, sold items) = {found}")
         if trouble := self.system.trouble():
             sys.exit(trouble)
 
 
 def show(results: dict[str, dict[str, dict[str, Any]]], memory: dict[str, Any]) -> None:
-    columns = ["Callers", "System", "Calls/s", "Ratio", "Leader, CPU ms", "Ratio", "Follower, CPU ms", "Ratio"]
+    columns = ["Load", "System", "Orders/s", "Ratio", "Leader, CPU ms", "Ratio", "Follower, CPU ms", "Ratio"]
     rows = []
     for load, summary in results.items():
         for name, found in summary.items():

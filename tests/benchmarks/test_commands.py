@@ -21,7 +21,8 @@ def test_a_ratio_is_taken_within_each_round_so_that_a_drifting_machine_cancels_o
 def test_a_short_run_beside_this_build_measures_both(capsys):
     services.program("gcc")
     systems = f"raftlog-sqlite,raftlog-sqlite@{ROOT}"
-    main(["--systems", systems, "--loads", "16", "--rounds", "1", "--seconds", "0.5", "--json"])
+    main(["--systems", systems, "--loads", "16,list-follower", "--rounds", "1", "--seconds", "0.5", "--json"])
     found = json.loads(capsys.readouterr().out)
-    assert [each["rate"] > 0 for each in found["loads"]["16, 0 ms"].values()] == [True, True]
+    for load in ("16, 0 ms", "list-follower, 0 ms"):
+        assert [each["rate"] > 0 for each in found["loads"][load].values()] == [True, True]
     assert found["memory"]["raftlog-sqlite"]["worker"][0] > 0

@@ -41,22 +41,28 @@ def totals():
     return [Order.objects.count(), sum(STOCK - item.stock for item in Item.objects.all())]
 
 
-def call(callers, items, begin, end, command="buy"):
-    """Call the command until `end`. Returns the number of all calls, and that between `begin` and `end`.
+def call(callers, items, begin, end, command="buy", list_length=1):
+    """Call the command until `end`. Returns the number of all orders, and that between `begin` and `end`.
 
     A call across either edge counts in part, so that long calls do not distort a short turn.
     """
+    from django.db import transaction
+
     from benchmarks.commands.shop import commands
 
-    buy = getattr(commands, command).propose if apps.is_installed("raftlog") else commands.buy_in_transaction
+    declared = getattr(commands, command)
+    buy = declared.propose if apps.is_installed("raftlog") else transaction.atomic(declared.function)
 
     def caller(_):
         total, counted = 0, 0.0
         while (before := time.monotonic()) < end:
-            buy(item_id=random.randint(1, items), quantity=1)
+            if declared is commands.buy_all:
+                buy(item_ids=random.choices(range(1, items + 1), k=list_length))
+            else:
+                buy(item_id=random.randint(1, items), quantity=1)
             after = time.monotonic()
-            total += 1
-            counted += max(min(after, end) - max(before, begin), 0) / (after - before)
+            total += list_length
+            counted += list_length * max(min(after, end) - max(before, begin), 0) / (after - before)
         return total, counted
 
     return [sum(column) for column in zip(*_pool.map(caller, range(callers)), strict=True)]
@@ -67,7 +73,6 @@ def offer(command, rate, seconds):
     import raftlog
     from benchmarks.commands.shop import commands
     from raftlog.contrib.locks import lock
-    from raftlog.contrib.locks.lease import LockLost  # older builds lack raftlog.exceptions.LockLost
 
     ends = Counter()
 
@@ -94,7 +99,7 @@ def offer(command, rate, seconds):
     try:
         with lock(f"process {os.getpid()}", ttl=5):
             asyncio.run(start_calls())
-    except LockLost:
+    except raftlog.exceptions.LockLost:
         ends["LockLost"] += 1
     return ends
 
