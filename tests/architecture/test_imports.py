@@ -77,6 +77,8 @@ LOCK_SCOPE = {
 }
 # The app keeps its tables out of query caches, and its subcommands start their programs as `raft run` does.
 CORE_SERVICES = {"conf", "conf.query_caches", "management", "management.supervisor", "management.wrapped"}
+# Waiters sleep as callers do, and a forked child forgets its parent's locks.
+CORE_SERVICES |= {"client.answer", "utils.forks"}
 
 
 @pytest.mark.parametrize(
