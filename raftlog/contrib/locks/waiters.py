@@ -72,8 +72,12 @@ class LocalWaiters:
         return QUEUE_TTL * len(self._attempts) / JOINING
 
     def take_over(self, attempt: Attempt) -> None:
+        """Whatever holds up the poller may hold up others too, so each must then show that it still runs."""
         with self._lock:
             self._poller = attempt
+            if clock.monotonic() > self._renew_at + RENEWAL_INTERVAL / 2:
+                for owner in list(self._wake_ups):
+                    self._wake(owner)
 
     def next_wake_up(self, attempt: Attempt) -> PendingAnswer[bool]:
         """Call this before is_poller(), so that becoming the poller in between is not missed."""
@@ -89,12 +93,16 @@ class LocalWaiters:
                     self._wake(claim.owner)
 
     def places_to_renew(self) -> list[str]:
-        """Return the owners whose places the caller must renew now. The poller repeats its own request instead."""
+        """Return the owners whose places the caller must renew now. The poller repeats its own request instead.
+
+        A waiter that was woken is left out. If it is held up, it must lose its place, or it would block the queue.
+        """
         with self._lock:
             if (now := clock.monotonic()) < self._renew_at:
                 return []
             self._renew_at = now + RENEWAL_INTERVAL
-            return [owner for owner, each in self._attempts.items() if each.is_queued and each is not self._poller]
+            asleep = (self._attempts[owner] for owner in self._wake_ups)
+            return [each.owner for each in asleep if each.is_queued and each is not self._poller]
 
     def note_renewed(self, owners: list[str], sent_at: float) -> None:
         with self._lock:
@@ -107,14 +115,15 @@ class LocalWaiters:
             wake_up.set(True)
 
 
-_by_name: dict[str, LocalWaiters] = {}
-_lock = threading.Lock()  # protects `_by_name`
+# By name and limit, because the limit decides which rows the poller reads.
+_by_lock: dict[tuple[str, int], LocalWaiters] = {}
+_lock = threading.Lock()  # protects `_by_lock`
 
 
 def forget_all() -> None:
     """For a forked child, and for the end of a test."""
-    global _by_name, _lock
-    _by_name, _lock = {}, threading.Lock()
+    global _by_lock, _lock
+    _by_lock, _lock = {}, threading.Lock()
 
 
 forks.in_child(forget_all)
@@ -124,13 +133,13 @@ forks.in_child(forget_all)
 def waiting(attempt: Attempt) -> Iterator[LocalWaiters]:
     """Make the attempt one of this process's waiters for its lock."""
     forks.notice()
-    by_name, lock, name = _by_name, _lock, attempt.wanted.name
+    by_lock, lock, key = _by_lock, _lock, (attempt.wanted.name, attempt.wanted.limit)
     with lock:
-        waiters = by_name.setdefault(name, LocalWaiters())
+        waiters = by_lock.setdefault(key, LocalWaiters())
         waiters.add(attempt)
     try:
         yield waiters
     finally:
         with lock:
             if not waiters.remove(attempt):
-                del by_name[name]
+                del by_lock[key]

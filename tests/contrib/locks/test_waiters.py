@@ -7,9 +7,9 @@ from asgiref.sync import async_to_sync, sync_to_async
 from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
-from raftlog.contrib.locks import acquire, api, semaphore, waiters
+from raftlog.contrib.locks import acquire, api, commands, lock, semaphore, waiters
 from raftlog.contrib.locks.models import Claim
-from raftlog.contrib.locks.steps import Blocking
+from raftlog.contrib.locks.steps import Blocking, at_once
 from raftlog.exceptions import CommandNotSupported
 from tests.contrib.locks.contenders import WAITING, Contender, count, waiting
 from tests.waiting import wait_until
@@ -147,6 +147,62 @@ def test_another_waiter_takes_over_from_a_poller_that_is_held_up(lock_node, monk
         assert local.places_to_renew() == []
 
 
+@pytest.mark.slow
+def test_a_thread_does_not_keep_the_places_of_tasks_whose_event_loop_is_blocked(lock_node, monkeypatch):
+    use_queue_ttl(monkeypatch, 1.0)
+    holder = Contender().enters()
+
+    async def take_turn():
+        async with lock("x", ttl=1):
+            pass
+
+    async def main():
+        tasks = [asyncio.create_task(take_turn()) for _ in range(15)]
+        await asyncio.to_thread(wait_until, lambda: len(waiting()) == len(tasks))
+        last = Contender(label="last", timeout=10)
+        await asyncio.to_thread(wait_until, lambda: "last" in waiting())
+        renewals = count(lock_node, "raftlog_locks.renew_places")
+        await asyncio.to_thread(wait_until, lambda: count(lock_node, "raftlog_locks.renew_places") >= renewals + 2)
+        holder.leaves()  # this and the next line block the loop
+        last.leaves()
+        await asyncio.gather(*tasks)
+        return last
+
+    assert async_to_sync(main)().error is None
+
+
+def test_a_long_sleep_does_not_pile_up_callbacks_on_one_wake_up():
+    """Each wait of a task leaves a callback on its answer."""
+    poller, sleeper, awaited = acquire.Attempt(acquire.Wanted("x")), acquire.Attempt(acquire.Wanted("x")), []
+    sleeper.answered({"token": 0, "elapsed": 0}, 0.0)
+
+    class Impatient(Blocking):
+        async def wait(self, answer, seconds):
+            awaited.append(answer)
+            return len(awaited) == 3
+
+    with waiters.waiting(poller), waiters.waiting(sleeper) as local:
+        at_once(api._sleep_unless_poller(Impatient(), sleeper, local))
+    assert len(set(awaited)) == 3
+
+
+def test_a_waiter_sees_a_handover_among_more_holders_than_its_own_limit(lock_node, monkeypatch):
+    use_queue_ttl(monkeypatch, 600.0)
+    for number in range(8):
+        commands.acquire.propose(name="x", owner=str(number), ttl=10**9, limit=8)
+    [waiter] = queue_up(1)
+    commands.release.propose(owners=["0"])
+    assert waiter.entered.wait(10)
+    waiter.leaves()
+
+
+def test_waiters_with_different_limits_do_not_share_a_poller():
+    """The rows that decide for a small limit do not show whether a larger one has room."""
+    small, large = (acquire.Attempt(acquire.Wanted("x", limit=limit)) for limit in (1, 50))
+    with waiters.waiting(small), waiters.waiting(large) as local:
+        assert local.is_poller(large)
+
+
 def test_a_sleeping_waiter_gives_up_in_time_and_the_others_keep_waiting(lock_node):
     holder = Contender(label="holder").enters()
     others = queue_up(2)
@@ -155,7 +211,7 @@ def test_a_sleeping_waiter_gives_up_in_time_and_the_others_keep_waiting(lock_nod
     assert "held by holder" in str(impatient.error)
     wait_until(lambda: waiting() == ["0", "1"])
     take_turns([holder, *others])
-    assert not waiters._by_name
+    assert not waiters._by_lock
 
 
 def test_a_lease_is_never_derived_from_rows_that_were_read_before_the_last_request(lock_node, monkeypatch):
