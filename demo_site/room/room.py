@@ -17,12 +17,12 @@ from demo_site.demo.startup import start_cluster
 from demo_site.demo.story import Story as ConsoleStory
 from demo_site.room.context import SITES_VARIABLE, USER
 from demo_site.room.held import VOTES
+from demo_site.room.proxy import ProxyNetwork
 from demo_site.room.story import Story
 from demo_site.room.view import SHOWN, View, health_of
 from demo_site.room.witness import DIRECTORY_VARIABLE, MAX_BYTES, ROOM, open_socket
 from raftlog.testing.processes import ProcessCluster, free_ports, node_names
 from raftlog.utils import clock
-from tests.torture.proxy import ProxyNetwork
 
 # A killed leader is noticed immediately, because its connections close. A partitioned one is noticed after this time.
 ELECTION_TIMEOUT = 1.5  # seconds; in slow motion, votes take nearly this long

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from raftlog.operations.status.report import ClusterReport
-from raftlog.operations.status.status import health
+from raftlog.operations.status.sentences import health
 
 SHOWN = ("role", "term", "leader", "last", "stored", "committed", "applied", "terms")
 

@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
+from demo_site.room.proxy import Pair
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.membership.requests import TransferLeadership
 from raftlog.operations.status.requests import GetStatus
@@ -24,7 +25,6 @@ from tests.torture.clients import Clients
 from tests.torture.disks import Disks
 from tests.torture.machines import Machines
 from tests.torture.network import Network
-from tests.torture.proxy import Pair
 from tests.torture.schedule import ALL_HOST_FAULTS, BY_NAME, SICK_PRIMARY_KINDS, Fault
 from tests.torture.throttling import Throttling
 

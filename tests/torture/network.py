@@ -19,9 +19,9 @@ import threading
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, Protocol
 
+from demo_site.room.proxy import Pair, ProxyNetwork
 from raftlog.exceptions import RaftlogError
 from raftlog.testing.processes import free_ports
-from tests.torture.proxy import Pair, ProxyNetwork
 
 PORT: Final = 8000
 COMMAND_TIMEOUT: Final = 30.0  # seconds

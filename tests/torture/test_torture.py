@@ -11,6 +11,7 @@ import threading
 import msgspec
 import pytest
 
+from demo_site.room.proxy import ProxyNetwork
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.raft.consensus.entries import KEY, client_header
 from raftlog.raft.server.ports import APPLIED, FAILED, NOT_PROPOSED, REFUSED, UNKNOWN, Outcome
@@ -25,7 +26,6 @@ from tests.torture.disk_faults import FaultControl
 from tests.torture.disks import Disks
 from tests.torture.nemesis import Nemesis, Strike
 from tests.torture.network import NamespaceNetwork, NetworkUnavailable
-from tests.torture.proxy import ProxyNetwork
 from tests.torture.records import Broken, Called, Ended, Recorder, Records
 from tests.torture.report import Report, Window, unavailability
 from tests.torture.schedule import BY_NAME, COMMON, KINDS, Schedule

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from tests.torture.proxy import CHUNK_BYTES, Pair, ProxyNetwork
+from demo_site.room.proxy import CHUNK_BYTES, Pair, ProxyNetwork
 
 SEGMENT_BYTES: Final = 1460
 MAX_ON_THE_WAY: Final = 16 << 20  # the sender waits while so many bytes are on their way

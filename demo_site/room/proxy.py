@@ -1,4 +1,4 @@
-"""A network of TCP proxies: for machines where namespaces cannot be made.
+"""A network of TCP proxies, whose links can be cut without root. The torture tests use it too.
 
 Peers connect to a node's proxy. Their first frame, the hello of the handshake, has their name. The bytes of a cut link
 are held back and not lost, since TCP would send them again. The connections stay open.
@@ -35,7 +35,7 @@ class ProxyNetwork:
         self._servers: list[asyncio.Server] = []
         self._tasks: set[asyncio.Task[None]] = set()
         self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._main, name="torture-proxy", daemon=True)
+        self._thread = threading.Thread(target=self._main, name="proxy-network", daemon=True)
         self._thread.start()
         asyncio.run_coroutine_threadsafe(self._listen(), self._loop).result()
 
