@@ -12,7 +12,6 @@ from django.apps import apps
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage
 from django.db import connections, router
-from django.utils.module_loading import import_string
 
 from raftlog.backends import ENGINES
 from raftlog.checks import check, error, warning
@@ -101,19 +100,3 @@ def check_routed_packages(settings: Settings) -> Iterator[CheckMessage]:
                 f"silence raftlog.W019 if you use it only with the models of DATABASES[{alias!r}]."
             )
             yield warning("W019", message, hint)
-
-
-@check(raftlog_engine=True)
-def check_task_backends(settings: Settings) -> Iterator[CheckMessage]:
-    """W020: the database backend of earlier releases of django-tasks inserts a task only after the commit."""
-    for name, options in getattr(django_settings, "TASKS", {}).items():
-        path = options.get("BACKEND", "")
-        if not path.startswith("django_tasks.backends.database."):
-            continue
-        try:
-            backend = import_string(path)(name, options)
-        except ImportError:  # the package reports that
-            continue
-        if getattr(backend, "enqueue_on_commit", False):
-            message = f"TASKS[{name!r}] stores a task only after the commit, so it is lost if the host fails then."
-            yield warning("W020", message, f"Set TASKS[{name!r}]['ENQUEUE_ON_COMMIT'] to False.")

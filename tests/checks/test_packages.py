@@ -1,11 +1,7 @@
 """System checks find tasks and gapless numbers that would not commit with the replicated rows."""
 
-import sys
-
 import pytest
 
-from raftlog import checks
-from raftlog.checks import packages
 from tests.lone_process import BESIDE_DEFAULT, run_alone
 
 PROGRAM = """
@@ -50,22 +46,3 @@ def test_the_hints_for_backup_packages_keep_the_backups_of_default(tmp_path):
     assert dbbackup.startswith("Set DBBACKUP_DATABASES = ['default']")
     assert litestream.startswith("List only DATABASES['default']")
     assert afterwards == "[]"
-
-
-class EarlierBackend:
-    """As in django-tasks 0.9, which cannot be installed beside the current release."""
-
-    def __init__(self, alias, params):
-        self.enqueue_on_commit = bool(params.get("ENQUEUE_ON_COMMIT", True))
-
-
-@pytest.mark.parametrize(("options", "expected"), [({}, ["raftlog.W020"]), ({"ENQUEUE_ON_COMMIT": False}, [])])
-def test_a_task_backend_that_waits_for_the_commit_gives_a_warning(settings, monkeypatch, options, expected):
-    monkeypatch.setattr(packages, "import_string", lambda path: EarlierBackend)
-    monkeypatch.setattr(checks, "_has_raftlog_engine", lambda alias: True)
-    monkeypatch.setattr(sys, "argv", ["manage.py", "check"])
-    settings.TASKS = {
-        "default": {"BACKEND": "django_tasks.backends.database.DatabaseBackend", **options},
-        "current": {"BACKEND": "django_tasks_db.DatabaseBackend"},
-    }
-    assert [message.id for message in packages.check_task_backends()] == expected

@@ -21,7 +21,7 @@ _REPORTS_SHADOW_TABLES: Final = (3, 37)  # the first SQLite version that reports
 
 
 def switch_triggers(connection: sqlite3.Connection, *, on: bool) -> None:
-    """Enable or disable all but TEMP triggers. This expires every prepared statement of the connection."""
+    """Enable or disable all but TEMP triggers (SQLite 3.35). This expires the connection's prepared statements."""
     _configure(connection, _ENABLE_TRIGGER, on=on)
 
 
@@ -55,12 +55,7 @@ def _configure(connection: sqlite3.Connection, option: int, *, on: bool) -> None
 
 @lru_cache(maxsize=1)
 def can_switch_triggers_off() -> bool:
-    """Return whether switch_triggers() works here.
-
-    That function needs SQLite 3.35, which leaves TEMP triggers enabled.
-    """
-    if sqlite3.sqlite_version_info < (3, 35):
-        return False
+    """Return whether switch_triggers() works here."""
     if sys.version_info >= (3, 12):
         return True
     # On Apple silicon, ctypes cannot pass the arguments that this variadic function expects.
