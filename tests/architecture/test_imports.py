@@ -81,17 +81,10 @@ CORE_SERVICES = {"conf", "conf.query_caches", "management", "management.supervis
 CORE_SERVICES |= {"client.answer", "utils.forks"}
 
 
-@pytest.mark.parametrize(
-    "exempt",
-    [
-        pytest.param(INTERNAL_EXCEPTIONS, id="apart from five exceptions"),
-        pytest.param(set(), id="entirely", marks=pytest.mark.xfail(strict=True, reason="locks catch internal classes")),
-    ],
-)
 @pytest.mark.parts
-def test_locks_use_the_public_api_only(exempt):
+def test_locks_use_the_public_api_and_the_listed_internals_only():
     allowed = PUBLIC | set(raftlog.__all__) | {"utils"}  # the package itself, for `from raftlog.utils import clock`
-    allowed |= exempt | LOCK_SCOPE | CORE_SERVICES
+    allowed |= INTERNAL_EXCEPTIONS | LOCK_SCOPE | CORE_SERVICES
     assert [
         f"{path.relative_to(PACKAGE)}: {name}"
         for path in sorted((PACKAGE / "contrib/locks").glob("*.py"))

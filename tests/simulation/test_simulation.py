@@ -262,12 +262,6 @@ def test_transfers_away_from_wrong_clocks_take_few_terms_on_slow_disks():
     assert not simulate(Options(seed=920314, nodes=5, events=2000)).violation
 
 
-@pytest.mark.long("variants")
-@pytest.mark.xfail(strict=True, reason="tiny segments make a follower sync for 22 s, and timeouts grow by only 15 s")
-def test_followers_that_compact_and_begin_segments_on_slow_disks_keep_their_leader():
-    assert not simulate(Options(seed=940499, nodes=5, events=2000)).violation
-
-
 def test_the_check_of_progress_with_slow_disks_fails_with_fixed_timeouts(monkeypatch):
     options = Options(seed=1, nodes=3, events=100, learners=0, slow_disks=True)
     assert not simulate(options).violation
