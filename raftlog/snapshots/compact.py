@@ -23,7 +23,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
-from raftlog.conf import COMPACT_LOG_ENTRIES, Settings
+from raftlog.conf import Settings
+from raftlog.conf.declaration import COMPACT_LOG_ENTRIES
 from raftlog.exceptions.storage import LogCompacted, LogTruncated, SnapshotError
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.consensus_state import ConsensusState

@@ -1,7 +1,7 @@
 """A snapshot is pulled at a limited rate, and received bytes survive a restart."""
 
 from raftlog.snapshots.incoming import NOTHING, About, Incoming
-from raftlog.utils.backoff import RateLimit
+from raftlog.utils.rate_limit import RateLimit
 from tests.flushes import STEP, record_flushes, sizes_of
 
 

@@ -10,6 +10,7 @@ from raftlog.exceptions.proposals import NodeUnavailable, NotLeader
 from raftlog.exceptions.transport import TransportError
 from raftlog.snapshots import pull as pulling
 from raftlog.snapshots import serve as serving
+from raftlog.snapshots.download import CHUNK_TIME
 from raftlog.snapshots.file import read_header
 from raftlog.snapshots.incoming import About, Incoming
 from raftlog.snapshots.requests import OpenSnapshot, ReadSnapshot
@@ -177,7 +178,7 @@ def test_a_chunk_is_never_so_large_that_the_rate_limit_makes_a_long_pause(cluste
     lose_database(cluster, follower)
     cluster.write(5)
     wait_healed(cluster, follower)
-    assert 0 < max(sizes) <= 5000 * pulling.CHUNK_TIME
+    assert 0 < max(sizes) <= 5000 * CHUNK_TIME
 
 
 def test_received_bytes_survive_a_lost_connection(cluster):

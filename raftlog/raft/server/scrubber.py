@@ -14,7 +14,7 @@ from raftlog.raft.log.verify import Finding, check_directory, still_found, total
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.scrub_status import ScrubPass, ScrubStatus
 from raftlog.utils import clock
-from raftlog.utils.backoff import RateLimit
+from raftlog.utils.rate_limit import RateLimit
 
 SCRUB_BYTES_PER_SECOND: Final = 512 << 10
 FIRST_DELAY: Final = 60.0  # seconds before the first pass, because the disk is busy at startup
