@@ -18,7 +18,6 @@ The exit code is the command's, 128 + N if signal N killed the command, or LOST 
 command.
 """
 
-import ctypes
 import json
 import os
 import select
@@ -29,6 +28,12 @@ import time
 from contextlib import suppress
 from math import inf
 from typing import NamedTuple
+
+if __name__ == "__main__":  # without site-packages, Python would not find raftlog
+    sys.path.append(os.path.normpath(f"{__file__}/../../.."))
+
+from raftlog.utils import prctl
+from raftlog.utils.process_stat import read_stat
 
 LOST = 76  # the command was terminated because the lock was lost
 NOT_STARTED = 127
@@ -43,7 +48,6 @@ POLL_INTERVAL = 0.02  # seconds between checks for processes that are not childr
 FORWARDING_TIME = 2.0  # seconds within which the wrapper reports a signal that its whole group has received
 FLUSH_TIME = 1.0  # seconds for a process such as `tee` to finish by itself after the command has exited
 KILL_TIME = 1.0  # seconds to wait for the effect of SIGKILL on the command's other processes
-PR_SET_PDEATHSIG, PR_SET_CHILD_SUBREAPER = 1, 36
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
@@ -59,11 +63,6 @@ def now() -> float:
     return time.clock_gettime(_CLOCK)
 
 
-def prctl(option: int, value: int) -> None:
-    with suppress(OSError, AttributeError):  # only Linux has it
-        ctypes.CDLL(None).prctl(option, value, 0, 0, 0)
-
-
 def descendants() -> dict[int, int]:
     """Map this process's descendants to their process groups, parents first. The result is empty without /proc."""
     children: dict[int, dict[int, int]] = {}
@@ -71,9 +70,8 @@ def descendants() -> dict[int, int]:
         if os.readlink("/proc/self") != str(os.getpid()):  # it shows another PID namespace
             return {}
         for name in filter(str.isdigit, os.listdir("/proc")):
-            with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
-                parent, group = file.read().rpartition(b")")[2].split()[1:3]
-                children.setdefault(int(parent), {})[int(name)] = int(group)
+            if stat := read_stat(name):
+                children.setdefault(stat.parent, {})[int(name)] = stat.group
     found: dict[int, int] = {}
     parents = [os.getpid()]
     while parents:
@@ -166,11 +164,11 @@ class Processes:
 
     def __init__(self, command: list[str], options: Options) -> None:
         def prepare() -> None:
-            prctl(PR_SET_PDEATHSIG, signal.SIGKILL)
+            prctl.signal_at_parents_end(signal.SIGKILL)
             for number in options.ignored_signals:
                 signal.signal(number, signal.SIG_IGN)
 
-        prctl(PR_SET_CHILD_SUBREAPER, 1)  # orphans remain our descendants
+        prctl.adopt_orphans(True)  # so that they remain our descendants
         self._has_own_group = options.has_own_group
         self._child = subprocess.Popen(
             command, close_fds=False, process_group=0 if options.has_own_group else None, preexec_fn=prepare

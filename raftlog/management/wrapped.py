@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from raftlog.management import supervisor
 from raftlog.management.supervisor import FORWARDED, Options
+from raftlog.utils import prctl
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
 JOB_CONTROL_SIGNALS: Final = {signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU}
@@ -74,11 +75,11 @@ def adopting_orphans() -> Iterator[Callable[[], None]]:
                 with suppress(ChildProcessError):  # it becomes a child once its parent has ended
                     os.waitpid(pid, 0)
 
-    supervisor.prctl(supervisor.PR_SET_CHILD_SUBREAPER, 1)
+    prctl.adopt_orphans(True)
     try:
         yield kill_orphans
     finally:
-        supervisor.prctl(supervisor.PR_SET_CHILD_SUBREAPER, 0)
+        prctl.adopt_orphans(False)
 
 
 def has_terminal() -> bool:

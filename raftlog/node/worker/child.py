@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import faulthandler
-import os
 import signal
 import threading
 from collections.abc import Iterator
@@ -32,7 +31,7 @@ from raftlog.node.local_proposer import use_only_raft_run
 from raftlog.node.worker import unfinished_hooks
 from raftlog.node.worker.progress import Progress, RunningCall
 from raftlog.raft.server.commands.calls import Call, CallBatch
-from raftlog.utils import clock, log_queues
+from raftlog.utils import clock, forks, log_queues
 
 TIME_LIMIT_SIGNAL: Final = signal.SIGXCPU  # unlike SIGALRM, no library uses this signal
 HEARTBEAT_INTERVAL: Final = 0.25  # seconds
@@ -49,7 +48,7 @@ def main(settings: Settings, progress: Progress, descriptors: list[int]) -> None
     use_only_raft_run()
     with contextlib.suppress(OSError):  # if memory runs out, Linux then ends this process, and not the node
         Path("/proc/self/oom_score_adj").write_text("1000")
-    os.register_at_fork(after_in_child=_restore_signals)
+    forks.in_child(_restore_signals)
     with log_queues.handlers_in_background():
         _serve(settings, progress, channel, CallWatch(progress, stack_pipe))
 

@@ -11,7 +11,6 @@ because it has threads by then, and a newly started program might load another r
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import signal
 import socket
@@ -25,12 +24,11 @@ from typing import Final, NoReturn
 from django.db import connections
 
 from raftlog.exceptions.proposals import NodeUnavailable
-from raftlog.utils import forks
+from raftlog.utils import forks, prctl
 
 _NUMBER: Final = struct.Struct("=q")  # each request and each response is one
 _START: Final = 0  # any other request is the ID of a process to end
 _MAX_DESCRIPTORS: Final = 8
-_PR_SET_PDEATHSIG: Final = 1
 
 
 class ForkServer:
@@ -140,7 +138,7 @@ def flush_output() -> None:
 
 def _serve(node: socket.socket, main: Callable[[list[int]], None]) -> None:
     os.setsid()  # Ctrl-C is for the node, which first lets its worker finish
-    _signal_at_parents_end(signal.SIGCONT)  # a suspended process would not notice the end of the connection
+    prctl.signal_at_parents_end(signal.SIGCONT)  # a suspended process would not notice the end of the connection
     os.environ.pop("NOTIFY_SOCKET", None)
     for number in (signal.SIGTERM, signal.SIGINT):  # systemd sends the first to all processes of the service
         signal.signal(number, lambda *_: None)  # unlike SIG_IGN, a handler is not inherited by the programs they run
@@ -160,7 +158,7 @@ def _start(node: socket.socket, main: Callable[[list[int]], None], descriptors: 
     fork_server = os.getpid()
 
     def run_worker() -> None:
-        _signal_at_parents_end(signal.SIGKILL)
+        prctl.signal_at_parents_end(signal.SIGKILL)
         if os.getppid() != fork_server:  # it has ended before the signal was requested
             return
         node.close()
@@ -177,12 +175,6 @@ def _start(node: socket.socket, main: Callable[[list[int]], None], descriptors: 
         for descriptor in descriptors:
             os.close(descriptor)
     return pid
-
-
-def _signal_at_parents_end(number: int) -> None:
-    """Unlike a thread that watches the parent, this works while C code holds the interpreter's lock."""
-    if sys.platform == "linux":
-        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(number))
 
 
 def _end(pid: int, workers: set[int]) -> int:

@@ -23,6 +23,7 @@ from typing import Final, Protocol, TypeAlias
 
 from raftlog.exceptions.storage import DirectoryInUse
 from raftlog.raft.log.access import own_as_directory
+from raftlog.utils import forks
 
 if sys.platform != "win32":  # see conf/platforms.py
     import fcntl
@@ -200,8 +201,7 @@ def _leave_locks_to_the_parent() -> None:
         lock.release(in_child=True)
 
 
-if hasattr(os, "register_at_fork"):  # not on Windows
-    os.register_at_fork(after_in_child=_leave_locks_to_the_parent)
+forks.in_child(_leave_locks_to_the_parent)
 
 
 def sync_file(descriptor: int) -> None:

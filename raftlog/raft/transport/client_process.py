@@ -9,7 +9,8 @@ from __future__ import annotations
 
 import os
 import threading
-from functools import partial
+
+from raftlog.utils.process_stat import read_stat
 
 
 def open_own_threads() -> int:
@@ -46,8 +47,5 @@ class ClientProcess:
                 return False
 
     def _is_thread_running(self, thread_id: str) -> bool:
-        try:
-            with open(f"{thread_id}/stat", "rb", opener=partial(os.open, dir_fd=self._descriptor)) as file:
-                return file.read().rpartition(b")")[2].startswith(b" R")  # the state follows the name in parentheses
-        except OSError:  # the thread has ended
-            return False
+        stat = read_stat(thread_id, directory=self._descriptor)
+        return stat is not None and stat.state == "R"

@@ -15,7 +15,6 @@ import threading
 import weakref
 from collections.abc import Callable
 from math import inf
-from pathlib import Path
 from typing import Final
 
 from raftlog.backends.sqlite3.locks.watchdog import watchdog
@@ -25,6 +24,7 @@ from raftlog.raft.server.problems import Problem, ProblemCode
 from raftlog.utils import clock, forks
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.pid_namespace import pid_namespace
+from raftlog.utils.process_stat import read_stat
 
 if sys.platform != "win32":  # see conf/platforms.py
     import fcntl
@@ -264,12 +264,8 @@ def _poll(attempt: Callable[[], bool], deadline: float) -> bool:
 
 def is_stopped(pid: int) -> bool:
     """Return whether a process is stopped (by SIGSTOP or a debugger). Always False on systems without /proc."""
-    try:
-        stat = Path(f"/proc/{pid}/stat").read_text()
-    except OSError:
-        return False
-    state = stat.rpartition(")")[2].split()[0]  # the field after the program's name, which is in parentheses
-    return state in ("T", "t")
+    stat = read_stat(pid)
+    return stat is not None and stat.state in ("T", "t")
 
 
 _write_locks: weakref.WeakSet[WriteLock] = weakref.WeakSet()
