@@ -18,8 +18,8 @@ from django.core.exceptions import AppRegistryNotReady, ImproperlyConfigured
 from django.db.utils import load_backend
 
 from raftlog.backends import ENGINES, RETRY_CONFLICTS, SERVICE_UNAVAILABLE
-from raftlog.conf import ENGINE_BASE_SETTINGS
 from raftlog.conf.aliases import same_database
+from raftlog.conf.engines import ENGINE_BASE_SETTINGS
 from raftlog.django_internals.handlers import forget_database_settings
 from raftlog.parts import available_apps
 

@@ -12,7 +12,7 @@ from raftlog.admin.pages import render, report_of_cluster, rights_of
 from raftlog.operations.status.conditions import HAS_LEADER
 from raftlog.operations.status.notices import held_back_feature_version, long_held_lock, withheld_leases
 from raftlog.operations.status.report import ClusterReport
-from raftlog.operations.status.status import (
+from raftlog.operations.status.sentences import (
     outdated_members_sentence,
     paused_schedules_sentence,
     primary_sentence,

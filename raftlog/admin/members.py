@@ -28,7 +28,7 @@ from raftlog.models import Cluster as ClusterModel
 from raftlog.operations.membership.majority import members_up
 from raftlog.operations.membership.members import ChangeUnconfirmed, Cluster, describe
 from raftlog.operations.status.report import ClusterReport
-from raftlog.operations.status.status import temporary_learners_sentence
+from raftlog.operations.status.sentences import temporary_learners_sentence
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.templatetags.raftlog_cluster import with_code
 from raftlog.utils.log_fields import log_fields

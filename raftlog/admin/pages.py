@@ -13,8 +13,8 @@ from django.utils.translation import gettext as _
 from raftlog.admin.tenants import is_for_tenant
 from raftlog.conf import Settings, load_settings
 from raftlog.operations.ask import fetch_status
+from raftlog.operations.status.collect import collect
 from raftlog.operations.status.report import ClusterReport
-from raftlog.operations.status.status import collect
 from raftlog.utils import hints
 
 TIMEOUT: Final = 1.0  # seconds for each node's answer

@@ -19,8 +19,9 @@ from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client.actor import needs_user
 from raftlog.client.in_command import in_command
 from raftlog.client.propose import limits
-from raftlog.conf import MIB, load_settings
+from raftlog.conf import load_settings
 from raftlog.conf.aliases import is_second_alias
+from raftlog.conf.declaration import MIB
 from raftlog.conf.platforms import require_unix
 from raftlog.exceptions.database import NotReplicable, ReadNotConfirmed
 from raftlog.utils import forks, staleness

@@ -11,7 +11,8 @@ from django.conf import settings as django_settings
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.encoding import force_bytes
 
-from raftlog.conf import Settings, SettingsProblem, derived_secret_keys, django_secrets, short_django_secrets, weak_key
+from raftlog.conf import Settings, SettingsProblem
+from raftlog.conf.derived_keys import derived_secret_keys, django_secrets, short_django_secrets, weak_key
 
 _STARTER_PREFIX: Final = b"django-insecure-"
 

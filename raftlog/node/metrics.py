@@ -23,7 +23,7 @@ from prometheus_client.core import (
 
 from raftlog.node.activity import ActivityMonitor
 from raftlog.operations.status.report import ClusterReport, NodeStatus
-from raftlog.operations.status.status import count_temporary_learners
+from raftlog.operations.status.sentences import count_temporary_learners
 from raftlog.parts import ExtensionPoint
 from raftlog.raft.server.measures import BUCKETS
 from raftlog.raft.server.snapshot_status import PullStatus, SnapshotStatus

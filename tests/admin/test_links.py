@@ -11,7 +11,7 @@ from raftlog.admin import cluster, elections, links, members
 from raftlog.admin.links import MakePageKey
 from raftlog.conf import load_settings
 from raftlog.operations.status.report import MemberStatus, NodeStatus
-from raftlog.operations.status.status import StatusAnswer, summarize
+from raftlog.operations.status.summary import StatusAnswer, summarize
 from raftlog.raft.server.node_request import answer_locally, handlers_of
 from raftlog.raft.transport.connection_failures import failure_of
 from raftlog.utils import clock

@@ -157,7 +157,7 @@ def test_a_query_does_not_read_the_settings_again(project):
     program = """
 from unittest import mock
 
-with mock.patch("raftlog.conf._Reader", side_effect=AssertionError):
+with mock.patch("raftlog.conf.Reader", side_effect=AssertionError):
     str(Address.objects.select_related("network").filter(network__in=Network.objects.all()).query)
     Ticket(address=address)
 """

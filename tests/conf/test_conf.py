@@ -8,6 +8,7 @@ import pytest
 from django.test import override_settings
 
 from raftlog import conf
+from raftlog.conf.socket_path import MAX_SOCKET_PATH_BYTES
 
 MEMBERS = {"a": "ws://10.0.0.1:8000", "b": "ws://10.0.0.2:8000", "c": "ws://[::1]:8000"}
 
@@ -164,7 +165,7 @@ def test_the_socket_path_fits_even_if_the_temporary_directory_is_long(tmp_path, 
     monkeypatch.setattr("tempfile.tempdir", str(long))
     path = conf.load_settings({"DATA_DIR": long}).socket_path
     path.parent.rmdir()
-    assert len(bytes(path)) <= conf.MAX_SOCKET_PATH_BYTES
+    assert len(bytes(path)) <= MAX_SOCKET_PATH_BYTES
 
 
 def test_a_socket_directory_that_others_may_write_is_refused(socket_directory, monkeypatch):

@@ -8,7 +8,8 @@ import shutil
 import pytest
 
 from raftlog.operations.ask import fetch_status
-from raftlog.operations.status.status import collect, health
+from raftlog.operations.status.collect import collect
+from raftlog.operations.status.sentences import health
 from raftlog.utils import clock
 from tests.hosts import HostCluster
 from tests.torture.writer import Writer

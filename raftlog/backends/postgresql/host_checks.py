@@ -21,7 +21,7 @@ from raftlog.conf import Settings, SettingsError
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.operations.divergence.definitions import compare_members
 from raftlog.operations.host_checks import FAILED, OK, WARNING, HostResults, MissingLines, Row
-from raftlog.operations.status.status import in_directory
+from raftlog.operations.status.collect import in_directory
 
 
 def check_host(settings: Settings, options: dict[str, Any]) -> HostResults:

@@ -18,8 +18,8 @@ from raftlog.contrib.alerts.status import PART
 from raftlog.contrib.alerts.tracker import Changes, Tracker
 from raftlog.operations.ask import PEER_TIMEOUT, fetch_status, in_parallel
 from raftlog.operations.recovery.cluster_ids import is_drill
+from raftlog.operations.status.collect import collect
 from raftlog.operations.status.report import ClusterReport
-from raftlog.operations.status.status import collect
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.node_request import SendToPeer
 from raftlog.raft.server.server import RaftServer

@@ -10,7 +10,7 @@ from raftlog.conf import Settings
 from raftlog.contrib.alerts.tracker import Changes
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.sections import Found
-from raftlog.operations.status.status import sentence
+from raftlog.operations.status.sentences import sentence
 
 MAX_SUBJECT: Final = 120  # characters
 # The status has no values of rows (rule: secrets). But these conditions name a row's key or quote an error, whose

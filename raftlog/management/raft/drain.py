@@ -42,12 +42,12 @@ from raftlog.management.output import Output
 from raftlog.operations.ask import fetch_status, send
 from raftlog.operations.membership.majority import has_majority, members_up, voters_of
 from raftlog.operations.membership.members import poll
+from raftlog.operations.status.collect import collect
 from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
 from raftlog.operations.status.requests import (
     FollowDrainMarker,
     GetNotReadyReasons,
 )
-from raftlog.operations.status.status import collect
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.filesystem import RealFileSystem
 from raftlog.raft.log.markers import DRAINED, END_STREAMS, is_marked, mark, unmark

@@ -61,13 +61,13 @@ from raftlog.management.output import Foldable, Output, render_condition, table
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.status import reach
 from raftlog.operations.status.cells import milliseconds, role_word, snapshot_of
+from raftlog.operations.status.collect import collect
 from raftlog.operations.status.dates import date_sentences
 from raftlog.operations.status.diagnosis import FAR_BEHIND
 from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
 from raftlog.operations.status.notices import held_back_feature_version, long_held_lock, withheld_leases
 from raftlog.operations.status.report import ClusterReport, MemberReport
-from raftlog.operations.status.status import (
-    collect,
+from raftlog.operations.status.sentences import (
     feature_sentence,
     lease_sentence,
     outdated_members_sentence,

@@ -1,1 +1,1 @@
-"""Collects the members' status, and explains what is wrong and how to fix it. Start with status.py."""
+"""Collects the members' status, and explains what is wrong and how to fix it. Start with collect.py."""

@@ -54,7 +54,7 @@ def cluster_status(timeout: float = 2.0) -> ClusterStatus:
     # These modules import models, and `raftlog` exports this function before the apps are ready.
     from raftlog.conf import load_settings
     from raftlog.operations.ask import fetch_status
-    from raftlog.operations.status.status import collect
+    from raftlog.operations.status.collect import collect
 
     settings = load_settings()
     report = collect(settings, partial(fetch_status, settings, timeout=timeout), timeout)

@@ -1,4 +1,4 @@
-"""The expiry of certificates and the dates of the optional parts, for the cluster report (status.py)."""
+"""The expiry of certificates and the dates of the optional parts, for the cluster report (summary.py)."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from raftlog.operations.status.report import ClusterReport
-from raftlog.operations.status.status import feature_sentence, lease_sentence, write_lock_sentence
+from raftlog.operations.status.sentences import feature_sentence, lease_sentence, write_lock_sentence
 
 LONG_HELD: Final = 1.0  # seconds, from which the holder of the write lock is named
 

@@ -1,4 +1,4 @@
-"""The status that a node reports, and the report on the whole cluster that status.py builds from those statuses.
+"""The status that a node reports, and the report on the whole cluster that summary.py builds from those statuses.
 
 Field names are the keys on the wire and in `raft status --json`. During an upgrade, a node may omit fields or send
 unknown ones, so every field of a status has a default. Indices are inclusive, and durations are in seconds.

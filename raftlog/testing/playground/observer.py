@@ -20,8 +20,9 @@ from raftlog.conf import Settings, load_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.recovery.adopt import adopt, refuse_unreplicable
+from raftlog.operations.status.collect import collect
 from raftlog.operations.status.migrations import unapplied_migrations
-from raftlog.operations.status.status import collect, sentence
+from raftlog.operations.status.sentences import sentence
 from raftlog.testing.playground.plan import CLUSTER, NODE_IDS, Plan
 from raftlog.utils import clock
 from raftlog.utils.program import migrate_command

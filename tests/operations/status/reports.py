@@ -6,10 +6,10 @@ import msgspec
 
 from raftlog import conf
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.operations.status.collect import collect
 from raftlog.operations.status.conditions import CONDITIONS
 from raftlog.operations.status.extensions import PART_STATUS
 from raftlog.operations.status.report import NodeStatus
-from raftlog.operations.status.status import collect
 
 ADDRESSES = {"a": "ws://h:1", "b": "ws://h:2", "c": "ws://h:3"}
 WAITING_NODE = {"NODE_ID": "d", "ADDRESS": "ws://h:4"}

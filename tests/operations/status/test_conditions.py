@@ -21,9 +21,10 @@ from raftlog.management.commands.raft import Command
 from raftlog.management.output import Output, render_condition
 from raftlog.management.raft.status import show
 from raftlog.operations.recovery.found_restores import FoundRestore
+from raftlog.operations.status.collect import collect
 from raftlog.operations.status.conditions import CONDITIONS, STOP, describe_condition
 from raftlog.operations.status.report import HeldEntry, NodeStatus
-from raftlog.operations.status.status import collect, health, sentence
+from raftlog.operations.status.sentences import health, sentence
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.log.data_directory import LastEnd, forget_last_end, write_last_end

@@ -9,7 +9,8 @@ from raftlog.admin.diagram import picture
 from raftlog.node.live import group, quantiles
 from raftlog.operations.status.report import ClusterReport, MemberReport
 from raftlog.operations.status.sections import ConfigurationStatus
-from raftlog.operations.status.status import health, kind_of
+from raftlog.operations.status.sentences import health
+from raftlog.operations.status.summary import kind_of
 from raftlog.raft.server.measures import BUCKETS, Histogram, StageTimer
 
 

@@ -5,7 +5,7 @@ import pytest
 
 from raftlog.operations.status.conditions import STOP
 from raftlog.operations.status.report import NodeStatus
-from raftlog.operations.status.status import NOT_ASKED, StatusAnswer, summarize
+from raftlog.operations.status.summary import NOT_ASKED, StatusAnswer, summarize
 from tests.operations.status.reports import CONFIGURATION, settings, status
 
 

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 from raftlog.conf import load_settings
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.operations.status import own_tables
-from raftlog.operations.status.status import collect
+from raftlog.operations.status.collect import collect
 from tests.waiting import wait_until
 
 

@@ -4,9 +4,10 @@ import msgspec
 import pytest
 
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.operations.status.collect import collect
 from raftlog.operations.status.conditions import NO_LEADER, UNCONFIRMED
 from raftlog.operations.status.report import NodeStatus
-from raftlog.operations.status.status import collect, sentence
+from raftlog.operations.status.sentences import sentence
 from raftlog.utils import hints
 from tests.operations.status.reports import REFUSED, report_of, settings, status
 

@@ -12,10 +12,10 @@ from raftlog.commands.values import codec
 from raftlog.management.output import Output
 from raftlog.management.raft.status import show
 from raftlog.operations.ask import fetch_status
+from raftlog.operations.status.collect import collect
 from raftlog.operations.status.conditions import STOP
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.sections import Found
-from raftlog.operations.status.status import collect
 from raftlog.raft.server.ports import APPLIED
 from raftlog.utils import clock
 from tests.hosts import Host, HostCluster

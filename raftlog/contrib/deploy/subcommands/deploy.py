@@ -51,8 +51,8 @@ from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output
 from raftlog.middleware import ServiceUnavailableMiddleware
 from raftlog.operations.recovery.local_state import is_media_shared, local_media_root
+from raftlog.operations.status.collect import in_directory
 from raftlog.operations.status.probe_paths import PING
-from raftlog.operations.status.status import in_directory
 from raftlog.raft.log.access import own_as_directory
 
 GUNICORN: Final = (25, 1)  # the oldest version that has the options in the unit
