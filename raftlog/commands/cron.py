@@ -1,7 +1,7 @@
 """The times that a cron expression names in a time zone. Times are microseconds since the epoch.
 
-cronsim matches the fields against the wall clock. Its own handling of zones is not used, because it returns past times
-during a repeated hour, and misses times where the clock changes by half an hour (findings/cronsim-half-hour-change.sh).
+cronsim matches the fields against the wall clock. Its own handling of zones is not used, because cronsim 2.9 returns
+past times during a repeated hour, and misses times where the clock changes by half an hour, as on Lord Howe Island.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ CALL = re.compile(r"`(?:[\w.]*?(\w+)\.)?(\w+)\(\)`")
 STRING_OR_COMMENT = re.compile(r'""".*?"""|#[ ][^\n]*', re.DOTALL)
 DEFINITION = re.compile(r"^[ ]*(?:def|async def|class) (\w+)", re.MULTILINE)
 
-DIRECTORIES = ("benchmarks", "demo_site", "docs", "findings", "raftlog", "tests")
+DIRECTORIES = ("benchmarks", "demo_site", "docs", "raftlog", "tests")
 # The projects and apps of the tutorials.
 USERS_DIRECTORIES = ("catalog/", "flags/", "mysite/", "project/", "shop/")
 # Other files that the reader writes, and those of Django and PostgreSQL.

@@ -48,7 +48,9 @@ class Side:
         # classes, whose cached reverse relations may then name a model that exists only in the clone.
         self.state.apps.clear_cache()
         alias = self.aliases[step.host]
-        is_process = step.kind in ("migrate", "unmigrate")  # of its own: findings/sqlite-stale-schema.sh
+        # A migration gets a new connection, as its own process would. In SQLite 3.40 and 3.55, RENAME COLUMN and
+        # foreign_key_check do not notice another connection's schema change.
+        is_process = step.kind in ("migrate", "unmigrate")
         if is_process:
             connections[alias].close()
         try:

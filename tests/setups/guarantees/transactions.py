@@ -28,7 +28,7 @@ def call_in_transaction(command, *arguments):
 @pytest.mark.parametrize("call", [propose, schedule, call_directly, call_in_transaction])
 def test_only_what_was_rolled_back_is_undone(account, call, use):
     if use == "durable_block" and "cachalot" in settings.SETUP:
-        pytest.xfail("cachalot would stop invalidating in this thread (findings/cachalot-after-refused-atomic.sh)")
+        pytest.xfail("once atomic() has raised on entry, django-cachalot 2.9.1 stops invalidating for other threads")
     call(use_transactions, account, use)
     if call is schedule:
         wait_until(lambda: balance(account) != 5000, timeout=30)

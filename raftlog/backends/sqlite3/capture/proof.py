@@ -71,7 +71,8 @@ def _checksum_expressions(schema: Schema, step: Replay) -> list[str]:
     columns, declared = schema.table(step.table).columns, schema.declared_types(step.table)
     expressions = []
     for name in (columns[position] for position in step.columns):
-        if affinity(declared[name]) == "REAL":  # RETURNING may give an integer (findings/sqlite-returning-real.sh)
+        if affinity(declared[name]) == "REAL":
+            # RETURNING gives a whole number as an integer in SQLite 3.40, but as a float in 3.55.
             expressions.append(f"{quoted(name)} * 1.0")
         else:
             expressions.append(f"+{quoted(name)}")

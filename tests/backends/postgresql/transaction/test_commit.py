@@ -91,7 +91,10 @@ def test_writers_on_two_followers_wait_for_each_others_row_lock(cluster):
         "word = lower(%s)",
         pytest.param(
             "word IN (SELECT %s FROM generate_series(1, 50))",
-            marks=pytest.mark.xfail(raises=AssertionError, reason="findings/postgresql-released-savepoint-wait.sh"),
+            marks=pytest.mark.xfail(
+                raises=AssertionError,
+                reason="in PostgreSQL 18, ROLLBACK TO does not wake the waiter of a row locked in a released savepoint",
+            ),
         ),
     ],
 )
