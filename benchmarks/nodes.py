@@ -58,7 +58,7 @@ def node_cpu(cluster: ProcessCluster) -> dict[str, float]:
 
 
 def is_ready(node: NodeProcess) -> bool:
-    """Ask as a load balancer does, which also works with the build of `--baseline`."""
+    """Ask as a load balancer does."""
     try:
         with urlopen(node.http_address + READYZ, timeout=TIMEOUT):
             return True

@@ -5,7 +5,7 @@ runs its own cluster. The processes take turns, and the figures are medians. Req
 
 examples:
   python -m benchmarks.startup
-  python -m benchmarks.startup --builds .,c2020a99 --rounds 15
+  python -m benchmarks.startup --builds .,8ca889ed --rounds 15
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Measure the CPU time of many waiters, many browsers and large calls, beside an earlier build.
+"""Measure the CPU time of many waiters, many browsers and large calls, beside a release.
 
 Each turn is a new process on SQLite. The builds take turns in a shuffled order, and the figures are medians. The ratios
 are those of the first build to each other one, within each round. Requires Linux.

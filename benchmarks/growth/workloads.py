@@ -1,4 +1,4 @@
-"""The measured work. It uses only public interfaces, so that it also runs on earlier builds.
+"""The measured work. It uses only public interfaces, so that it also runs on released versions.
 
 Each function runs in a new process, and returns the CPU seconds for one unit of its work and how many units finished.
 """

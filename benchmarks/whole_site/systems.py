@@ -235,7 +235,7 @@ class Raftlog(WithPostgreSQL):
         return json.loads(self._raft("status", "--json", "--timeout", "10"))
 
     def compare_hosts(self) -> None:
-        self._raft("check-replicas" if "check-replicas" in self._raft() else "digest")  # its name in older builds
+        self._raft("check-replicas")
 
     def trouble(self) -> str:
         status = self._status()

@@ -15,7 +15,6 @@ import sys
 import time
 from collections import Counter
 from contextlib import nullcontext
-from importlib import import_module
 from typing import Any, Final, NamedTuple
 
 from django.conf import settings
@@ -52,12 +51,9 @@ class Worker:
         self._reasons: Counter[str] = Counter()  # the exceptions that attempts have raised
         self._is_raftlog = hasattr(settings, "RAFTLOG")
         if self._is_raftlog:
+            from raftlog.backends.sqlite3.execution import autocommit
             from raftlog.client import write_lock
 
-            try:
-                autocommit = import_module("raftlog.backends.sqlite3.execution.autocommit")
-            except ModuleNotFoundError:  # the build to compare with (@COMMIT) has no layers yet
-                autocommit = import_module("raftlog.backends.sqlite3.autocommit")
             self._count_calls(write_lock.ClusterWriteLocks, "take", "locks")
             # No middleware sees the retries of single statements. On PostgreSQL those are waits for a lock instead.
             self._count_calls(autocommit, "_may_retry", "retries")

@@ -1,4 +1,4 @@
-"""Runs the chosen applications, and prints the table of tests/applications/README.md."""
+"""Runs the chosen applications, and prints a table of the results."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from pathlib import Path
 
 from django.conf import settings
 
-from tests.applications import ara, bugsink, helpdesk, netbox, page, pulp, wagtail
+from tests.applications import ara, bugsink, helpdesk, netbox, pulp, table, wagtail
 from tests.applications.application import Application
 from tests.applications.hosts import Hosts, install
 from tests.applications.run import Result, run
@@ -29,21 +29,16 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=10, help="for each client (default: 10)")
     parser.add_argument("--directory", type=Path, help="keep the environments, databases and logs here")
     parser.add_argument("--json", action="store_true", help="print the results in full")
-    parser.add_argument("--write", action="store_true", help="put the table into the page; requires all applications")
     options = parser.parse_args()
     names = options.names.split(",")
     if unknown := sorted(set(names) - set(APPLICATIONS)):
         parser.error(f"unknown applications {', '.join(unknown)}; choose from {', '.join(APPLICATIONS)}")
-    if options.write and names != list(APPLICATIONS):
-        parser.error("--write requires all applications: leave the names out")
     settings.configure()  # ProcessCluster reads them
     with tempfile.TemporaryDirectory(prefix="applications") as temporary:
         directory = (options.directory or Path(temporary)).resolve()
         results = {name: compare(APPLICATIONS[name], directory / name, options.rounds) for name in names}
-    rows = "".join(page.row(APPLICATIONS[name], runs) for name, runs in results.items())
-    if options.write:
-        page.write(rows)
-    print(json.dumps(results, indent=1, default=dataclasses.asdict) if options.json else page.HEAD + rows)
+    rows = "".join(table.row(APPLICATIONS[name], runs) for name, runs in results.items())
+    print(json.dumps(results, indent=1, default=dataclasses.asdict) if options.json else table.HEAD + rows)
     return any(
         result.unexpected_problems(APPLICATIONS[name], killed=kind == "killed")
         for name, runs in results.items()
@@ -61,7 +56,7 @@ def compare(application: Application, directory: Path, rounds: int) -> dict[str,
             hosts.start()
             for kind in kinds:
                 results[kind] = run(hosts, rounds, kill=kind == "killed")
-                summary = page.cell(application, results[kind], killed=kind == "killed")
+                summary = table.cell(application, results[kind], killed=kind == "killed")
                 if "**" in summary and not results[kind].unexpected_problems(application, killed=kind == "killed"):
                     summary += " (an expected failure: see tests/applications/README.md)"
                 print(f"{application.name}, {kind}: {summary}", file=sys.stderr, flush=True)

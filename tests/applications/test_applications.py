@@ -4,19 +4,13 @@ from dataclasses import replace
 
 import pytest
 
-from tests.applications import page
+from tests.applications import table
 from tests.applications.__main__ import APPLICATIONS
 from tests.applications.client import Client, Record, WrongResponse
 from tests.applications.run import Result
 
 FINE = Result(requests=9, failed=[], exceptions=[], worker_restarts=0, acknowledged=3, lost=[], violations=[])
 LOCKED = {"failed": ["POST /: 500"], "exceptions": ["OperationalError('database is locked')"]}
-
-
-def test_the_page_has_each_application_at_its_version():
-    text = page.PAGE.read_text().partition(page.HEAD)[2]
-    for application in APPLICATIONS.values():
-        assert f"| {application.name} {application.version} |" in text
 
 
 @pytest.mark.parametrize(
@@ -50,8 +44,9 @@ def test_only_bugsinks_events_may_be_lost_and_only_when_a_node_is_killed():
 
 def test_the_table_names_a_cause_only_for_an_expected_loss():
     result, bugsink = replace(FINE, lost=["0f" * 16]), APPLICATIONS["bugsink"]
-    assert page.cell(bugsink, result, killed=True).endswith("**1 acknowledged write lost by Bugsink's own task queue**")
-    assert page.cell(bugsink, result, killed=False).endswith("**1 acknowledged write lost**")
+    cell = table.cell(bugsink, result, killed=True)
+    assert cell.endswith("**1 acknowledged write lost by Bugsink's own task queue**")
+    assert table.cell(bugsink, result, killed=False).endswith("**1 acknowledged write lost**")
 
 
 def test_a_bad_request_counts_as_failed_only_once_for_each_session_that_an_outage_left_unsaved():

@@ -1,15 +1,12 @@
-"""Writes the table of applications in tests/applications/README.md."""
+"""Formats the results of the applications as a Markdown table."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from itertools import takewhile
 
 from tests.applications.application import Application
-from tests.applications.hosts import ROOT
 from tests.applications.run import Result
 
-PAGE = ROOT / "tests" / "applications" / "README.md"
 HEAD = "| Application | Stock backend | raftlog | raftlog, leader killed |\n| --- | --- | --- | --- |\n"
 
 
@@ -30,11 +27,3 @@ def cell(application: Application, result: Result, *, killed: bool) -> str:
         cause = "" if result.unexpected_problems(application, killed=killed) else f" by {application.lost_by}"
         parts.append(f"**{problems[0].splitlines()[0]}{cause}{more}**")
     return "; ".join(parts)
-
-
-def write(rows: str) -> None:
-    before, head, rest = PAGE.read_text().partition(HEAD)
-    if not head:
-        raise SystemExit(f"{PAGE} has no table that begins with:\n{HEAD}")
-    old = "".join(takewhile(lambda line: line.startswith("|"), rest.splitlines(keepends=True)))
-    PAGE.write_text(before + HEAD + rows + rest.removeprefix(old))
