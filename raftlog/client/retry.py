@@ -58,7 +58,8 @@ def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parame
     """Decorate a function so that it is retried, for up to ten attempts, if one of its transactions conflicts.
 
     The function is not retried once it has done something irreversible: committed a transaction, proposed a command or
-    written to another database. In asynchronous code, decorate the synchronous function that `sync_to_async()` calls.
+    written to another database. A retry does repeat mails, payments and anything else outside the database. In
+    asynchronous code, decorate the synchronous function that `sync_to_async()` calls.
 
     Returns:
         A function with the same signature and result.

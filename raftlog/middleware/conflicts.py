@@ -21,7 +21,8 @@ class RetryConflictsMiddleware(ServiceUnavailableMiddleware):
     Use this middleware instead of `ServiceUnavailableMiddleware`, whose work is included. Put this one first in
     `MIDDLEWARE`, so that the other middleware is retried too. Each attempt gets the request as the client sent it. A
     request that has done something irreversible is not retried, so the request's later transactions take the write lock
-    instead.
+    instead. Only writes to a database and proposals count as irreversible: a retry repeats mails, payments and anything
+    else outside the database.
     """
 
     def respond(self, request: HttpRequest) -> HttpResponse:
