@@ -90,6 +90,8 @@ def sections_of(described: griffe.Object) -> list[griffe.DocstringSection]:
 def _describe(described: griffe.Object) -> list[str]:
     sections = sections_of(described)
     declaration = declaration_of(described)
+    if declaration == f"class {described.name}":  # it would only repeat the heading
+        declaration = ""
     return ([f"```python\n{declaration}\n```"] if declaration else []) + [_section(section) for section in sections]
 
 
@@ -163,8 +165,10 @@ def _section(section: griffe.DocstringSection) -> str:
 def _item(item: griffe.DocstringElement) -> str:
     if isinstance(item, griffe.DocstringRaise):
         label = f"`{item.annotation}`"
+    elif isinstance(item, griffe.DocstringAttribute) and item.annotation:
+        label = f"`{item.name}` (`{item.annotation}`)"
     else:
-        label = f"`{item.name}` (`{item.annotation}`)" if item.annotation else f"`{item.name}`"
+        label = f"`{item.name}`"  # the signature has the types of parameters
     return f"- {label}: {textwrap.indent(item.description, '  ').lstrip()}"
 
 

@@ -197,7 +197,7 @@ def command(
 
 
 def command(function: Function | None = None, /, **options: Any) -> Any:
-    """Turn a function into a command. Use it as `@command` or with options, as in `@command(raises=[OutOfStock])`.
+    """Turn a function into a command, as `@command` or with options.
 
     The function is ordinary Django code, which the leader runs inside `atomic()`. The arguments and the result are
     restored by their annotations, which may name an `Enum` or a dataclass.
@@ -206,7 +206,7 @@ def command(function: Function | None = None, /, **options: Any) -> Any:
         takes_context (bool): Whether the function's first parameter is a `CommandContext`.
         name (str): The name by which the leader finds the function, by default `"<app label>.<function>"`. Set this to
             the old name if you rename or move the function in a rolling upgrade.
-        time_limit (float): Seconds after which a call is stopped and fails, 3 by default. Other commands wait while the
+        time_limit (float): Seconds after which a call is stopped and fails. Other commands wait while the
             call runs, and on SQLite so do all writes.
         raises (Iterable[type[Exception]]): Exceptions that are expected outcomes. They reach the caller unwrapped.
         max_bytes (int | None): The size limit of the encoded arguments, instead of `RAFTLOG["MAX_COMMAND_BYTES"]`.

@@ -42,8 +42,8 @@ def repeatable(
     """Mark a task as safe to repeat, so that it is retried if it fails or its worker dies. Put this below `@task`.
 
     Other Parameters:
-        attempts (int): How often a worker may start the task, 10 by default. After that, `raft status` reports it.
-        time_limit (float): Seconds after which an attempt is interrupted and fails, 600 by default.
+        attempts (int): How often a worker may start the task. After that, `raft status` reports it.
+        time_limit (float): Seconds after which an attempt is interrupted and fails.
 
     Raises:
         TypeError: The decorator is above `@task`, or an option is invalid.
