@@ -163,7 +163,9 @@ def test_the_tutorial_ends_with_a_site_that_survives_its_leader(tmp_path, engine
         assert tutorial.manage(leader, "shell", "-v", "0", "-c", PRODUCTS).endswith(f"{products}\n")
 
 
-def test_a_project_adds_replicated_state_beside_a_shared_postgresql_database(wheel, tmp_path, tmp_path_factory):
-    python = install(f"{wheel}[testing]", tmp_path_factory.mktemp("venv"), "pytest-django", "psycopg[binary]")
-    with tutorial_followed(tmp_path, "postgresql", python=python) as tutorial:
+@pytest.mark.parametrize(("source", "default"), [("wheel", "postgresql"), ("git", "sqlite")])
+def test_a_project_adds_replicated_state(wheel, tmp_path, tmp_path_factory, source, default):
+    requirement = f"{wheel}[testing]" if source == "wheel" else f"raftlog[testing] @ git+{ROOT.as_uri()}"
+    python = install(requirement, tmp_path_factory.mktemp("venv"), "pytest-django", "psycopg[binary]")
+    with tutorial_followed(tmp_path, default, python=python) as tutorial:
         assert "site-packages" in tutorial.manage("b", "shell", "-c", "import raftlog; print(raftlog.__file__)")

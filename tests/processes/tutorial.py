@@ -53,7 +53,7 @@ class Tutorial:
     def __init__(
         self,
         directory: Path,
-        page: str = "docs/tutorial.md",
+        page: str | Path = "docs/tutorial.md",
         setup: str = "new",
         installed: Path | None = None,
         *,
@@ -128,8 +128,8 @@ class Tutorial:
     def project(self) -> Path:
         return self.directory / "mysite"
 
-    def follow(self, *, leave_out: str = "") -> None:
-        for kind, argument, text in self.blocks:
+    def follow(self, *, leave_out: str = "", part: slice = slice(None)) -> None:
+        for kind, argument, text in self.blocks[part]:
             if kind != leave_out:
                 getattr(self, f"_{kind}")(argument, text)
 

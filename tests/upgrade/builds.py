@@ -24,9 +24,9 @@ class Build:
 WORKING_TREE = Build("new", ROOT)
 
 
-def extract_release(directory):
-    """Write the released package into `directory`, and return its build."""
-    command = [services.program("git"), "-C", ROOT, "archive", RELEASED_COMMIT, "raftlog"]
+def extract_release(directory, *other_paths):
+    """Write the released package and these other files of the release into `directory`, and return its build."""
+    command = [services.program("git"), "-C", ROOT, "archive", RELEASED_COMMIT, "raftlog", *other_paths]
     archive = subprocess.run(command, capture_output=True, check=False)
     if archive.returncode:
         services.missing(
