@@ -4,11 +4,11 @@ import re
 
 import pytest
 
-from raftlog.backends.postgresql.sql import statements as postgresql
 from raftlog.backends.sqlite3.sql import statements as sqlite
 from raftlog.sql import conditions, long_lists, tokens
 from raftlog.sql.long_lists import shorten_lists
 
+PLACEHOLDERS = [pytest.param("%s", marks=pytest.mark.parts), "?"]  # PostgreSQL's and SQLite's
 NOW = "STRFTIME('%Y-%m-%d %H:%M:%f', 'NOW')"
 # In these statements, <item> stands for a list of that item, and {branch} for the branches of a CASE.
 OF_DJANGO = [
@@ -48,13 +48,17 @@ def expand(template, placeholder, length):
 
 def analyses(sql, placeholder):
     """Return what each analysis finds, without its cache."""
-    for cached in (postgresql._describe, conditions.analyse, long_lists._has_quoted_list):
+    for cached in (conditions.analyse, long_lists._has_quoted_list):
         cached.cache_clear()
-    describe = sqlite.describe if placeholder == "?" else postgresql.describe
-    return describe(sql), conditions.analyse(sql, placeholder)
+    if placeholder == "?":
+        return sqlite.describe(sql), conditions.analyse(sql, placeholder)
+    from raftlog.backends.postgresql.sql import statements as postgresql  # an optional part
+
+    postgresql._describe.cache_clear()
+    return postgresql.describe(sql), conditions.analyse(sql, placeholder)
 
 
-@pytest.mark.parametrize("placeholder", ["%s", "?"])
+@pytest.mark.parametrize("placeholder", PLACEHOLDERS)
 @pytest.mark.parametrize("template", OF_DJANGO + UNUSUAL)
 def test_the_short_text_gives_the_result_of_the_whole_text(template, placeholder, monkeypatch):
     sql = expand(template, placeholder, 200)
@@ -63,7 +67,7 @@ def test_the_short_text_gives_the_result_of_the_whole_text(template, placeholder
     assert found == analyses(sql, placeholder)
 
 
-@pytest.mark.parametrize("placeholder", ["%s", "?"])
+@pytest.mark.parametrize("placeholder", PLACEHOLDERS)
 @pytest.mark.parametrize("template", OF_DJANGO)
 def test_a_longer_list_takes_no_more_tokens(template, placeholder, monkeypatch):
     made, token_class = [], tokens.Token
