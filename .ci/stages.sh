@@ -93,17 +93,16 @@ check_demo() {
 
 # Print the program of each supported version of Python that this machine has, oldest first.
 find_pythons() {
-    local program describe='import ensurepip, sys; assert sys.version_info >= (3, 11); print(sys.version_info[1], sys.executable)'
+    local program describe='import ensurepip, sys; assert sys.version_info >= (3, 15); print(sys.version_info[1], sys.executable)'
     for program in python3 $(compgen -c python3. | grep -xE 'python3\.[0-9]+') "${PYENV_ROOT:-$HOME/.pyenv}"/versions/3.*/bin/python3; do
         "$program" -c "$describe" 2>/dev/null || true
     done | sort --numeric-sort --stable --unique | cut -d ' ' -f 2-
 }
 
-# Set the array `pythons` to those programs, after installing Debian's if there is none.
+# Set the array `pythons` to those programs.
 require_python() {
-    [ -n "$(find_pythons)" ] || apt_install python3 python3-venv >&2
     mapfile -t pythons < <(find_pythons)
-    ((${#pythons[@]})) || { echo "This machine has no Python 3.11 or newer: install one" >&2; exit 1; }
+    ((${#pythons[@]})) || { echo "This machine has no Python 3.15 or newer: install one" >&2; exit 1; }
 }
 
 apt_install() {

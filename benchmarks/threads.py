@@ -50,7 +50,7 @@ def of_process(pid: int) -> dict[int, Used]:
         directory = Path(f"/proc/{pid}/task/{name}")
         try:
             found[int(name)] = parse((directory / "schedstat").read_text(), (directory / "status").read_text())
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             continue  # it has ended since it was listed
     return found
 

@@ -1,5 +1,5 @@
 # One node of the demo site. Build it from the repository's root, as compose.yaml does.
-FROM python:3.13-slim
+FROM python:3.15-slim
 
 WORKDIR /app
 COPY pyproject.toml README.md LICENSE ./

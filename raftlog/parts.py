@@ -28,15 +28,13 @@ import sys
 from collections.abc import Collection, Iterator
 from importlib import import_module
 from pathlib import Path
-from typing import Final, Generic, NamedTuple, TypeVar, cast
+from typing import Final, NamedTuple, cast
 
 from django.apps import AppConfig, apps
 from django.conf import settings as django_settings
 from django.db import connections
 
 from raftlog.conf import Settings
-
-Interface = TypeVar("Interface")
 
 
 class Part(NamedTuple):
@@ -80,7 +78,7 @@ PARTS: Final = (
 )
 
 
-class ExtensionPoint(Generic[Interface]):
+class ExtensionPoint[Interface]:
     """The name of a module that any part may have, and which then implements the Protocol `Interface`."""
 
     def __init__(self, name: str) -> None:

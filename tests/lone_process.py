@@ -37,6 +37,6 @@ def run_alone(
         "PYTHONPATH": os.pathsep.join([os.getcwd(), str(directory), str(STARTUP)]),
         "DATABASE": str(directory / "db.sqlite3"),
     }
-    # Since 3.12 Python warns of forks in a process that has threads.
+    # Python warns of forks in a process that has threads.
     run = [sys.executable, "-W", "ignore::DeprecationWarning", "-c", program]
     return subprocess.run(run, env=environment, capture_output=True, text=True, timeout=60, check=False)

@@ -178,7 +178,7 @@ def _status(pid: int) -> tuple[str, int]:
     """Return a process's state and its parent. One that is gone counts as a zombie."""
     try:
         state, parent = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[:2]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return "Z", 0
     return state, int(parent)
 

@@ -35,7 +35,7 @@ def can_mount() -> bool:
     with tempfile.TemporaryDirectory() as directory:
         try:
             _mount("-t", "tmpfs", "tables", directory)
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             return False
         subprocess.run(["umount", directory], check=True)
     return True

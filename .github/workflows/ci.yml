@@ -55,15 +55,13 @@ jobs:
         command: ${{ fromJSON(needs.plan.outputs.commands) }}
     # The stages install the packages of Debian 12, and create network namespaces.
     container:
-      image: python:3.13-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init --shm-size 1g
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0
           persist-credentials: false
-      - name: Install the oldest supported Python
-        run: apt-get update && apt-get install --yes python3-venv
       - name: Trust the checkout, which belongs to the runner's user
         run: git config --system --add safe.directory '*'
       - if: matrix.command != '.ci/run'

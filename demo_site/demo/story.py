@@ -30,7 +30,7 @@ class Story:
         self._shown_at = float("-inf")
         self._live = Live(console=self.console, auto_refresh=False, transient=True)
 
-    def __enter__(self) -> "Story":
+    def __enter__(self) -> Story:
         if self.console.is_terminal:
             self._live.start()
         return self

@@ -58,7 +58,7 @@ class Writers:
     def __len__(self) -> int:
         return len(self._processes)
 
-    def __enter__(self) -> "Writers":
+    def __enter__(self) -> Writers:
         for thread in self._threads:
             thread.start()
         return self

@@ -84,7 +84,7 @@ class ProxyNetwork:
             self._tasks.add(task)
             try:
                 await self._carry(target, reader, writer)
-            except (OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError, msgspec.MsgspecError):
+            except OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError, msgspec.MsgspecError:
                 pass  # one side is gone, or the client was not a node
             finally:
                 self._tasks.discard(task)

@@ -32,7 +32,7 @@ def named(node_ids: list[str]) -> str:
 class Scene(NamedTuple):
     title: str
     point: str
-    play: Callable[["Scenes"], Awaitable[None]]
+    play: Callable[[Scenes], Awaitable[None]]
 
 
 class Scenes:

@@ -105,7 +105,7 @@ def application_of(settings: Settings, item: dict[str, Any]) -> tuple[datetime.d
     index = item["index"]
     try:
         answer = send(settings, GetAppliedEntries(index, index), timeout=TIMEOUT)
-    except (RaftlogError, OSError):  # the entry was read without a node
+    except RaftlogError, OSError:  # the entry was read without a node
         return None, None
     ends = [batch.last_index for batch in answer.moments]
     position = bisect.bisect_left(ends, index)

@@ -75,7 +75,7 @@ class FilterForm(forms.Form):
         label = self.cleaned_data["model"]
         try:
             return apps.get_model(label)._meta.concrete_model if label else None
-        except (LookupError, ValueError):
+        except LookupError, ValueError:
             raise forms.ValidationError(_("There is no model %(label)s."), params={"label": label}) from None
 
     def clean_object(self) -> str:
@@ -195,7 +195,7 @@ class LogFilter:
                     return True
                 if is_wanted and any(key in row for row in rows for key in self._stored_keys[table]):
                     return True
-        except (InvalidEntry, IndexError):  # the entry is described without rows
+        except InvalidEntry, IndexError:  # the entry is described without rows
             return False
         return False
 

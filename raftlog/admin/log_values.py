@@ -114,5 +114,5 @@ def readable(value: Any) -> Any:
         return value
     try:
         return _Unquoted(str(display_for_value(value, EMPTY)))
-    except (ArithmeticError, TypeError, ValueError):  # datetime.max has no local time, and NaN has no digits
+    except ArithmeticError, TypeError, ValueError:  # datetime.max has no local time, and NaN has no digits
         return _Unquoted(str(value))

@@ -33,7 +33,7 @@ def lacks_majority(request: HttpRequest) -> bool:
 def _node_lacks_majority() -> bool:
     try:
         status = fetch_status(load_settings(), timeout=TIMEOUT)
-    except (RaftlogError, OSError):
+    except RaftlogError, OSError:
         return False
     voters = [node_id for node_id, member in status.members.items() if member.voter]
     connected = [node_id for node_id, member in status.members.items() if member.connected]

@@ -73,7 +73,7 @@ def key_as_text(model: type[Model], value: Any) -> str | None:
     """Return the same text for each form of a primary key, or None if the model cannot have that key."""
     try:
         return str(model._meta.pk.to_python(value))
-    except (ValidationError, ValueError, TypeError):
+    except ValidationError, ValueError, TypeError:
         return None
 
 

@@ -52,7 +52,7 @@ class BaseSnapshot(ABC):
         """Return the table's schema, or None if the table does not exist or is not replicated."""
         try:
             return self._schema.table(table.removesuffix(COMPUTED))
-        except (KeyError, UnsupportedTable):
+        except KeyError, UnsupportedTable:
             return None
 
     def images(self, table: str, after: list[Any] | None, upto: list[Any] | None, limit: int) -> list[Any]:

@@ -204,7 +204,7 @@ class BaseTransaction(ABC):
                 if not entry.is_fragment:
                     return self.apply_result_of(entry, encode_write_set(entry))
                 self._commit_entry(entry, encode_write_set(entry))
-        except (DatabaseLocked, WriteLockLost):
+        except DatabaseLocked, WriteLockLost:
             self._discard(stream)
             raise
         raise AssertionError("the fragments have no entry that commits them: this is a bug in raftlog")

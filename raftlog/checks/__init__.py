@@ -145,7 +145,7 @@ def warning(code: str, message: str, hint: str) -> CheckMessage:
 def _has_raftlog_engine(alias: str) -> bool:
     try:
         return issubclass(load_backend(connections.settings[alias]["ENGINE"]).DatabaseWrapper, ReplicatedWrapper)
-    except (KeyError, ImproperlyConfigured):  # other checks report these
+    except KeyError, ImproperlyConfigured:  # other checks report these
         return False
 
 

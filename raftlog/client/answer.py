@@ -5,12 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from concurrent.futures import Future
-from typing import Generic, TypeVar
-
-Result = TypeVar("Result")
 
 
-class PendingAnswer(Generic[Result]):
+class PendingAnswer[Result]:
     """One thread calls set(), once, while any number of threads and tasks wait. Thread-safe."""
 
     def __init__(self) -> None:
@@ -31,6 +28,6 @@ class PendingAnswer(Generic[Result]):
     async def wait_async(self, timeout: float) -> Result | None:
         """Asynchronous version of wait()."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout):  # in Python 3.11, wait_for() can lose a cancellation
+            async with asyncio.timeout(timeout):
                 await asyncio.wrap_future(self._is_set)
         return self.result

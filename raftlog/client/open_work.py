@@ -33,7 +33,7 @@ class OpenWork:
         self.is_shown = False
         try:
             self._descriptor = os.open(f"{own_data_dir()}/{marker}", os.O_RDONLY)
-        except (OSError, ImproperlyConfigured):
+        except OSError, ImproperlyConfigured:
             return
         # Unlike __del__(), this does not run again after end(). Python ignores what a signal handler raises in a
         # finalizer, so one that ran after each transaction could swallow a task's time limit.

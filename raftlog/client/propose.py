@@ -11,7 +11,7 @@ import functools
 import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Final, NamedTuple, NoReturn, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, NoReturn, Protocol
 
 from django.core.signals import setting_changed
 from django.dispatch import receiver
@@ -37,8 +37,6 @@ MAX_TIMEOUT: Final = 86_400  # seconds
 HOOKS_TIMEOUT: Final = 1.0  # seconds for which the caller of a command waits for its hooks
 SPACE_TIMEOUT: Final = 2.25  # seconds for which a lack of space may last; they span two rounds of log compaction
 SPACE_CHECK_INTERVAL: Final = 0.25  # seconds
-
-Result = TypeVar("Result")
 
 
 class NodeOffLimits(NodeUnavailable):
@@ -375,7 +373,7 @@ class EntryProposal:
         return outcome
 
 
-async def _without_blocking(function: Callable[..., Result], *arguments: Any) -> Result:
+async def _without_blocking[Result](function: Callable[..., Result], *arguments: Any) -> Result:
     """Call a function that proposes, in a thread if it first has to open the session or connect."""
     session = _here().session
     if session is not None and session.is_open and not session.proposer.may_block():

@@ -13,7 +13,7 @@ import threading
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from functools import lru_cache, partial
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from raftlog.client import effects, propose
 from raftlog.client.answer import PendingAnswer
@@ -28,8 +28,6 @@ ANSWER_GRACE: Final = 1.0  # seconds that a request may exceed its timeout befor
 REASON_GRACE: Final = 0.3  # seconds that a caller waits beyond its timeout, so that the node can report what happened
 SLOW_READ: Final = 0.2  # seconds without an answer, after which a query may run on PostgreSQL's primary instead
 
-Answer = TypeVar("Answer")
-
 
 class Confirmed(NamedTuple):
     """This host has the rows of the log up to `up_to`, which includes everything committed by `as_of` (monotonic)."""
@@ -38,7 +36,7 @@ class Confirmed(NamedTuple):
     as_of: float
 
 
-class _Request(PendingAnswer[Answer | Exception]):
+class _Request[Answer](PendingAnswer[Answer | Exception]):
     """One request to the node, and its answer. The lock of Rounds protects the fields."""
 
     def __init__(self) -> None:
@@ -49,7 +47,7 @@ class _Request(PendingAnswer[Answer | Exception]):
         self.deadline = 0.0
 
 
-class Rounds(ABC, Generic[Answer]):
+class Rounds[Answer](ABC):
     """One kind of request from one process to one proposer. Callers that arrive together share one. Thread-safe."""
 
     def __init__(self, proposer: Proposer) -> None:
@@ -235,7 +233,7 @@ def not_confirmed(reason: str) -> ReadNotConfirmed:
     )
 
 
-def _result(answer: Answer | Exception | None, timeout: float) -> Answer:
+def _result[Answer](answer: Answer | Exception | None, timeout: float) -> Answer:
     if answer is None:
         raise not_confirmed(f"this host's node confirmed nothing within {timeout:.3g} s")
     if isinstance(answer, Exception):

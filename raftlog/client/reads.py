@@ -13,7 +13,7 @@ import contextlib
 import functools
 import math
 from collections.abc import Callable, Generator
-from typing import Any, Final, TypeVar, overload
+from typing import Any, Final, overload
 
 from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.db import connections
@@ -36,8 +36,6 @@ from raftlog.utils.blocks import refuse_generator
 FIRST_PAUSE: Final = 0.001  # seconds between polls of the applied index, doubling up to LAST_PAUSE
 LAST_PAUSE: Final = 0.02
 STALENESS_TIMEOUT: Final = 1.0  # seconds that max_staleness() waits for a newer answer
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 # The state that a thread's own connection sees
@@ -133,7 +131,7 @@ class Barrier(contextlib.ContextDecorator):
     async def __aexit__(self, *_: object) -> None:
         staleness.leave()
 
-    def __await__(self) -> Generator[Any, None, None]:
+    def __await__(self) -> Generator[Any]:
         return self._wait_async().__await__()
 
     @forks.using_node
@@ -169,7 +167,7 @@ class Barrier(contextlib.ContextDecorator):
                 raise
             raise rounds.too_stale(self._seconds, error) from error
 
-    def __call__(self, function: Function) -> Function:
+    def __call__[Function: Callable[..., Any]](self, function: Function) -> Function:
         """Decorate a function or coroutine function so that each call runs in such a block."""
         refuse_generator(self._name, function)
         if iscoroutinefunction(function):  # asgiref's version also recognizes asynchronous class-based views
@@ -185,14 +183,16 @@ class Barrier(contextlib.ContextDecorator):
 
 
 @overload
-def linearizable(function: Function, *, timeout: float | None = None) -> Function: ...
+def linearizable[Function: Callable[..., Any]](function: Function, *, timeout: float | None = None) -> Function: ...
 
 
 @overload
 def linearizable(*, timeout: float | None = None) -> Barrier: ...
 
 
-def linearizable(function: Function | None = None, *, timeout: float | None = None) -> Function | Barrier:
+def linearizable[Function: Callable[..., Any]](
+    function: Function | None = None, *, timeout: float | None = None
+) -> Function | Barrier:
     """Make the reads that follow see everything that any host has committed so far.
 
     ```python

@@ -13,7 +13,7 @@ import functools
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
 from contextlib import ExitStack, asynccontextmanager, contextmanager
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from asgiref.sync import iscoroutinefunction, sync_to_async
 from django.db import connections
@@ -33,11 +33,8 @@ from raftlog.utils import clock
 FIRST_PAUSE: Final = 0.002  # seconds; doubled with each attempt, times a random factor below one
 LAST_PAUSE: Final = 0.25
 
-Parameters = ParamSpec("Parameters")
-Result = TypeVar("Result")
 
-
-def retry(run: Callable[[int], Result], may_retry: Callable[[int, TransactionConflict], bool]) -> Result:
+def retry[Result](run: Callable[[int], Result], may_retry: Callable[[int, TransactionConflict], bool]) -> Result:
     """Call `run` with the attempt's number, from 1, until `run` raises no conflict or `may_retry` returns False."""
     attempt = 1
     while True:
@@ -54,7 +51,7 @@ class _MustRetry(TransactionConflict):
     """The work has met a conflict, perhaps a caught one, and has had no irreversible effect."""
 
 
-def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parameters, Result]:
+def retry_on_conflict[**Parameters, Result](function: Callable[Parameters, Result]) -> Callable[Parameters, Result]:
     """Decorate a function so that it is retried, for up to ten attempts, if one of its transactions conflicts.
 
     The function is not retried once it has done something irreversible: committed a transaction, proposed a command or
@@ -84,7 +81,7 @@ def retry_on_conflict(function: Callable[Parameters, Result]) -> Callable[Parame
     return wrapper
 
 
-def run_with_retries(work: Callable[[], Result]) -> Result:
+def run_with_retries[Result](work: Callable[[], Result]) -> Result:
     """Call `work` until an attempt meets no conflict, has had an irreversible effect, or is the last.
 
     A conflict counts even if the work catches it, and returns a result or raises another exception instead.
@@ -100,7 +97,7 @@ def run_with_retries(work: Callable[[], Result]) -> Result:
     return retry(run, lambda _, conflict: isinstance(conflict, _MustRetry))
 
 
-async def arun_with_retries(work: Callable[[], Awaitable[Result]]) -> Result:
+async def arun_with_retries[Result](work: Callable[[], Awaitable[Result]]) -> Result:
     """Like run_with_retries(), for a coroutine function."""
     history = AttemptHistory()
     attempt = 1

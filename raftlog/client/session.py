@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from raftlog.apply.metadata.sessions import MAX_PROGRAM_BYTES, this_program
-from raftlog.client.answer import PendingAnswer, Result
+from raftlog.client.answer import PendingAnswer
 from raftlog.client.refusals import proposal_failure
 from raftlog.exceptions import Overloaded
 from raftlog.exceptions.proposals import NoLeader
@@ -82,7 +82,7 @@ class ClientSession:
         self.is_open = False
         self.used_at = clock.monotonic()  # when the session last proposed
 
-    def wait(
+    def wait[Result](
         self, answer: PendingAnswer[Result], sequence: int, timeout: float, *, waits_for_progress: bool
     ) -> Result | None:
         """Wait for the answer to one of this session's proposals. Return None on timeout.

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from math import inf
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -40,8 +40,6 @@ REPORT_INTERVAL: Final = 0.25  # seconds between reports while a wait is urgent
 ROUTINE_INTERVAL: Final = 2.0  # otherwise, because each report costs the process and its node CPU time
 OVERLOAD_GAP: Final = 10.0  # seconds without a long wait in a command's queue, after which its overload is over
 MAX_UNREPORTED: Final = 65_536  # waits that a process keeps while its node does not answer
-
-Item = TypeVar("Item")
 
 
 class WaitEvent(enum.StrEnum):
@@ -308,7 +306,7 @@ class Reporter:
                     wait.cause = cause
 
 
-def _drain(queue: deque[Item]) -> list[Item]:
+def _drain[Item](queue: deque[Item]) -> list[Item]:
     items = []
     with suppress(IndexError):
         for _ in range(len(queue)):

@@ -12,7 +12,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -32,7 +32,6 @@ TRUSTED_FOR: Final = 1.0  # seconds after a renewal until a statement must wait 
 MAX_REQUESTS: Final = 48  # concurrent lock requests per process; further threads wait here
 RETRY_INTERVAL: Final = 0.05  # seconds between attempts to reach a node that is restarting
 
-Result = TypeVar("Result")
 
 _is_for_commands: ContextVar[bool] = ContextVar("raftlog_claims_for_commands", default=False)
 
@@ -47,7 +46,7 @@ def claiming_for_commands() -> Iterator[None]:
         _is_for_commands.reset(token)
 
 
-def despite_restart(ask: Callable[[], Result], timeout: float) -> Result:
+def despite_restart[Result](ask: Callable[[], Result], timeout: float) -> Result:
     """Call `ask` again for `timeout` seconds after it first raises NodeUnavailable."""
     gives_up_at = None
     while True:

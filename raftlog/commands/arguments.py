@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import difflib
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
@@ -23,12 +23,8 @@ from raftlog.exceptions import InvalidArguments
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
-    """Like inspect.signature(), which since Python 3.14 raises NameError if an annotation's name is not defined yet."""
-    if sys.version_info >= (3, 14):
-        from annotationlib import Format
-
-        return inspect.signature(function, annotation_format=Format.FORWARDREF)
-    return inspect.signature(function)
+    """Like inspect.signature(), which raises NameError if an annotation's name is not defined yet."""
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)
 
 
 def annotated_type(function: Callable[..., Any], what: str, annotation: Any, *, is_optional: bool = False) -> ValueType:

@@ -34,7 +34,7 @@ class Cron:
         self.expression, self.time_zone = " ".join(fields), time_zone
         try:
             self._zone = ZoneInfo(time_zone)
-        except (ZoneInfoNotFoundError, ValueError, OSError):
+        except ZoneInfoNotFoundError, ValueError, OSError:
             raise ValueError(f"the time zone {time_zone!r} is unknown") from None
         try:
             is_hourly = len(CronSim(self.expression, EPOCH).hours) == 24

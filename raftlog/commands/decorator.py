@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
-from typing import Any, Concatenate, Generic, Literal, ParamSpec, TypeVar, cast, overload
+from typing import Any, Concatenate, Literal, cast, overload
 
 from asgiref.sync import sync_to_async
 from django.apps import apps
@@ -19,11 +19,8 @@ from raftlog.commands.other_databases import direct_call
 from raftlog.commands.registry import registry
 from raftlog.commands.scheduling import schedule as scheduling
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
-
-class Command(CommandFunction, Generic[P, R]):
+class Command[**P, R](CommandFunction):
     """A function that the leader runs in a transaction, as returned by `@command`.
 
     Use `propose()` to replicate a call, or `schedule()` to have the call run later.
@@ -158,7 +155,7 @@ class Command(CommandFunction, Generic[P, R]):
         return CommandToSchedule(self, options)
 
 
-class ContextCommand(Command[P, R]):
+class ContextCommand[**P, R](Command[P, R]):
     """A command that is declared with `takes_context=True`. A direct call passes the context first."""
 
     def __call__(self, context: CommandContext, /, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
@@ -167,11 +164,11 @@ class ContextCommand(Command[P, R]):
 
 
 @overload
-def command(function: Callable[P, R], /) -> Command[P, R]: ...
+def command[**P, R](function: Callable[P, R], /) -> Command[P, R]: ...
 
 
 @overload
-def command(
+def command[**P, R](
     *,
     takes_context: Literal[False] = False,
     name: str = "",
@@ -184,7 +181,7 @@ def command(
 
 
 @overload
-def command(
+def command[**P, R](
     *,
     takes_context: Literal[True],
     name: str = "",

@@ -44,7 +44,7 @@ def _may_use_raftlog(*modules: str) -> bool:
         seen.add(name)
         try:
             imported = list(_imports_of(spec))
-        except (ImportError, SyntaxError, ValueError):
+        except ImportError, SyntaxError, ValueError:
             return True  # a module that cannot be read may have commands, and the import reports any error
         if any(_top_level(each) == "raftlog" for each in imported):
             return True

@@ -7,7 +7,7 @@ would ignore an option.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Final, Generic, ParamSpec, TypedDict, TypeVar, Unpack, cast
+from typing import Any, Final, TypedDict, Unpack, cast
 
 from asgiref.sync import sync_to_async
 
@@ -15,9 +15,6 @@ from raftlog.commands import propose as proposing
 from raftlog.commands.function import CommandFunction
 from raftlog.commands.idempotency.idempotency_key import IdempotencyName
 from raftlog.commands.scheduling import schedule as scheduling
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 class ProposeOptions(TypedDict, total=False):
@@ -40,7 +37,7 @@ PROPOSE_OPTIONS: Final = tuple(ProposeOptions.__annotations__)
 SCHEDULE_OPTIONS: Final = tuple(ScheduleOptions.__annotations__)
 
 
-class CommandToPropose(Generic[P, R]):
+class CommandToPropose[**P, R]:
     """A command with options for `propose()`. Immutable, and therefore thread-safe."""
 
     def __init__(self, command: CommandFunction, options: Mapping[str, Any]) -> None:
@@ -73,7 +70,7 @@ class CommandToPropose(Generic[P, R]):
         }
 
 
-class CommandToSchedule(Generic[P]):
+class CommandToSchedule[**P]:
     """A command with options for `schedule()`. Immutable, and therefore thread-safe."""
 
     def __init__(self, command: CommandFunction, options: Mapping[str, Any]) -> None:

@@ -144,7 +144,7 @@ def _stored(proposal_id: str, session_id: bytes, sequence: int, *, has_caught_up
     if session is None and not has_caught_up:  # a lagging host may lack the entry that opened the session
         try:
             _catch_up(connection.alias)
-        except (ReadNotConfirmed, InsideTransaction):
+        except ReadNotConfirmed, InsideTransaction:
             return None
         return _stored(proposal_id, session_id, sequence, has_caught_up=True)
     if session is None or session.acknowledged_below > sequence:

@@ -62,7 +62,7 @@ def read(types: Mapping[str, str]) -> tuple[dict[str, Any], list[Mistake]]:
             convert, accepted = _FORMATS.get(types[key].partition("[")[0], (str, ""))
             try:
                 values[key] = convert(text)
-            except (ValueError, KeyError):
+            except ValueError, KeyError:
                 mistakes.append(("E003", key, f"{variable} is {without_credentials(text)!r}.", f"Use {accepted}."))
         elif close := difflib.get_close_matches(key.upper(), types, n=1, cutoff=0.8):
             message = f"The environment variable {variable} is not a setting."

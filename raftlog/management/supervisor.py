@@ -85,7 +85,7 @@ def kill(pid: int, number: int) -> bool:
     """Like os.kill(), but return whether the signal has reached a process."""
     try:
         os.kill(pid, number)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return False
     return True
 
@@ -94,7 +94,7 @@ def is_daemon(pid: int) -> bool:
     """Return whether a process has left our session. `timeout` and a shell's jobs only leave the process group."""
     try:
         return os.getsid(pid) != os.getsid(0)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         return True
 
 

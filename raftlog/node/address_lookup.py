@@ -54,7 +54,7 @@ class AddressLookup(Component):
                 return
             try:
                 reported = self._send(peer, GetPeerAddresses(), PEER_TIMEOUT)
-            except (RaftlogError, OSError):
+            except RaftlogError, OSError:
                 continue
             for member in unreachable & reported.keys():
                 self._addresses.add_reported(member, reported[member])

@@ -268,7 +268,7 @@ class HostProposer(Proposer):
         """See waits.Reporter."""
         try:
             return self._client.send(ReportWaits(report), REPORT_TIMEOUT)
-        except (NodeUnavailable, RequestFailed):
+        except NodeUnavailable, RequestFailed:
             unrelated = (None, WaitEvent.PRIMARY, WaitEvent.HOOKS)
             waits = [each for each in report.activities if each.event not in unrelated]
             is_down = self._client.may_block()

@@ -30,7 +30,6 @@ from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.log.storage import Storage
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.node_request import (
-    Answer,
     NodeRequest,
 )
 from raftlog.raft.server.problems import Problem, ProblemCode, WarningCode
@@ -255,7 +254,7 @@ class TemporaryMembership(Component):
             self._foreign_since = clock.monotonic()
         return clock.monotonic() - self._foreign_since >= REPLACED_AFTER
 
-    def _send(self, address: str, request: NodeRequest[Answer]) -> Answer:
+    def _send[Answer](self, address: str, request: NodeRequest[Answer]) -> Answer:
         return send(self._settings, request, target=address, timeout=REQUEST_TIMEOUT)
 
     def _note_problem(self, problem: str) -> None:

@@ -99,5 +99,5 @@ def _has_log(settings: Settings) -> bool:
     try:
         with contextlib.closing(open_for_reading(settings.data_dir)) as store:
             return store.last_index > 0
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return False

@@ -98,7 +98,7 @@ def analyse(sql: str, placeholder: str) -> Query | None:
     parser = _Parser()
     try:
         parser.statement(_nested(tokens, placeholder, omitted))
-    except (_NotUnderstood, RecursionError):
+    except _NotUnderstood, RecursionError:
         return None
     return Query(tuple(map(Source, parser.tables, map(tuple, parser.terms))), parameters)
 

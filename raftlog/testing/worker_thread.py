@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager
 from contextvars import Context
-from typing import Any, TypeVar
+from typing import Any
 
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.signals import connection_created
@@ -21,8 +21,6 @@ from raftlog.client.beside_default.writes import borrowed_blocks
 from raftlog.django_internals.transactions import blocks_of_test_case, open_blocks
 from raftlog.testing.query_cache import transaction_caches
 from raftlog.testing.uncommitted import UncommittedWrites
-
-T = TypeVar("T")
 
 
 class WorkerThread:
@@ -44,7 +42,7 @@ class WorkerThread:
             if watch := self._watch_of(connection):
                 connection.execute_wrappers.remove(watch)
 
-    def run(self, function: Callable[[], T]) -> T:
+    def run[T](self, function: Callable[[], T]) -> T:
         """Call the function in a new thread, and return its result or raise its exception."""
         lent = [connection for connection in connections.all(initialized_only=True) if _must_be_lent(connection)]
         query_caches = transaction_caches()

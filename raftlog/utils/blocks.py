@@ -9,14 +9,11 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from contextvars import Context, copy_context
-from typing import Any, Final, ParamSpec, TypeVar, cast
+from typing import Any, Final, cast
 
 from asgiref.sync import iscoroutinefunction
 
 VARIABLE_PREFIX: Final = "raftlog_"  # of the name of each of raftlog's context variables
-
-Parameters = ParamSpec("Parameters")
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class Block:
@@ -33,7 +30,7 @@ class Block:
     def __exit__(self, *exc_info: Any) -> None:
         self._manager.__exit__(*exc_info)
 
-    def __call__(self, function: Function) -> Function:
+    def __call__[Function: Callable[..., Any]](self, function: Function) -> Function:
         refuse_generator(self._name, function)
 
         def wrapper(*args: Any, **kwargs: Any) -> Any:
@@ -47,7 +44,7 @@ class Block:
         return cast("Function", functools.wraps(function)(async_wrapper if iscoroutinefunction(function) else wrapper))
 
 
-def block(generator: Callable[Parameters, Iterator[None]]) -> Callable[Parameters, Block]:
+def block[**Parameters](generator: Callable[Parameters, Iterator[None]]) -> Callable[Parameters, Block]:
     """Like contextmanager(), whose decorator would end the block before a coroutine has begun."""
     manager = contextmanager(generator)
 
@@ -72,7 +69,7 @@ def start_threads_outside_blocks() -> None:
     idempotency key. Python has no hook for this, and a thread cannot tell an inherited value from one that
     sync_to_async() has passed on purpose.
     """
-    if not getattr(sys.flags, "thread_inherit_context", False):  # new in Python 3.14
+    if not sys.flags.thread_inherit_context:
         return
     start = threading.Thread.start
 

@@ -111,7 +111,7 @@ class NodeUse(ContextDecorator):
         running = _native_thread_ids()
         for stop in self.stoppers:
             stop()
-        # Before Python 3.13, join() returns before the operating system's thread has exited. Only Linux lists those.
+        # join() can return just before the kernel has removed the thread. Only Linux lists threads.
         for stopped in running - _native_thread_ids():
             while os.path.exists(f"/proc/self/task/{stopped}"):
                 time.sleep(0.001)

@@ -26,6 +26,6 @@ def read_stat(pid: int | str, *, directory: int | None = None) -> ProcessStat | 
         with open(path, "rb", opener=partial(os.open, dir_fd=directory)) as file:
             # These fields follow the program's name, which is in parentheses and may contain any character.
             state, parent, group = file.read().rpartition(b")")[2].split()[:3]
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return ProcessStat(state.decode(), int(parent), int(group))

@@ -69,7 +69,6 @@ APPLICATION = Application(
     name="NetBox",
     requirements=["netbox==4.7.3"],
     django="django==6.1.2",
-    python=">=3.12",
     uses_postgresql=True,
     uses_redis=True,
     settings=SETTINGS,

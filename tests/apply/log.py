@@ -90,7 +90,7 @@ class LogWriter:
         self.payloads: list[bytes] = []
         self._sequence = 0
 
-    def open(self) -> "LogWriter":
+    def open(self) -> LogWriter:
         self.payloads.append(
             client_payload(kind=OPEN_SESSION, session=self.session, sequence=0, acknowledged_below=0, body=b"")
         )

@@ -125,6 +125,6 @@ def race(hosts, work, write, *, catches_up=False):
             if catches_up and not one.holds_locks:
                 one.catch_up()
             Note.objects.using(one.name).create(id=next(_notes))
-    except (TransactionConflict, IntegrityError):
+    except TransactionConflict, IntegrityError:
         return False, has_changed
     return True, has_changed

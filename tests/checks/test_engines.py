@@ -138,11 +138,9 @@ def test_what_the_database_holds_is_named(make_database, monkeypatch):
     assert (message.id, "'now' of pair fills words, and uses random" in message.msg) == ("raftlog.E019", True)
     with raw.internal():
         raw.cursor.execute("DROP TRIGGER now")
-    monkeypatch.setattr(db_config, "why_no_virtual_tables", lambda: "needs Python 3.12")
+    monkeypatch.setattr(db_config, "why_no_virtual_tables", lambda: "needs SQLite 3.37")
     [message] = run_checks()
-    assert (message.id, "virtual table words, which needs Python" in message.msg) == ("raftlog.E019", True)
-    monkeypatch.setattr(db_config, "can_switch_triggers_off", lambda: False)
-    assert "trigger audit" in run_checks()[1].msg
+    assert (message.id, "virtual table words, which needs SQLite" in message.msg) == ("raftlog.E019", True)
     assert checks.check_schema(None, databases=None) == []
 
 

@@ -9,7 +9,6 @@ from raftlog.client.answer import PendingAnswer
 
 @pytest.mark.parametrize("iterations", range(4))
 def test_a_task_that_is_cancelled_as_its_answer_arrives_is_cancelled(iterations):
-    """In Python 3.11, asyncio.wait_for() discards a cancellation if what it awaits has just finished."""
 
     async def main():
         answer = PendingAnswer()

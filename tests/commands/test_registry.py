@@ -110,12 +110,12 @@ def everything(
     by: bytes = b"",
     d: Decimal = Decimal(0),
     when: Optional[datetime.datetime] = None,  # noqa: UP045
-    day: "datetime.date | None" = None,
+    day: datetime.date | None = None,
     u: uuid.UUID | None = None,
     li: list[int] = (),
     di: dict[str, Any] | None = None,
     anything=None,
-    later: "str | None" = None,
+    later: str | None = None,
 ): ...
 
 

@@ -37,14 +37,16 @@ ln -s usr/{bin,sbin,lib,lib64} root
 touch status
 apt-get -qq update
 apt-get -qq install --download-only --no-install-recommends -o Dir::State::status="$PWD/status" -o Dir::Cache="$PWD" \
-    python3 python-is-python3 tzdata dash coreutils tar haproxy
+    tzdata dash coreutils tar haproxy
 for package in archives/*.deb; do dpkg --fsys-tarfile "$package" | tar -x --keep-directory-symlink -C root; done
 rm -rf root/usr/share/{doc,man,locale,perl} root/usr/lib/*/{gconv,perl}
 mkdir -p -m 1777 root/tmp
 echo root:x:0:0::/:/bin/sh >root/etc/passwd
-python=$(readlink root/usr/bin/python3)
-uv pip install -q --python-version "${python#python}" --target "root/usr/local/lib/$python/dist-packages" "$@"
-chroot root /usr/bin/python -m compileall -q -x /test/ "/usr/lib/$python" "/usr/local/lib/$python"
+micromamba create --yes --quiet --prefix "$PWD/root/opt/python" --relocate-prefix /opt/python --always-copy \
+    --override-channels --channel conda-forge python=3.15
+ln -s /opt/python/bin/python3 root/usr/bin/python
+uv pip install -q --python-version 3.15 --target root/opt/python/lib/python3.15/site-packages "$@"
+chroot root /usr/bin/python -m compileall -q -x /test/ /opt/python/lib/python3.15
 tar -cf base.tar -C root .
 rm -r root archives
 """

@@ -52,7 +52,7 @@ def migration(writer: Writer, state: ProjectState) -> Step:
             after = state.clone()
             try:
                 eval(text, NAMES).state_forwards(APP, after)
-            except (FieldDoesNotExist, InvalidBasesError):
+            except FieldDoesNotExist, InvalidBasesError:
                 continue  # Django cannot rename what a model is ordered by, nor what another inherits from
             state = after
             operations.append(Step("operation", text))

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from django.db import models
 from django.db.migrations.state import ModelState
@@ -15,7 +15,6 @@ from django.db.migrations.state import ModelState
 from tests.differential import fields
 from tests.differential.steps import APP
 
-T = TypeVar("T")
 # Texts that may surround a statement. Only PostgreSQL allows comments inside comments.
 BEFORE: Final = ("-- first\n", "/* a; b */ ", "/* 'x */\n-- y\n", "\n  ", "--;\n")
 NESTED: Final = "/* one /* two */ ; */ "
@@ -47,7 +46,7 @@ class Writer:
     def happens(self, share: float) -> bool:
         return self.rng.random() < share
 
-    def pick(self, choices: Sequence[T]) -> T:
+    def pick[T](self, choices: Sequence[T]) -> T:
         return self.rng.choice(choices)
 
     def value(self, field: models.Field) -> str:

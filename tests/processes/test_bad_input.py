@@ -137,7 +137,7 @@ def test_a_peer_with_the_secret_that_sends_nonsense_is_dropped_and_the_node_cont
         for _ in range(3):
             channel.send([message], tuple)
             clock.sleep(0.05)
-    except (OSError, TransportError):
+    except OSError, TransportError:
         pass  # the node has closed the connection
     finally:
         channel.close()

@@ -1,9 +1,7 @@
 """A GeoDjango project on SpatiaLite gives the same answers on three hosts, whichever of them wrote the rows."""
 
-import os
 import subprocess
 import sys
-import sysconfig
 
 import pytest
 
@@ -46,14 +44,11 @@ print("areas", list(places.filter(area__distance_lte=(Point(4, 4, srid=3857), 3)
 
 
 @pytest.fixture
-def python(monkeypatch) -> str:
-    """A Python whose SQLite loads SpatiaLite, with the packages of this one."""
-    monkeypatch.setenv("PYTHONPATH", sysconfig.get_path("purelib"), prepend=os.pathsep)
-    others = f"/usr/bin/python{sys.version_info.major}.{sys.version_info.minor}"
-    for found in filter(os.path.exists, (sys.executable, others)):
-        if not subprocess.run([found, "-c", LOADS], check=False, capture_output=True).returncode:
-            return found
-    return services.missing("no Python here loads GDAL and SpatiaLite (Debian: libgdal32, libsqlite3-mod-spatialite)")
+def python() -> str:
+    """This Python, if its SQLite loads SpatiaLite."""
+    if not subprocess.run([sys.executable, "-c", LOADS], check=False, capture_output=True).returncode:
+        return sys.executable
+    return services.missing("GDAL and SpatiaLite do not load (Debian: libgdal32, libsqlite3-mod-spatialite)")
 
 
 def test_distances_and_areas_are_identical_on_three_hosts_after_each_has_written(tmp_path, python):

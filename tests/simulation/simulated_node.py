@@ -433,7 +433,7 @@ class SimulatedNode(NodeCalls):
     def _fetch(self, fetch: FetchEntries) -> AppendEntries | None:
         try:
             batch = self.state.log_store.read(fetch.first_index, fetch.last_index, fetch.max_bytes)
-        except (LogCompacted, LogTruncated):
+        except LogCompacted, LogTruncated:
             return None
         self.simulation.count("fetched from disk")
         return self.raft.fetched(fetch, batch, self.local_now())

@@ -219,7 +219,7 @@ def _propose_once(client: NodeClient, payload: bytes, timeout: float) -> ports.O
     answers: queue.SimpleQueue[list[ports.Outcome]] = queue.SimpleQueue()
     try:
         client.propose([payload], timeout, answers.put)
-    except (NodeUnavailable, Overloaded):
+    except NodeUnavailable, Overloaded:
         return None
     return answers.get(timeout=timeout + ANSWER_GRACE)[0]
 

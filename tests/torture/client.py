@@ -190,14 +190,14 @@ class Worker:
         """An index at which a read is up to date, or 0 if the node cannot confirm one."""
         try:
             return self.nodes.client(node).send(GetReadIndex(timeout), timeout + 1.0).index
-        except (NodeUnavailable, RequestFailed):
+        except NodeUnavailable, RequestFailed:
             return 0
 
     def _lacks_rows(self, node: str, applied: int, index: int) -> bool:
         """Whether an entry after `applied` and up to `index` changes rows. A read need not wait for the others."""
         try:
             batch = self.nodes.client(node).send(ReadLog(applied + 1, index)).batch
-        except (NodeUnavailable, RequestFailed):
+        except NodeUnavailable, RequestFailed:
             return False  # the check of the history still finds a stale value
         payloads = batch.payloads if batch else []
         return any(payload[0] in (COMMAND, TRANSACTION, SCHEMA) for payload in payloads)

@@ -177,7 +177,7 @@ def write(work: FeedWork, stopping: Callable[[], bool]) -> None:
         count += 1
         try:
             one_write(rng, f"{work.seed}-{count}")
-        except (DatabaseError, RaftlogError):  # conflicts and killed leaders are expected here
+        except DatabaseError, RaftlogError:  # conflicts and killed leaders are expected here
             clock.sleep(0.02)
         else:
             note_acknowledged(work.directory)

@@ -112,7 +112,7 @@ def succeeds(call: Callable[[], object]) -> bool:
 
     try:
         call()
-    except (RaftlogError, OperationalError, InterfaceError):
+    except RaftlogError, OperationalError, InterfaceError:
         if connection.connection is not None and not connection.is_usable():  # PostgreSQL's server may be gone
             connection.close()
         clock.sleep(0.02)

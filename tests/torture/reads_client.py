@@ -71,7 +71,7 @@ class Worker:
         operation = self.history.invoke(self.name, "write", value, key=register, at=clock.monotonic())
         try:
             Pair.objects.filter(pk=register).update(value=str(value))
-        except (NotInLog, raftlog.exceptions.TransactionConflict):
+        except NotInLog, raftlog.exceptions.TransactionConflict:
             self.history.forget(operation)
         except raftlog.exceptions.OutcomeUnknown:
             pass  # the operation has no answer, and may take effect at any time or never

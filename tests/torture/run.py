@@ -87,7 +87,7 @@ def torture(options: Options, tell: Tell) -> Report:
         finally:
             network.close()
         keep = bool(report.violations)
-    except (KeyboardInterrupt, SystemExit):
+    except KeyboardInterrupt, SystemExit:
         keep = False
         raise
     finally:

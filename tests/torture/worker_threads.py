@@ -7,14 +7,12 @@ import sys
 import threading
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
 from raftlog.utils import clock
 from tests.torture.records import Broken, Recorder
 
-Work = TypeVar("Work")
 ACKNOWLEDGED = "acknowledged"
 
 
@@ -54,7 +52,7 @@ def note_acknowledged(directory: str) -> None:
     os.close(file)
 
 
-def client_main(kind: type[Work], run: Callable[[Work, Callable[[], bool]], None]) -> None:
+def client_main[Work](kind: type[Work], run: Callable[[Work, Callable[[], bool]], None]) -> None:
     """The main function of a client process. The first line of stdin is its work, as JSON."""
     work = msgspec.json.decode(sys.stdin.readline(), type=kind)
     import django

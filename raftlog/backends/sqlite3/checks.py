@@ -59,11 +59,8 @@ def find_in_schema(connection: BaseDatabaseWrapper) -> Iterator[CheckFailure]:
         )
         refused = virtual_tables.read_virtual_tables(query).refused if found else {}
     for kind, name in found:
-        if (reason := db_config.why_no_virtual_tables()) and (
-            kind == "table" or not db_config.can_switch_triggers_off()
-        ):
-            described = "virtual table" if kind == "table" else kind
-            message = f"DATABASES[{alias!r}] has the {described} {name}, which {reason}."
+        if kind == "table" and (reason := db_config.why_no_virtual_tables()):
+            message = f"DATABASES[{alias!r}] has the virtual table {name}, which {reason}."
             yield CheckFailure("E019", message, "Alternatively, drop it and do its work in the application.")
     for reason in refused.values():
         yield CheckFailure(

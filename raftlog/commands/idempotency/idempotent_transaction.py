@@ -13,7 +13,7 @@ import logging
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from types import TracebackType
-from typing import Any, Final, ParamSpec, TypeVar
+from typing import Any, Final
 
 from asgiref.sync import iscoroutinefunction
 from django.db import DatabaseError, connections, transaction
@@ -40,8 +40,6 @@ from raftlog.utils import clock
 
 logger = logging.getLogger("raftlog.backends")
 
-Parameters = ParamSpec("Parameters")
-Result = TypeVar("Result")
 
 _UNANNOTATED: Final = ValueType()
 _NOT_GIVEN: Final = object()  # the default of `request_fingerprint`, for which None is a valid value
@@ -183,7 +181,7 @@ class idempotent:
         assert self._block is not None
         return self._block.__exit__(kind, error, traceback)
 
-    def __call__(self, function: Callable[Parameters, Result]) -> Callable[Parameters, Result]:
+    def __call__[**Parameters, Result](self, function: Callable[Parameters, Result]) -> Callable[Parameters, Result]:
         if iscoroutinefunction(function):
             raise TypeError(
                 f"{getattr(function, '__qualname__', function)} is a coroutine function. Move its writes into a "

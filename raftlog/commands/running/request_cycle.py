@@ -10,7 +10,7 @@ import decimal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import Context
-from typing import Any, TypeVar
+from typing import Any
 
 from django.conf import settings
 from django.core.cache import BaseCache, caches
@@ -21,8 +21,6 @@ from django.urls import set_script_prefix
 
 from raftlog.django_internals.handlers import existing_item
 from raftlog.utils import forks
-
-Result = TypeVar("Result")
 
 # Django keeps the cache backends in context variables, so each new context would connect to the cache again. Each item
 # has the backends that an earlier context has used, by alias. append() and pop() need no lock.
@@ -36,7 +34,7 @@ def _forget_caches(*, setting: str, **kwargs: Any) -> None:
         _idle_caches.clear()
 
 
-def run_like_request(function: Callable[..., Result], *arguments: Any) -> Result:
+def run_like_request[Result](function: Callable[..., Result], *arguments: Any) -> Result:
     """Call the function in a new context, so that it leaves no context variable behind.
 
     The context has the site's script prefix, cache backends that no other thread is using, and a copy of this thread's
@@ -45,7 +43,9 @@ def run_like_request(function: Callable[..., Result], *arguments: Any) -> Result
     return Context().run(_run, decimal.getcontext().copy(), function, arguments)
 
 
-def _run(decimal_context: decimal.Context, function: Callable[..., Result], arguments: tuple[Any, ...]) -> Result:
+def _run[Result](
+    decimal_context: decimal.Context, function: Callable[..., Result], arguments: tuple[Any, ...]
+) -> Result:
     decimal.setcontext(decimal_context)
     if settings.FORCE_SCRIPT_NAME is not None:
         set_script_prefix(settings.FORCE_SCRIPT_NAME)

@@ -211,7 +211,7 @@ def _closing_cursors(connection: Any) -> Iterator[None]:
     try:
         with connection.execute_wrapper(collect):
             yield
-    except (Exception, Blocked):
+    except Exception, Blocked:
         for cursor in cursors:
             try:
                 cursor.close()

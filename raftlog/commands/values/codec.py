@@ -285,7 +285,7 @@ def _has_fixed_offset(zone: datetime.tzinfo, year: int) -> bool:
     """pydantic, dateutil and pytz have classes of their own. Without a date, a zone may state its standard offset."""
     try:
         offset = zone.utcoffset(None)
-    except (AttributeError, NotImplementedError, TypeError):
+    except AttributeError, NotImplementedError, TypeError:
         return False
     winter_and_summer = (datetime.datetime(year, month, 15, tzinfo=zone) for month in (1, 7))
     return offset is not None and all(day.utcoffset() == offset for day in winter_and_summer)

@@ -86,12 +86,12 @@ def rebuild(declared: type[Exception], state: bytes, text: str) -> Exception:
     try:
         kind = declared if path == _path_of(declared) else _find_class(path, declared)
         error = _new_exception(kind, [_build(codec.decode(each)) for each in arguments])
-    except (LookupError, TypeError, ValueError, named.Mismatch):
+    except LookupError, TypeError, ValueError, named.Mismatch:
         error = _with_text_only(declared, text)
     for name, encoded in attributes.items():
         try:
             object.__setattr__(error, name, _build(codec.decode(encoded)))
-        except (AttributeError, LookupError, TypeError, ValueError, named.Mismatch):
+        except AttributeError, LookupError, TypeError, ValueError, named.Mismatch:
             continue
     return error
 

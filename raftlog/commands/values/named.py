@@ -13,7 +13,7 @@ import functools
 import inspect
 from collections.abc import Callable, Collection, Iterable, Mapping
 from decimal import Decimal
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 from uuid import UUID
 
 import msgspec
@@ -25,10 +25,8 @@ _NO_DEFAULT: Final = object()
 _CONSTANT_FACTORIES: Final = (list, tuple, dict, set, frozenset, str, bytes, int, float, bool, Decimal)
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
 
-_T = TypeVar("_T")
 
-
-def _once_per_class(function: Callable[[Any], _T]) -> Callable[[Any], _T]:
+def _once_per_class[T](function: Callable[[Any], T]) -> Callable[[Any], T]:
     """Cache a fact about a class, because a value may hold thousands of its instances."""
     return functools.lru_cache(maxsize=1024)(function)
 
@@ -67,7 +65,7 @@ def find_member(kind: Any, stored: EnumMember) -> Any:
             return members[0]
         is_flag = issubclass(kind, enum.Flag)
         found = kind(stored.unnamed_bits if is_flag else stored.value)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise Mismatch(f"lacks the given member of {kind.__name__}") from None
     if member_of(found).names or (members and not is_flag):
         raise Mismatch(f"has another name for the given value of {kind.__name__}")
@@ -258,7 +256,7 @@ def is_same(first: Any, second: Any) -> bool:
     """Like `==`, but this includes fields that are declared with `compare=False`."""
     try:
         return first is second or bool(first == second and canonical(first) == canonical(second))
-    except (ArithmeticError, TypeError, ValueError):  # a default may be anything, such as an array
+    except ArithmeticError, TypeError, ValueError:  # a default may be anything, such as an array
         return False
 
 

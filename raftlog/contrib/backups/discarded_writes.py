@@ -67,7 +67,7 @@ def _applied_index(settings: Settings, outline: RaftLog) -> int:
     try:
         found = inspect_database(settings.database)
         check_position(found, outline, cluster_id="")
-    except (DatabaseError, IdentityMismatch):
+    except DatabaseError, IdentityMismatch:
         return 0
     return found.applied_index
 

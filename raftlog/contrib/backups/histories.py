@@ -54,7 +54,7 @@ class StoredHistory:
             return self.positions[position.index] == position
         try:
             return self.read(position.index, keys=None).position_at(position.index) == position
-        except (DamagedFile, KeyUnavailable):
+        except DamagedFile, KeyUnavailable:
             return None
 
     def archived_until(self, start: LogPosition) -> LogPosition:

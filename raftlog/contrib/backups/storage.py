@@ -14,7 +14,7 @@ import posixpath
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any, BinaryIO, Final, TypeVar, cast
+from typing import Any, BinaryIO, Final, cast
 
 from blake3 import blake3
 from django.conf import settings as django_settings
@@ -31,8 +31,6 @@ from raftlog.snapshots.progress import Progress, ignore_progress
 from raftlog.snapshots.published import HOW_TO_KEEP_PRIVATE, bucket_of, why_storage_is_published
 
 COPY_BYTES: Final = 1 << 20
-
-_Result = TypeVar("_Result")
 
 
 class BackupStorage:
@@ -97,7 +95,7 @@ class BackupStorage:
 
     # The connection
 
-    def _call(self, action: str, subject: str, operation: Callable[[], _Result]) -> _Result:
+    def _call[Result](self, action: str, subject: str, operation: Callable[[], Result]) -> Result:
         storage = None
         try:
             storage = self._connected()

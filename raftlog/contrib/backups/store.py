@@ -84,7 +84,7 @@ class BackupStore:
         """Return the name of the host that stored a backup or a head, or "" if that is unknown."""
         try:
             return self.storage.read(self._marker_path(names.completion_marker(file))).decode(errors="replace").strip()
-        except (DamagedFile, KeyUnavailable):
+        except DamagedFile, KeyUnavailable:
             return ""
 
     # Writing

@@ -176,7 +176,7 @@ class _Search:
                 continue
             try:
                 yield from self._follow_write_set(payload[HEADER_BYTES:])
-            except (MalformedEntry, LookupError):  # no host has applied it (rule: malformed entries)
+            except MalformedEntry, LookupError:  # no host has applied it (rule: malformed entries)
                 continue
             except (InvalidEntry, Refused, sqlite3.Error) as error:
                 self.problems.append(f"entry {index} cannot be read ({error})")

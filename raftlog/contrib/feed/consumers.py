@@ -335,5 +335,5 @@ def _parse(text: str | None) -> tuple[dict[str, type[Model]], int | None]:
 def _model(label: str) -> type[Model]:
     try:
         return cast("type[Model]", apps.get_model(label))
-    except (LookupError, ValueError):
+    except LookupError, ValueError:
         raise LookupError(f"there is no model {label[:60]!r}: use the form app_label.model") from None

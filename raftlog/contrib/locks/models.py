@@ -7,7 +7,7 @@ in microseconds of the lock clock, `LockClock.elapsed`, which has no meaning els
 from __future__ import annotations
 
 from datetime import datetime
-from typing import ClassVar, TypeVar
+from typing import ClassVar
 
 from django.db import models, router
 
@@ -15,10 +15,8 @@ from raftlog.models import ReplicatedModel
 
 NAME_LENGTH = 200
 
-Row = TypeVar("Row", bound=models.Model)
 
-
-class WriteAliasManager(models.Manager[Row]):
+class WriteAliasManager[Row: models.Model](models.Manager[Row]):
     """Reads through the alias that writes, even if a project's router sends all reads to a replica.
 
     Another connection does not see the claims of the leader's open transaction, so a lock would be granted twice.

@@ -11,7 +11,7 @@ import functools
 import logging
 import threading
 from collections.abc import Callable
-from typing import Final, ParamSpec, TypeVar, overload
+from typing import Final, overload
 
 from asgiref.sync import iscoroutinefunction
 
@@ -35,9 +35,6 @@ logger = logging.getLogger("raftlog.singleton")
 
 DEFAULT_NAME: Final = "default"
 DEFAULT_TTL: Final = 15.0  # seconds until another process can take over if the winner dies
-
-P = ParamSpec("P")
-R = TypeVar("R")
 
 
 def lock_name(name: str) -> str:
@@ -119,16 +116,16 @@ def election(name: str = DEFAULT_NAME, *, ttl: float = DEFAULT_TTL) -> Election:
 
 
 @overload
-def singleton(function: Callable[P, R], /) -> Callable[P, R | None]: ...
+def singleton[**P, R](function: Callable[P, R], /) -> Callable[P, R | None]: ...
 
 
 @overload
-def singleton(
+def singleton[**P, R](
     *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL
 ) -> Callable[[Callable[P, R]], Callable[P, R | None]]: ...
 
 
-def singleton(
+def singleton[**P, R](
     function: Callable[P, R] | None = None, /, *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL
 ) -> Callable[..., object]:
     """Decorate a function that every process calls periodically, so that it runs in only one of them.
@@ -166,7 +163,7 @@ def singleton(
     return decorate if function is None else decorate(function)
 
 
-def run(main: Callable[[Lease], R], *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL) -> R:
+def run[R](main: Callable[[Lease], R], *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL) -> R:
     """Wait until this process is the winner, then call `main(lease)` and return its result.
 
     `main` should call `lease.check()` before each piece of work. If that check raises `LockLost`, this function waits

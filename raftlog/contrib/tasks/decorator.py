@@ -7,14 +7,12 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
-from typing import Any, Final, NamedTuple, TypeVar, cast, overload
+from typing import Any, Final, NamedTuple, cast, overload
 
 from django.utils.module_loading import import_string
 
 from raftlog.contrib.tasks.requirements import require_app
 from raftlog.contrib.tasks.time_limit import with_time_limit
-
-F = TypeVar("F", bound=Callable[..., Any])
 
 DEFAULT_ATTEMPTS: Final = 10
 MAX_ATTEMPTS: Final = 1_000  # a task's row lists the worker of each
@@ -29,11 +27,13 @@ class RetryPolicy(NamedTuple):
 
 
 @overload
-def repeatable(function: F, /) -> F: ...
+def repeatable[F: Callable[..., Any]](function: F, /) -> F: ...
 
 
 @overload
-def repeatable(*, attempts: int = DEFAULT_ATTEMPTS, time_limit: float = DEFAULT_TIME_LIMIT) -> Callable[[F], F]: ...
+def repeatable[F: Callable[..., Any]](
+    *, attempts: int = DEFAULT_ATTEMPTS, time_limit: float = DEFAULT_TIME_LIMIT
+) -> Callable[[F], F]: ...
 
 
 def repeatable(
@@ -56,7 +56,7 @@ def repeatable(
             f"@repeatable: time_limit is {time_limit!r}; it must be above 0 and at most {MAX_TIME_LIMIT:g} seconds"
         )
 
-    def mark(function: F) -> F:
+    def mark[F: Callable[..., Any]](function: F) -> F:
         if not inspect.isfunction(function):
             raise TypeError(
                 f"@repeatable needs a function, but got {type(function).__name__}. Put it below @task, and pass its "

@@ -156,7 +156,7 @@ def port_row(settings: Settings) -> Row:
         except OSError as error:
             try:
                 fetch_status(settings, timeout=1)
-            except (RaftlogError, OSError):
+            except RaftlogError, OSError:
                 return ("port", FAILED, f"{host}:{port}: {error}. Stop the process that uses the port, or change BIND.")
             return ("port", OK, f"{host}:{port}: this host's node is running")
     return ("port", OK, f"{host}:{port} is free")

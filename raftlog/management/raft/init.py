@@ -152,7 +152,7 @@ def next_steps(settings: Settings) -> list[Step]:
     for node_id, address in others.items():
         try:
             cluster_id = fetch_status(settings, address).cluster_id
-        except (RaftlogError, OSError):
+        except RaftlogError, OSError:
             steps.append(raft_step(node_id, "run"))
             continue
         if cluster_id:  # otherwise the node is already waiting to be added

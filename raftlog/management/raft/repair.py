@@ -203,7 +203,7 @@ def describe_leader(settings: Settings, others: list[str], timeout: float) -> st
     for address in others:
         try:
             status = fetch_status(settings, address, timeout=timeout)
-        except (RaftlogError, OSError):
+        except RaftlogError, OSError:
             continue
         if status.leader_id not in ("", settings.node_id):
             return f"{status.leader_id} is the leader, so the lost entries can be fetched again."

@@ -398,7 +398,7 @@ class Comparison(Component):
         """
         try:
             answer = self._send(peer, GetRunningHashes(index, is_awaited=index == self._watch.unconfirmed))
-        except (RaftlogError, OSError):
+        except RaftlogError, OSError:
             return None
         return answer if answer.cluster_id == self._service.state.raft.configuration.cluster_id else None
 

@@ -33,7 +33,6 @@ from raftlog.operations.divergence.table_sums import CHUNK, ScanEnded, pausing, 
 from raftlog.raft.server.component import Component
 from raftlog.raft.server.node_request import (
     Acknowledgement,
-    Answer,
     Handler,
     Handlers,
 )
@@ -118,7 +117,7 @@ class Digest(threading.Thread):
             stale=self.stale,
         )
 
-    def read_rows(self, request: RowRequest[Answer]) -> Answer:
+    def read_rows[Answer](self, request: RowRequest[Answer]) -> Answer:
         """Answer a request about the snapshot's rows. Raises RaftlogError if the snapshot has been closed."""
         self._asked_at = clock.monotonic()
         return request.answer_from(self._reader)
@@ -239,7 +238,7 @@ class Digests(Component):
             raise RaftlogError("this digest is gone because the node restarted or another digest began. Run it again")
         return digest
 
-    def _read_rows(self, request: RowRequest[Answer]) -> Answer:
+    def _read_rows[Answer](self, request: RowRequest[Answer]) -> Answer:
         if request.digest:
             return self._find(request.digest).read_rows(request)
         with contextlib.closing(self._open_reader()) as reader:

@@ -82,7 +82,7 @@ class ForkServer:
             self._resume()
             socket.send_fds(self._socket, [_NUMBER.pack(number)], descriptors)
             response: int = _NUMBER.unpack(self._socket.recv(_NUMBER.size, socket.MSG_WAITALL))[0]
-        except (OSError, struct.error):
+        except OSError, struct.error:
             self._fail()
         return response
 

@@ -39,7 +39,7 @@ class MemoryLimit(NamedTuple):
             size = int(self.path.read_text())  # a running container can be resized
             fields = dict(line.split() for line in self.path.with_name("memory.stat").read_text().splitlines())
             used_by_others = max(int(fields[self.usage_field]) - used, 0)
-        except (OSError, ValueError, KeyError):
+        except OSError, ValueError, KeyError:
             return ""
         allowed = int(max(share * (size - used_by_others), MIN_SHARE * size))
         if used <= allowed:
@@ -77,6 +77,6 @@ def anonymous_memory(pid: int) -> int:
     """Return the bytes that a process has in memory apart from files, or 0 if that is unknown."""
     try:
         _, resident, of_files, *_ = (PROC / str(pid) / "statm").read_text().split()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
     return (int(resident) - int(of_files)) * mmap.PAGESIZE

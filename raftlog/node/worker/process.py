@@ -210,7 +210,7 @@ class ProcessWorker(Worker):
                     self.progress.running = None  # likewise, if a call has begun just now
                     return self._after_end(process, batch, "none of its threads could run")
             report = _decode_report(process.channel.recv_bytes())
-        except (EOFError, OSError, msgspec.DecodeError):
+        except EOFError, OSError, msgspec.DecodeError:
             return self._after_end(process, batch)
         if report.is_last:
             self._replace_child()

@@ -45,7 +45,6 @@ from raftlog.operations.divergence.row_requests import RowRequest
 from raftlog.operations.inspection.entries import shorten
 from raftlog.operations.status.report import NodeStatus
 from raftlog.raft.server.node_request import (
-    Answer,
     NodeRequest,
 )
 from raftlog.utils import clock
@@ -86,13 +85,13 @@ class MemberDigest:
     def is_over(self) -> bool:
         return bool(self.error) or self.is_done
 
-    def send(self, request: NodeRequest[Answer]) -> Answer:
+    def send[Answer](self, request: NodeRequest[Answer]) -> Answer:
         return self.client.send(request, self._timeout)
 
     def prepare(self, tables: list[str]) -> None:
         self.send(PrepareDigest(self._digest, tables))
 
-    def read_rows(self, request: RowRequest[Answer]) -> Answer:
+    def read_rows[Answer](self, request: RowRequest[Answer]) -> Answer:
         """Query the digest's snapshot."""
         return self.send(replace(request, digest=self._digest))
 

@@ -27,7 +27,6 @@ from raftlog.operations.divergence.table_sums import (
 )
 from raftlog.raft.consensus.entries import SCHEMA, TRANSACTION
 from raftlog.raft.server.node_request import (
-    Answer,
     Send,
     SendToPeer,
 )
@@ -147,9 +146,9 @@ class Diagnoser:
                 break
         return [row.without_values() for row in found[:MAX_ROWS]]
 
-    def _asking(self, peer: str, question: Callable[[Send], Answer]) -> Answer | None:
+    def _asking[Answer](self, peer: str, question: Callable[[Send], Answer]) -> Answer | None:
         """Return the result of `question`, which queries a peer, or None if the peer does not respond."""
         try:
             return question(partial(self._send, peer))
-        except (RaftlogError, OSError):
+        except RaftlogError, OSError:
             return None

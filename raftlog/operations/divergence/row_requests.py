@@ -11,14 +11,14 @@ from raftlog.apply.transactions.write_set import row_hash
 from raftlog.operations.divergence.table_reader import TableReader
 from raftlog.operations.divergence.table_sums import CHUNK, sum_rows
 from raftlog.operations.inspection.secrets import without_secrets
-from raftlog.raft.server.node_request import Answer, NodeRequest
+from raftlog.raft.server.node_request import NodeRequest
 
 SHOWN: Final = 200  # maximum number of characters or bytes to show of a value
 
 Key = list[Any]  # the values of a row's primary key
 
 
-class RowRequest(NodeRequest[Answer], frozen=True, kw_only=True):
+class RowRequest[Answer](NodeRequest[Answer], frozen=True, kw_only=True):
     """A question about the present rows or, with the ID of a `digest`, about the rows in that digest's snapshot.
 
     A range of keys excludes `after` and includes `upto`. None leaves that end open.
@@ -112,7 +112,7 @@ ROW_REQUESTS: Final = (SumNextChunk, SumRows, HashRows, DescribeRow)
 class ReadRows(Protocol):
     """Answers a request from the rows of one particular node. Raises RaftlogError, OSError."""
 
-    def __call__(self, request: RowRequest[Answer], /) -> Answer: ...
+    def __call__[Answer](self, request: RowRequest[Answer], /) -> Answer: ...
 
 
 def reading(reader: TableReader) -> ReadRows:

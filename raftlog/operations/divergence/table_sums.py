@@ -94,7 +94,7 @@ def remainders(
             try:
                 with reader.snapshot() as snapshot:
                     index, found = snapshot.applied_index, remainder_of(snapshot, name, pause)
-            except (GivesWay, TableRewritten):
+            except GivesWay, TableRewritten:
                 continue
             if found.sum == EMPTY:
                 break

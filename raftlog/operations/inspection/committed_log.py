@@ -123,6 +123,6 @@ class CommittedLog:
         try:
             self._service.read(timeout, lambda index, reason: answer.set_result(index))
             index = answer.result(timeout)
-        except (RaftlogError, TimeoutError):
+        except RaftlogError, TimeoutError:
             return False
         return 0 < index <= self.state().commit_index

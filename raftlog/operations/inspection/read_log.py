@@ -242,7 +242,7 @@ def rejections_of(settings: Settings, source: LogSource) -> RejectionsOf:
             with staleness.local_reads():
                 known = read_rejections(connection, first, last)
                 return known._replace(first_keys=read_first_keys(connection, first, last))
-        except (DatabaseError, ImproperlyConfigured, RaftlogError):  # a log can be read without its database
+        except DatabaseError, ImproperlyConfigured, RaftlogError:  # a log can be read without its database
             return None
 
     if isinstance(source, DirectorySource):  # a directory does not say which of its entries are committed

@@ -81,7 +81,7 @@ def _without_secret_json(text: str) -> Any:
         return text
     try:
         return json.dumps(_without_secret_fields(json.loads(text)), ensure_ascii=False)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return hide(text)
 
 

@@ -39,7 +39,7 @@ def find_metadata(directory: Path) -> Metadata | None:
     """Return the metadata of a data directory, or None if it is missing or unreadable."""
     try:
         return load_metadata(RealFileSystem(), str(directory))
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return None
 
 

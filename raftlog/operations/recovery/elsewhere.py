@@ -23,7 +23,7 @@ from raftlog.operations.divergence.table_reader import TableReader
 from raftlog.operations.divergence.table_sums import CHUNK, remainders
 from raftlog.operations.inspection.requests import DescribeEntry
 from raftlog.operations.recovery.survivors import other_members
-from raftlog.raft.server.node_request import Answer, NodeRequest
+from raftlog.raft.server.node_request import NodeRequest
 from raftlog.snapshots.unreplicated import Found
 
 TIMEOUT: Final = 30.0  # seconds to wait for a response
@@ -36,7 +36,7 @@ class RunningMember(NamedTuple):
     node_id: str
     address: str
 
-    def send(self, request: NodeRequest[Answer]) -> Answer:
+    def send[Answer](self, request: NodeRequest[Answer]) -> Answer:
         """Send a request to this node. Raises RaftlogError, OSError."""
         return send(self.settings, request, target=self.address, timeout=TIMEOUT)
 

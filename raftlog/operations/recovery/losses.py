@@ -158,7 +158,7 @@ def entries_not_applied(settings: Settings) -> Loss:
     """
     try:
         log = DirectorySource(settings.data_dir)
-    except (StorageError, OSError):
+    except StorageError, OSError:
         return Loss()
     with contextlib.closing(log):
         applied = inspect_database(settings.database).applied_index

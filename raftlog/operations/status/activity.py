@@ -46,7 +46,7 @@ def ask_members(members: Iterable[str], fetch: Callable[[str], NodeActivity]) ->
     def ask_member(node_id: str) -> NodeActivity:
         try:
             return fetch(node_id)
-        except (RaftlogError, OSError):
+        except RaftlogError, OSError:
             return NodeActivity(f"node {node_id} does not respond")
 
     return in_parallel(ask_member, sorted(members))

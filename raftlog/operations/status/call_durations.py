@@ -32,7 +32,7 @@ def median_durations(settings: Settings, timeout: float) -> dict[str, tuple[floa
     """Return, by command, the seconds between which its median lies. Without a node on this host, return nothing."""
     try:
         members = fetch_status(settings, timeout=timeout).members
-    except (RaftlogError, OSError):
+    except RaftlogError, OSError:
         return {}
 
     def ask_member(node_id: str) -> dict[str, DurationHistogram]:

@@ -7,11 +7,8 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Mapping
-from typing import TypeVar
 
 from raftlog.raft.consensus.configuration import Configuration
-
-Number = TypeVar("Number", int, float)
 
 
 class VoteResult(enum.Enum):
@@ -27,7 +24,9 @@ def majority_of(count: int) -> int:
     return count // 2 + 1
 
 
-def majority_value(configuration: Configuration, values: Mapping[str, Number], missing: Number) -> Number:
+def majority_value[Number: (int, float)](
+    configuration: Configuration, values: Mapping[str, Number], missing: Number
+) -> Number:
     """The largest value that a majority has reached: each server of some majority has it or more.
 
     Servers without a value count as `missing`, which is also the answer if there are no voters.
@@ -38,7 +37,9 @@ def majority_value(configuration: Configuration, values: Mapping[str, Number], m
     return min(value, _majority_value(configuration.outgoing, values, missing)) if configuration.outgoing else value
 
 
-def _majority_value(voters: tuple[str, ...], values: Mapping[str, Number], missing: Number) -> Number:
+def _majority_value[Number: (int, float)](
+    voters: tuple[str, ...], values: Mapping[str, Number], missing: Number
+) -> Number:
     return sorted([values.get(voter, missing) for voter in voters])[-majority_of(len(voters))]
 
 

@@ -179,5 +179,5 @@ def read_last_end(directory: Path) -> LastEnd | None:
     """None if there is no file, or if it cannot be read."""
     try:
         return msgspec.json.decode((directory / LAST_END).read_bytes(), type=LastEnd)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None

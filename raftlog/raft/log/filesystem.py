@@ -19,7 +19,7 @@ import os
 import shutil
 import sys
 import weakref
-from typing import Final, Protocol, TypeAlias
+from typing import Final, Protocol
 
 from raftlog.exceptions.storage import DirectoryInUse
 from raftlog.raft.log.access import own_as_directory
@@ -29,7 +29,7 @@ if sys.platform != "win32":  # see conf/platforms.py
     import fcntl
 
 SECTOR_BYTES: Final = 512
-Buffer: TypeAlias = bytes | bytearray | memoryview
+type Buffer = bytes | bytearray | memoryview
 _ZEROS: Final = bytes(1 << 20)
 # The errors with which a file system, such as a network share, reports that it lacks F_FULLFSYNC.
 _NO_FULL_SYNC: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})

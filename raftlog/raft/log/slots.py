@@ -13,7 +13,7 @@ import struct
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass
-from typing import Final, Generic, TypeVar
+from typing import Final
 from zlib import crc32
 
 import msgspec
@@ -23,8 +23,6 @@ from raftlog.raft.log.filesystem import SECTOR_BYTES, File, FileSystem
 
 _HEADER: Final = struct.Struct("<8sQI")
 _CRC: Final = struct.Struct("<I")
-
-Value = TypeVar("Value")
 
 
 def with_crc(data: bytes) -> bytes:
@@ -37,7 +35,7 @@ def has_crc(sectors: bytes) -> bool:
     return with_crc(sectors[: -_CRC.size]) == sectors
 
 
-class Slots(Generic[Value]):
+class Slots[Value]:
     """The format of one kind of two-slot file. Immutable. `loss` describes what is lost if the file is."""
 
     def __init__(self, name: str, magic: bytes, sectors: int, kind: type[Value], loss: str) -> None:
@@ -117,7 +115,7 @@ class Slots(Generic[Value]):
 
 
 @dataclass(slots=True)
-class SlotFile(Generic[Value]):
+class SlotFile[Value]:
     """An open file whose newest slot has `sequence` and `value`. Only one thread at a time may save."""
 
     slots: Slots[Value]

@@ -113,7 +113,7 @@ class Peer:
             messages, fetch = self._due
             try:
                 rest = self._channel.start_sending(messages, self._urgent) if messages else None
-            except (OSError, TransportError):
+            except OSError, TransportError:
                 rest = None  # the connection's thread notices the end, and logs the end
             if rest is not None or fetch is not None:
                 self._start_thread(f"sender-{self.peer}", partial(self._send_slowly, rest, fetch), self._channel.close)
@@ -132,7 +132,7 @@ class Peer:
                 if messages := self._fetch(fetch):
                     set_status("sending")
                     self._channel.send(messages, self._urgent)
-        except (OSError, TransportError):
+        except OSError, TransportError:
             pass  # the connection's thread notices the end, and logs it
         if self._take_more():
             self._send()
@@ -141,7 +141,7 @@ class Peer:
         state = self._state
         try:
             batch = state.log_store.read(fetch.first_index, fetch.last_index, fetch.max_bytes)
-        except (LogCompacted, LogTruncated):
+        except LogCompacted, LogTruncated:
             return []  # the core already knows, and will send this peer something else
         with state.monitor:
             message = state.raft.fetched(fetch, batch, state.monitor.monotonic())

@@ -277,7 +277,7 @@ class RaftServer(ports.Proposer):
             batch = state.raft.log.slice(index, index, 1)
         try:
             batch = batch or state.log_store.read(index, index, 1)
-        except (LogCompacted, LogTruncated):
+        except LogCompacted, LogTruncated:
             return None
         return batch.payloads[0]
 

@@ -6,7 +6,7 @@ import logging
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Final, TypeVar
+from typing import Final
 
 from raftlog.utils import clock, staleness
 from raftlog.utils.log_fields import log_fields
@@ -23,10 +23,8 @@ OnDeath = Callable[[str, BaseException], None]
 # Starts a thread, given its name, its body, and a function that makes the body return when the node stops.
 StartThread = Callable[[str, Callable[[SetStatus], None], Callable[[], None]], None]
 
-T = TypeVar("T")
 
-
-def in_background(name: str, function: Callable[[], T]) -> Future[T]:
+def in_background[T](name: str, function: Callable[[], T]) -> Future[T]:
     """Call `function` in a daemon thread. A hung call in an executor's thread would keep the process from exiting."""
     future: Future[T] = Future()
 

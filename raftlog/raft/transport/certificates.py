@@ -166,7 +166,7 @@ def read_expiry(certificate: str, authorities: str) -> dict[str, float]:
     def load(path: str) -> list[x509.Certificate]:
         try:
             return x509.load_pem_x509_certificates(Path(path).read_bytes())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return []
 
     chain, trusted = load(certificate), load(authorities)

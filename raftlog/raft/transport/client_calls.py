@@ -10,7 +10,7 @@ import msgspec
 
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.exceptions.transport import HandshakeRefused, RequestFailed
-from raftlog.raft.server.node_request import Answer, NodeRequest
+from raftlog.raft.server.node_request import NodeRequest
 from raftlog.raft.server.ports import UNKNOWN, Done, Outcome, not_proposed
 from raftlog.raft.transport.client_messages import Propose, Request, RequestAnswer
 from raftlog.raft.transport.close_codes import GOING_AWAY, TIMEOUT
@@ -55,7 +55,7 @@ class PendingRequest(NamedTuple):
         return Request.of(request_id, self.to_resend.with_time_left(max(self.deadline - now, 0.0)))
 
 
-def result_of(request: NodeRequest[Answer], answer: RequestAnswer) -> Answer:
+def result_of[Answer](request: NodeRequest[Answer], answer: RequestAnswer) -> Answer:
     """Decode the node's answer to `request`. Raises NodeUnavailable or RequestFailed."""
     if answer.error == NodeUnavailable.__name__:
         raise NodeUnavailable(answer.text)

@@ -6,7 +6,7 @@ import os
 import socket
 import ssl
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeAlias, TypeVar
+from typing import TYPE_CHECKING
 
 from raftlog.exceptions.transport import FrameRefused, HandshakeRefused, TlsFailed, TransportError
 from raftlog.raft.server.lease_page import LeasePage
@@ -30,11 +30,10 @@ if TYPE_CHECKING:
 else:  # an application's process talks only to the node on its own host
     websocket = LazyModule("raftlog.raft.transport.websocket")
 
-T = TypeVar("T")
-ClientTls: TypeAlias = Callable[[], ssl.SSLContext]
+type ClientTls = Callable[[], ssl.SSLContext]
 
 
-class Connection(MessageSocket[T]):
+class Connection[T](MessageSocket[T]):
     """Call open() once, then send() and receive(). Any thread may call close() at any time."""
 
     def __init__(

@@ -20,7 +20,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Final, Generic, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -49,8 +49,6 @@ CHUNK: Final = 1
 
 _CHUNK_HEADER: Final = struct.Struct(">QQ")
 
-T = TypeVar("T")
-
 
 class FrameProtection(Protocol):
     """The format of the frames in one direction of a session, with its key."""
@@ -62,7 +60,7 @@ class FrameProtection(Protocol):
         """Return the kind and body of a frame that begins with `sequence`, or None if its tag is wrong."""
 
 
-class Codec(Generic[T]):
+class Codec[T]:
     """Encodes and decodes lists of messages of one union type. Stateless and thread-safe."""
 
     def __init__(self, message_type: Any) -> None:
@@ -99,7 +97,7 @@ def check_ends(messages: Sequence[PeerMessage], peer: str, own: str) -> None:
             )
 
 
-class FrameWriter(Generic[T]):
+class FrameWriter[T]:
     """The sending half of a session. Not thread-safe; frames must be sent in the order they were produced."""
 
     def __init__(self, protection: FrameProtection, codec: Codec[T]) -> None:
@@ -142,7 +140,7 @@ class FrameWriter(Generic[T]):
         return self._protection.seal(sequence, kind, body)
 
 
-class FrameReader(Generic[T]):
+class FrameReader[T]:
     """The receiving half of a session. Not thread-safe. After FrameRefused, the connection must be closed."""
 
     def __init__(

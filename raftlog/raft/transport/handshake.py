@@ -30,7 +30,7 @@ import hmac
 import secrets
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -75,8 +75,6 @@ _ABOUT: Final = 2  # the kind of the frame that carries HandshakeInfo
 
 _TO_SERVER: Final = b"frames to the server"
 _TO_CLIENT: Final = b"frames to the client"
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -176,7 +174,7 @@ class HandshakeInfo(msgspec.Struct, array_like=True, frozen=True):
 
 
 @dataclass(frozen=True)
-class Session(Generic[T]):
+class Session[T]:
     """An authenticated connection: the other side, and the two directions."""
 
     remote: RemoteHello
@@ -207,7 +205,7 @@ class _Transcript:
         self.client_proof = derive(b"client proof")
 
 
-def _decode(data: bytes, message_type: type[T], name: str) -> T:
+def _decode[T](data: bytes, message_type: type[T], name: str) -> T:
     """Raises HandshakeRefused if `data` is too large or is not a `message_type`."""
     if len(data) > MAX_HANDSHAKE_BYTES:
         raise HandshakeRefused(
@@ -235,7 +233,7 @@ def _about_frame(identity: Identity, writer: FrameWriter[Any], found_at: str) ->
     return writer.seal(body, _ABOUT)
 
 
-class _Side(Generic[T]):
+class _Side[T]:
     """What the client and the server have in common."""
 
     def __init__(self, identity: Identity, role: str, codec: Codec[T]) -> None:
@@ -274,7 +272,7 @@ class _Side(Generic[T]):
         return self.session
 
 
-class ClientHandshake(_Side[T]):
+class ClientHandshake[T](_Side[T]):
     """The connecting side. Send `hello()`, then the bytes that each receive() returns, until `session` is set.
 
     `on_proved` is called once the server is authenticated. The server may still refuse this side afterwards.
@@ -351,7 +349,7 @@ class ClientHandshake(_Side[T]):
         return [_encode(Proof(transcript.client_proof)), _about_frame(self._identity, session.writer, self._found_at)]
 
 
-class ServerHandshake(_Side[T]):
+class ServerHandshake[T](_Side[T]):
     """The accepting side. Pass incoming bytes to receive() and send what it returns, until `session` is set.
 
     `allow_peer(node_id)` decides whether an authenticated node may connect as a peer.

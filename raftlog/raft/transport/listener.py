@@ -51,7 +51,7 @@ class Listener:
         for _ in range(ACCEPTS_PER_ITERATION):
             try:
                 sock, address = self._socket.accept()
-            except (BlockingIOError, ConnectionError):
+            except BlockingIOError, ConnectionError:
                 return
             except OSError as error:  # the project has used up the descriptors
                 self._drop_one(f"no further connection can be accepted: {error}")

@@ -66,7 +66,7 @@ class LocalServer:
                 connection = LocalConnection(self._inbound, listener.accept()[0])
                 open_ = partial(connection.open, self._lease_descriptor)
                 threading.Thread(target=open_, name="raftlog-handshake", daemon=True).start()
-            except (OSError, RuntimeError):  # closed, or out of resources, in which case the client reports the failure
+            except OSError, RuntimeError:  # closed, or out of resources, in which case the client reports the failure
                 clock.sleep(ACCEPT_PAUSE)
 
     def close(self) -> None:
@@ -146,7 +146,7 @@ class LocalConnection:
             return self._socket.receive()
         except FrameRefused:
             raise
-        except (OSError, TransportError):
+        except OSError, TransportError:
             return None
 
     def _flush(self, rest: Callable[[], None] | None = None) -> None:
@@ -169,7 +169,7 @@ class LocalConnection:
                         self._socket.shut_down()
                         unsent()  # fails immediately, and releases the send lock
                     return
-        except (OSError, TransportError):
+        except OSError, TransportError:
             pass  # the service thread notices that the connection has ended
         except Exception:  # for example, a message that cannot be encoded: the client must not wait forever
             text = "cannot send to %s. This is a bug in raftlog: report it with the traceback"

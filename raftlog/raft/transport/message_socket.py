@@ -11,7 +11,7 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from raftlog.exceptions.transport import FrameRefused, HandshakeRefused, TransportError
 from raftlog.raft.transport.close_codes import NORMAL, TIMEOUT, close_reason
@@ -23,10 +23,8 @@ from raftlog.utils import clock
 SEND_TIMEOUT: Final = 5.0  # seconds for which the socket may accept no data
 CLOSED_HERE: Final = "closed by this side"
 
-T = TypeVar("T")
 
-
-class MessageSocket(Generic[T]):
+class MessageSocket[T]:
     """Any thread may send or close, and one thread receives. A blocked socket call returns every SLICE seconds."""
 
     def __init__(self, sock: socket.socket | None, send_timeout: float) -> None:
@@ -71,7 +69,7 @@ class MessageSocket(Generic[T]):
                 if unsent := self._write(self._framing.encode(frame), socket.MSG_DONTWAIT):
                     rest = partial(self._send_rest, unsent, frames)
                     break
-        except (OSError, TransportError):
+        except OSError, TransportError:
             self.shut_down()  # so that receive() raises too
             raise
         finally:
@@ -84,7 +82,7 @@ class MessageSocket(Generic[T]):
             self._write(unsent)
             for frame in frames:
                 self._write(self._framing.encode(frame))
-        except (OSError, TransportError):
+        except OSError, TransportError:
             self.shut_down()  # part of a frame may have been sent
             raise
         finally:

@@ -5,12 +5,11 @@ from __future__ import annotations
 import datetime
 import enum
 import re
-import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import cached_property
-from typing import Annotated, Any, Generic, Literal, NamedTuple, NewType, NotRequired, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, NewType, NotRequired, TypedDict
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -106,11 +105,8 @@ class Invoice(msgspec.Struct):
     terms: list[Term] = []
 
 
-T = TypeVar("T")
-
-
 @dataclass(slots=True)
-class Page(Generic[T]):
+class Page[T]:
     items: list[T]
 
 
@@ -280,7 +276,6 @@ def test_a_model_is_refused_as_the_annotation_of_a_result():
         command(find)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 14), reason="this Python evaluates annotations at once")
 def test_a_deferred_annotation_may_name_a_class_that_is_defined_later():
     source = "def book(kinds: list[Later]) -> Later: ..."
     exec(compile(source, "shop", "exec", dont_inherit=True), namespace := {"__name__": "shop"})
@@ -372,10 +367,9 @@ def test_an_undefined_name_is_an_error_before_the_call_until_it_is_defined(place
     declared.encode({"value": None}, 1000)
 
 
-@pytest.mark.skipif(sys.version_info < (3, 12), reason="this Python has no `type` statement")
 def test_an_alias_may_be_generic_and_recursive():
-    exec("type Tree[T] = T | list[Tree[T]]", namespace := {})
-    echo, _ = echo_of(namespace["Tree"][Kind])
+    type Tree[T] = T | list[Tree[T]]
+    echo, _ = echo_of(Tree[Kind])
     assert decode_result(echo.encode_result([[Kind.REFUND]]), echo.result_type) == [[Kind.REFUND]]
 
 

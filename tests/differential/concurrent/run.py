@@ -9,15 +9,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from tests.differential.concurrent.play import Hang, Record, Side, play
 from tests.differential.shrinking import Difference
 from tests.differential.steps import Step
 
 ATTEMPTS: Final = 3  # to run a program without an election
-
-Option = TypeVar("Option")
 
 
 class Disturbed(Exception):
@@ -31,7 +29,7 @@ class Choices:
         self._path: list[tuple[int, int]] = []  # for each choice: the option that is taken, and how many there are
         self.made = 0  # in this run
 
-    def choose(self, options: Sequence[Option]) -> Option:
+    def choose[Option](self, options: Sequence[Option]) -> Option:
         if self.made == len(self._path):
             self._path.append((0, len(options)))
         self.made += 1

@@ -157,7 +157,7 @@ class Chaos(ConsensusCluster):
         ]
         try:
             self.do(node_id, lambda raft: raft.propose(payloads, self.proposed, self.now))
-        except (NotLeader, Overloaded):
+        except NotLeader, Overloaded:
             return
         self.proposed += len(payloads)
 
@@ -280,7 +280,7 @@ class Moving(Chaos):
                 try:
                     self.do(node_id, lambda raft: self._change(raft, voters, learners))
                     self.changes += 1
-                except (ConfigurationChangeRefused, NotLeader):
+                except ConfigurationChangeRefused, NotLeader:
                     pass
 
     def _change(self, raft: Raft, voters: list[str], learners: list[str]) -> None:

@@ -289,7 +289,7 @@ class Program:
                     raise RolledBack
         except TransactionConflict:
             raise
-        except (RolledBack, IntegrityError):
+        except RolledBack, IntegrityError:
             for call in calls[first:]:
                 call.inserts_into = ""
             calls.append(Call(f"ROLLBACK TO {name}"))

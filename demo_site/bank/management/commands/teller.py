@@ -50,7 +50,7 @@ def answer(kind: str, reference: str, **write: Any) -> str:
                 outcome(unknown.proposal_id, timeout=LOOKUP_TIMEOUT)
         except NotEnoughMoney:
             return f"refused{note}"
-        except (OperationalError, RetryableError, OutcomeUnknown):
+        except OperationalError, RetryableError, OutcomeUnknown:
             clock.sleep(PAUSE)
         else:
             return f"paid{note}"

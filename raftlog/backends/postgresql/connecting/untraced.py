@@ -7,14 +7,14 @@ report each probe as a trace, and export the rows that raftlog's statements cont
 from __future__ import annotations
 
 import inspect
-from typing import Any, TypeVar
+from typing import Any
 
 import psycopg
 
-ConnectionT = TypeVar("ConnectionT", bound=psycopg.Connection[Any])
 
-
-def connect_untraced(connection_class: type[ConnectionT], **parameters: Any) -> ConnectionT:
+def connect_untraced[ConnectionT: psycopg.Connection[Any]](
+    connection_class: type[ConnectionT], **parameters: Any
+) -> ConnectionT:
     """Open a connection in autocommit mode, with these parameters of psycopg.connect(). Raises psycopg.Error."""
     connect = inspect.unwrap(connection_class.connect)
     if getattr(connect, "__self__", None) is not connection_class:  # the wrapper does not expose the bound method

@@ -187,7 +187,7 @@ def _lock_tables(session: Session, step: Replay, lock_timeout: str) -> bool:
             f"SAVEPOINT raftlog_large; SET LOCAL lock_timeout = {own_timeout}; "
             f"LOCK {listed} IN SHARE ROW EXCLUSIVE MODE"
         )
-    except (errors.LockNotAvailable, errors.DeadlockDetected, errors.InsufficientPrivilege):
+    except errors.LockNotAvailable, errors.DeadlockDetected, errors.InsufficientPrivilege:
         session.run(_UNDO)
         return False
     session.run(f"RELEASE raftlog_large; SET LOCAL lock_timeout = '{lock_timeout}'")

@@ -193,7 +193,7 @@ class Gate:
         try:
             for (table,) in self._run(_SQL["gates"]).fetchall():
                 self._run(f"SET LOCAL lock_timeout = {round(seconds * 1000)}; DROP TABLE IF EXISTS {table}")
-        except (errors.LockNotAvailable, errors.DeadlockDetected):
+        except errors.LockNotAvailable, errors.DeadlockDetected:
             return False
         return True
 

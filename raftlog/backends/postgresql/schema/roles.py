@@ -155,7 +155,7 @@ def survey(log: TransactionLog) -> Servers:
         if not is_listening(settings) and not log.read_index():  # a single host needs no running node
             return {settings.node_id: describe_server(settings.database)}
         return send(settings, DescribeRoles(everywhere=True), timeout=ASK_TIMEOUT)
-    except (RaftlogError, OSError, psycopg.Error):
+    except RaftlogError, OSError, psycopg.Error:
         return {settings.node_id: None}
 
 

@@ -7,7 +7,7 @@ describe its own server, and then to connect to the others (inspection.py).
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from django.db import connections
 
@@ -16,11 +16,8 @@ from raftlog.backends.postgresql.server_checks.inspection import Attempt, Inspec
 from raftlog.conf import Settings
 from raftlog.operations.ask import in_parallel, send
 from raftlog.raft.server.node_request import (
-    Answer,
     NodeRequest,
 )
-
-Info = TypeVar("Info", bound=ServerInfo)
 
 
 class Survey(NamedTuple):
@@ -40,7 +37,7 @@ def is_needed(settings: Settings, members: Mapping[str, str]) -> bool:
 def run(settings: Settings, members: Mapping[str, str], timeout: float) -> Survey:
     """Survey the servers of `members`, which maps node IDs to the addresses of their nodes."""
 
-    def send_to(node_id: str, request: NodeRequest[Answer]) -> Answer:
+    def send_to[Answer](node_id: str, request: NodeRequest[Answer]) -> Answer:
         return send(settings, request, target=members[node_id], timeout=timeout + 2)
 
     def describe(node_id: str) -> PublishedServer | InspectionFailure:
@@ -68,5 +65,5 @@ def run(settings: Settings, members: Mapping[str, str], timeout: float) -> Surve
     return Survey(servers, by_server)
 
 
-def _result(answer: Info) -> Info | InspectionFailure:
+def _result[Info: ServerInfo](answer: Info) -> Info | InspectionFailure:
     return InspectionFailure(answer.error) if answer.error else answer

@@ -310,7 +310,7 @@ class Router:
         try:
             self._begin_on(primary, index=0, modes="")
             is_ready = True
-        except (psycopg.Error, PrimaryLost, ReadNotConfirmed):
+        except psycopg.Error, PrimaryLost, ReadNotConfirmed:
             is_ready = False
         finally:
             self.roll_back()

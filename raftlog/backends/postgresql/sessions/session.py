@@ -192,7 +192,7 @@ class Session:
             return
         try:
             self.use_schema_version(self.fetch_value("SELECT raftlog.schema_version()"))
-        except (errors.InvalidSchemaName, errors.UndefinedFunction):  # no node has used this database yet
+        except errors.InvalidSchemaName, errors.UndefinedFunction:  # no node has used this database yet
             self.use_schema_version(None)
 
     def schema_changed(self) -> None:

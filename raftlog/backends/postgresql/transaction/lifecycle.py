@@ -200,7 +200,7 @@ class Transaction(BaseTransaction):
     def _may_have_moved(self) -> bool:
         try:
             return self.router.has_moved()
-        except (ReadNotConfirmed, psycopg.OperationalError):
+        except ReadNotConfirmed, psycopg.OperationalError:
             return True
 
     # Begin
@@ -250,7 +250,7 @@ class Transaction(BaseTransaction):
         try:
             with _noting_failure(writes=writes):
                 return self.router.begin(modes)
-        except (errors.InvalidSchemaName, errors.UndefinedFunction, errors.UndefinedTable):
+        except errors.InvalidSchemaName, errors.UndefinedFunction, errors.UndefinedTable:
             # Beginning a transaction uses raftlog's tables and functions. The node normally creates them, but a test
             # database has no node, so its first transaction does.
             self.router.roll_back()
@@ -429,7 +429,7 @@ class Transaction(BaseTransaction):
             self.applier.close()
         if self.unblocker is not None:
             self.unblocker.stop()
-            # After a fork without hooks, Python 3.13 mistakes a thread that was never joined for one of the child's.
+            # After a fork without hooks, Python mistakes a thread that was never joined for one of the child's.
             self.unblocker.join(1.0)
 
 

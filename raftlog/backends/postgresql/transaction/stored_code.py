@@ -141,7 +141,7 @@ def _observing(current: CurrentTransaction, before: Counts) -> Iterator[None]:
     try:
         after = Counts(*session.fetch_row(COUNT))
         refreshed_views = _check_catalogs(session, before, after)
-    except (errors.InvalidSchemaName, errors.UndefinedFunction):  # the code has dropped raftlog's functions
+    except errors.InvalidSchemaName, errors.UndefinedFunction:  # the code has dropped raftlog's functions
         session.run(_UNDO)
         refuse_and_abort(session, CHANGES_OWN_OBJECTS)
 

@@ -13,7 +13,7 @@ from typing import Final
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
 from raftlog.backends.sqlite3.connection.callbacks import Callbacks
-from raftlog.backends.sqlite3.db_config import can_switch_triggers_off, why_no_virtual_tables
+from raftlog.backends.sqlite3.db_config import why_no_virtual_tables
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.schema.virtual_tables import NO_VIRTUAL_TABLES, VirtualTables
 from raftlog.backends.sqlite3.sql import pragmas
@@ -37,10 +37,6 @@ _AS_TEMPORARY: Final = {
     # Into the temporary schema table, for `CREATE TRIGGER temp.name`.
     sqlite3.SQLITE_INSERT: sqlite3.SQLITE_CREATE_TEMP_TABLE,
 }
-_REFUSED_TRIGGER: Final = (
-    "triggers would fire again on every node, and this version of Python cannot disable them; use Python 3.12 "
-    "or newer, or move their logic into the application"
-)
 _REFUSED_IGNORE: Final = (
     "the connection's authorizer returned SQLITE_IGNORE for a part of a statement that writes, which other hosts may "
     "run in full; return SQLITE_OK or SQLITE_DENY"
@@ -60,8 +56,6 @@ class Authorizer:
         # stored.
         self._acquire = lock.acquire
         self._release = lock.release
-        # Triggers are allowed only if the state machine can stop them from firing a second time.
-        self.allows_triggers = can_switch_triggers_off()
         self._callbacks = callbacks
         # Whether the application's statement runs in a transaction that is ready to capture the statement's rows.
         self._may_write = False
@@ -160,7 +154,7 @@ class Authorizer:
         """Record that one of the project's triggers or views depends on a table."""
         if table in self.virtual_tables or (trigger_or_view, table) in self.virtual_tables.reads_only_its_row:
             return
-        if self.allows_triggers and table not in OWN_TABLES:
+        if table not in OWN_TABLES:
             info.trigger_reads.add(table)
 
     def _refusal_of(self, action: int, first: str, second: str | None, info: StatementInfo | None) -> str:
@@ -192,7 +186,6 @@ class Authorizer:
             return f"virtual table {first} {reason}" if reason else ""
         if action == sqlite3.SQLITE_CREATE_TRIGGER:
             info.makes_trigger = True
-            return "" if self.allows_triggers else _REFUSED_TRIGGER
         return ""
 
     def _is_schema(self, info: StatementInfo) -> bool:

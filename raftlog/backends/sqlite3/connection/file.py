@@ -12,13 +12,11 @@ import sqlite3
 from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote
 
 from raftlog.exceptions.database import DatabaseReplaced
 from raftlog.raft.log.access import make_database
-
-Raw = TypeVar("Raw", bound=sqlite3.Connection)
 
 ATTEMPTS: Final = 5  # to open a file that keeps being replaced
 # While a file with this suffix exists next to the database, the node is rebuilding the database from the log.
@@ -93,7 +91,7 @@ def create_empty(path: str) -> None:
     os.rename(temporary, path)
 
 
-def open_existing(path: str, connect: Callable[[str], Raw]) -> tuple[Raw, DatabaseFile]:
+def open_existing[Raw: sqlite3.Connection](path: str, connect: Callable[[str], Raw]) -> tuple[Raw, DatabaseFile]:
     """Connect to the existing file at `path`, and identify the file that was opened. Raises sqlite3.Error."""
     for _ in range(ATTEMPTS):
         file = DatabaseFile(path)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-import sys
 import weakref
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
@@ -397,30 +396,28 @@ class Connection(sqlite3.Connection):
         """Whether the application has set a limit or callback, which the insert fast path would bypass."""
         return self._has_limits or self.callbacks.has_any
 
-    if sys.version_info >= (3, 12):
-
-        def setconfig(self, op: int, enable: bool = True, /) -> None:
-            is_allowed = any(op == getattr(sqlite3, f"SQLITE_DBCONFIG_{name}", None) for name in _ALLOWED_OPTIONS)
-            with self.lock:
-                if self.getconfig(op) != bool(enable) and not is_allowed:
-                    raise NotReplicable(
-                        f"setconfig() cannot change option {op}, because replication depends on it. Remove the call, "
-                        "or use PRAGMA foreign_keys to switch foreign keys"
-                    )
-                self.has_own_settings = True
-                super().setconfig(op, enable)
-
-        @property
-        def autocommit(self) -> int:
-            return super().autocommit
-
-        @autocommit.setter
-        def autocommit(self, mode: int) -> None:
-            if mode != self.autocommit:
+    def setconfig(self, op: int, enable: bool = True, /) -> bool:
+        is_allowed = any(op == getattr(sqlite3, f"SQLITE_DBCONFIG_{name}", None) for name in _ALLOWED_OPTIONS)
+        with self.lock:
+            if self.getconfig(op) != bool(enable) and not is_allowed:
                 raise NotReplicable(
-                    f"autocommit cannot be set to {mode}, because the sqlite3 module would commit on this host only; "
-                    "use Django's transaction.set_autocommit() or atomic()"
+                    f"setconfig() cannot change option {op}, because replication depends on it. Remove the call, "
+                    "or use PRAGMA foreign_keys to switch foreign keys"
                 )
+            self.has_own_settings = True
+            return super().setconfig(op, enable)
+
+    @property
+    def autocommit(self) -> int:
+        return super().autocommit
+
+    @autocommit.setter
+    def autocommit(self, mode: int) -> None:
+        if mode != self.autocommit:
+            raise NotReplicable(
+                f"autocommit cannot be set to {mode}, because the sqlite3 module would commit on this host only; "
+                "use Django's transaction.set_autocommit() or atomic()"
+            )
 
     # Access to the database without a statement
 

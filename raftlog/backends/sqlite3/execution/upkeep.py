@@ -102,7 +102,7 @@ def _optimize(transaction: Transaction, mask: int) -> None:
     try:
         if statements := _suggestions(transaction, mask):
             _analyze(transaction, statements, OPTIMIZE_WAIT)
-    except (RaftlogError, sqlite3.OperationalError):
+    except RaftlogError, sqlite3.OperationalError:
         _optimizes_from = clock.monotonic() + OPTIMIZE_PAUSE
 
 

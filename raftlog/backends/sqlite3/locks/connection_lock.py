@@ -11,9 +11,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import Any, TypeVar
-
-Result = TypeVar("Result")
+from typing import Any
 
 # Held during a fork. Other threads take this lock to open a connection or to re-enter SQLite, and so wait for the fork
 # to end.
@@ -38,7 +36,7 @@ class ConnectionLock:
         # `fork_lock`.
         self.is_outside_sqlite = False
 
-    def outside_sqlite(self, wait: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
+    def outside_sqlite[Result](self, wait: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
         """Call a function that may block but does not use SQLite, and let other threads fork meanwhile (forking.py).
 
         The caller keeps this lock, and must not hold any of SQLite's own.

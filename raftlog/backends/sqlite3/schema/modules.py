@@ -28,7 +28,7 @@ def require_modules(settings: Settings, modules: Iterable[str]) -> None:
     """Raise NotReplicable if a host lacks one of the modules. Hosts that do not respond are skipped."""
     try:
         members = fetch_status(settings, timeout=TIMEOUT).members
-    except (RaftlogError, OSError):
+    except RaftlogError, OSError:
         return  # the local node is not responding, so the proposal will fail and report that
     with ThreadPoolExecutor(max_workers=min(16, len(members))) as pool:
         answers = pool.map(lambda member: _modules_of(settings, member.address), members.values())
@@ -43,5 +43,5 @@ def require_modules(settings: Settings, modules: Iterable[str]) -> None:
 def _modules_of(settings: Settings, address: str) -> set[str] | None:
     try:
         return {module.lower() for module in send(settings, ListModules(), target=address, timeout=TIMEOUT)}
-    except (RaftlogError, OSError):
+    except RaftlogError, OSError:
         return None

@@ -20,7 +20,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from django.db.utils import IntegrityError
 
@@ -67,8 +67,6 @@ from raftlog.sql.statements import StatementKind
 
 # Seconds that an optimistic transaction waits for the host's write lock, before queueing for the cluster's.
 OPTIMISTIC_WAIT: Final = 0.5
-
-Result = TypeVar("Result")
 
 
 class Transaction(BaseTransaction):
@@ -304,7 +302,7 @@ class Transaction(BaseTransaction):
         """Return the seconds to wait for another holder of the write lock."""
         return self.database.pragma("busy_timeout") / 1000
 
-    def _wait_for_lock(self, function: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
+    def _wait_for_lock[Result](self, function: Callable[..., Result], *arguments: Any, **keywords: Any) -> Result:
         """Call a function that waits for a lock."""
         self.lock_timeout()  # cache the PRAGMA now, because `function` may need the value but must not use SQLite
         return self.lock.outside_sqlite(function, *arguments, **keywords)
@@ -528,7 +526,7 @@ class Transaction(BaseTransaction):
         """Return the status of this host's node, or None if the node does not respond."""
         try:
             return self.lock.outside_sqlite(fetch_status, load_settings())
-        except (RaftlogError, OSError):
+        except RaftlogError, OSError:
             return None
 
     def is_reusable(self) -> bool:

@@ -361,7 +361,7 @@ def _is_directory(alias: str) -> bool:
     """Only the class is examined, because creating a storage can fail while its server is down."""
     try:
         return issubclass(import_string(django_settings.STORAGES[alias]["BACKEND"]), FileSystemStorage)
-    except (KeyError, ImportError, TypeError):  # `raft check-host` reports a wrong definition
+    except KeyError, ImportError, TypeError:  # `raft check-host` reports a wrong definition
         return False
 
 

@@ -1,12 +1,5 @@
 """A schema with cascades, and the mark for tests of triggers."""
 
-import pytest
-
-from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
-
-CAN_SWITCH = can_switch_triggers_off()
-needs_switch = pytest.mark.skipif(not CAN_SWITCH, reason="triggers can be switched off since Python 3.12")
-
 TREE = """
 CREATE TABLE tree (
     id integer PRIMARY KEY, code text UNIQUE, total integer,

@@ -8,7 +8,7 @@ from django.db import IntegrityError, transaction
 
 from raftlog.exceptions import NotReplicable
 from tests.backends.conftest import ALIAS
-from tests.backends.sqlite3.capture.schemas import REVIVE, TREE, needs_switch
+from tests.backends.sqlite3.capture.schemas import REVIVE, TREE
 from tests.backends.things import cluster
 
 __all__ = ["cluster"]
@@ -27,7 +27,7 @@ RING = "ALTER TABLE tree ADD leaf_id REFERENCES leaf (tree_id) ON UPDATE CASCADE
         ("", "UPDATE OR REPLACE tree SET id = 3 WHERE id = 1"),
         ("", "UPDATE OR IGNORE tree SET id = id * 2"),
         (RING, "UPDATE tree SET id = 7 WHERE id = 3"),
-        pytest.param(COUNT, "UPDATE tree SET id = 7, total = 5 WHERE id = 3", marks=needs_switch),
+        (COUNT, "UPDATE tree SET id = 7, total = 5 WHERE id = 3"),
     ],
 )
 def test_an_action_may_update_the_row_that_has_caused_it(make_database, monkeypatch, schema, statement, part_bytes):
@@ -42,7 +42,6 @@ def test_an_action_may_update_the_row_that_has_caused_it(make_database, monkeypa
     database.assert_equal()
 
 
-@needs_switch
 @pytest.mark.parametrize(("resolution", "error"), [("ABORT", IntegrityError), ("FAIL", NotReplicable)])
 def test_an_update_that_fails_during_its_action_changes_nothing(make_database, resolution, error):
     database = make_database()
@@ -68,7 +67,6 @@ def test_an_update_is_refused_if_a_row_that_it_replaces_cascades_to_the_same_tab
     database.assert_equal()
 
 
-@needs_switch
 @pytest.mark.parametrize("begin", ["", "BEGIN", "BEGIN IMMEDIATE"])
 def test_an_entry_that_would_always_be_rejected_is_not_reported_as_a_conflict(cluster, begin):
     host = cluster.hosts[0]

@@ -8,9 +8,7 @@ from django.db import transaction
 
 from raftlog.exceptions import NotReplicable
 from tests.backends.conftest import ALIAS
-from tests.backends.sqlite3.capture.schemas import needs_switch
 
-pytestmark = needs_switch
 in_each_block = pytest.mark.parametrize("block", [nullcontext, transaction.atomic], ids=["autocommit", "atomic"])
 
 TABLES = """

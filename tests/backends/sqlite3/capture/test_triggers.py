@@ -7,9 +7,7 @@ from django.db import IntegrityError, transaction
 
 from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
-from raftlog.exceptions.database import NotReplicable
 from tests.backends.conftest import ALIAS, contents
-from tests.backends.sqlite3.capture.schemas import CAN_SWITCH, needs_switch
 
 TRIGGERS = (
     "CREATE TABLE history (id integer PRIMARY KEY AUTOINCREMENT, what text)",
@@ -28,7 +26,6 @@ def make(database):
         database.run(statement)
 
 
-@needs_switch
 def test_the_effects_of_triggers_are_captured_once(database):
     make(database)
     database.run("INSERT INTO parent (name) VALUES ('a')")
@@ -42,7 +39,6 @@ def test_the_effects_of_triggers_are_captured_once(database):
     database.assert_equal()
 
 
-@needs_switch
 def test_rows_written_through_a_view_are_captured(database):
     make(database)
     database.run("INSERT INTO named (name) VALUES ('a')")
@@ -53,7 +49,6 @@ def test_rows_written_through_a_view_are_captured(database):
     database.assert_equal()
 
 
-@needs_switch
 def test_an_error_that_a_trigger_raises_undoes_the_statement(database):
     make(database)
     database.run("INSERT INTO parent (name) VALUES ('a')")
@@ -64,7 +59,6 @@ def test_an_error_that_a_trigger_raises_undoes_the_statement(database):
     database.assert_equal()
 
 
-@needs_switch
 def test_a_transaction_can_make_use_and_drop_a_trigger(database):
     """A migration may do so. The trigger changes only the row that is written while it exists."""
     make(database)
@@ -78,7 +72,6 @@ def test_a_transaction_can_make_use_and_drop_a_trigger(database):
     database.assert_equal()
 
 
-@needs_switch
 def test_tables_that_a_trigger_reads_count_as_read(make_database):
     database = make_database()
     database.run("INSERT INTO plain VALUES (1, 2)")
@@ -92,7 +85,6 @@ def test_tables_that_a_trigger_reads_count_as_read(make_database):
     assert database.run("SELECT n FROM worded") == [(2,)]
 
 
-@needs_switch
 def test_a_replica_with_foreign_keys_on_is_equal_too(make_database):
     database = make_database()
     make(database)
@@ -136,7 +128,6 @@ USUAL = (
 )
 
 
-@needs_switch
 def test_triggers_have_the_same_effect_as_on_plain_sqlite(database):
     plain = sqlite3.connect(":memory:", isolation_level=None)
     for statement in USUAL:
@@ -147,10 +138,3 @@ def test_triggers_have_the_same_effect_as_on_plain_sqlite(database):
             assert database.run(f"SELECT * FROM {table}") == expected, statement
     database.assert_equal()
     plain.close()
-
-
-@pytest.mark.skipif(CAN_SWITCH, reason="this Python can switch them off")
-def test_a_python_that_cannot_switch_triggers_off_refuses_them(database):
-    with pytest.raises(NotReplicable, match="triggers would fire again"):
-        database.run("CREATE TRIGGER t AFTER INSERT ON plain BEGIN DELETE FROM pair; END")
-    assert database.run("SELECT name FROM sqlite_master WHERE type = 'trigger'") == []

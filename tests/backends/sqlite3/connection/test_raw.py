@@ -1,7 +1,6 @@
 """Each member of sqlite3.Connection works as on the stock backend or is refused, and ends with Django's close()."""
 
 import sqlite3
-import sys
 from contextlib import closing, suppress
 
 import pytest
@@ -176,9 +175,8 @@ def limit(raw):
 
 
 def option(raw):
-    if sys.version_info >= (3, 12):
-        raw.setconfig(sqlite3.SQLITE_DBCONFIG_DQS_DML, False)
-        raw.setconfig(sqlite3.SQLITE_DBCONFIG_ENABLE_TRIGGER, True)
+    raw.setconfig(sqlite3.SQLITE_DBCONFIG_DQS_DML, False)
+    raw.setconfig(sqlite3.SQLITE_DBCONFIG_ENABLE_TRIGGER, True)
     return outcomes(raw, 'SELECT "text"', INSERT)
 
 
@@ -239,9 +237,8 @@ REFUSED = {
     "SQLITE_IGNORE": ignoring_a_write,
     "an open blob": writing_beside_a_blob,
 }
-if sys.version_info >= (3, 12):
-    REFUSED["autocommit"] = lambda raw: setattr(raw, "autocommit", False)
-    REFUSED["setconfig"] = lambda raw: raw.setconfig(sqlite3.SQLITE_DBCONFIG_ENABLE_TRIGGER, False)
+REFUSED["autocommit"] = lambda raw: setattr(raw, "autocommit", False)
+REFUSED["setconfig"] = lambda raw: raw.setconfig(sqlite3.SQLITE_DBCONFIG_ENABLE_TRIGGER, False)
 
 
 @pytest.mark.parametrize("name", REFUSED)

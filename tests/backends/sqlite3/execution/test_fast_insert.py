@@ -14,7 +14,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from raftlog.apply.transactions.write_set import FAST_PATH, decode_write_set, is_same
-from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.backends.sqlite3.execution.fast_insert import Unpredictable, stored_value
 from raftlog.backends.sqlite3.schema.columns import affinity
 from tests.backends.cluster import SQLiteBackendCluster
@@ -172,7 +171,6 @@ def named(field, name):
     return field
 
 
-@pytest.mark.skipif(not can_switch_triggers_off(), reason="needs a Python that can switch triggers off")
 def test_a_trigger_that_another_host_has_made_fires(cluster):
     one, two = cluster.hosts
     Sort.objects.using(one.name).create(name="green")

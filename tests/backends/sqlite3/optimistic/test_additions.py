@@ -10,7 +10,6 @@ from django.db.models import F
 from django.db.models.functions import Now
 
 from raftlog.apply.transactions.write_set import UPDATE, Addition, decode_write_set
-from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import NotReplicable, TransactionConflict
 from tests.backends.cluster import SQLiteBackendCluster
@@ -169,7 +168,6 @@ def test_a_paused_transaction_redoes_its_additions_on_the_newer_rows(cluster):
 
 
 ADD = 'UPDATE "t" SET "n" = ("t"."n" + %s) WHERE "t"."id" = %s'
-TRIGGER = pytest.mark.skipif(not can_switch_triggers_off(), reason="this Python refuses triggers")
 
 
 @pytest.mark.slow
@@ -194,7 +192,7 @@ TRIGGER = pytest.mark.skipif(not can_switch_triggers_off(), reason="this Python 
         ("n int, m", "", ADD.replace(" WHERE", ', "m" = "t"."n" WHERE'), False),
         ("n int, m", "", ADD.replace(" WHERE", ', "m" = (%s + 1) WHERE').replace("%s", "1", 1), False),
         ("n int, m", "", ADD + " AND random() IS NOT NULL", False),
-        pytest.param("n int, m", "CREATE TRIGGER g BEFORE UPDATE ON t BEGIN SELECT 1; END", ADD, False, marks=TRIGGER),
+        ("n int, m", "CREATE TRIGGER g BEFORE UPDATE ON t BEGIN SELECT 1; END", ADD, False),
     ],
 )
 @pytest.mark.parametrize("in_atomic", [False, True])

@@ -9,7 +9,6 @@ from math import inf
 import pytest
 from django.db import IntegrityError, transaction
 
-from raftlog.backends.sqlite3.db_config import can_switch_triggers_off
 from raftlog.backends.sqlite3.optimistic.hold_limit import IDLE_LIMIT
 from raftlog.backends.transaction import State
 from raftlog.client.effects import Effects
@@ -143,7 +142,6 @@ def test_a_conflict_during_a_pause_is_raised_and_noted(cluster, mine, meanwhile)
     cluster.assert_equal()
 
 
-@pytest.mark.skipif(not can_switch_triggers_off(), reason="this Python cannot switch triggers off, and refuses them")
 def test_what_a_trigger_did_before_a_pause_is_not_done_twice(cluster):
     host = cluster.hosts[0]
     host.run("CREATE TRIGGER noted AFTER INSERT ON worded BEGIN INSERT INTO plain VALUES (NEW.n, 0); END")
@@ -155,7 +153,6 @@ def test_what_a_trigger_did_before_a_pause_is_not_done_twice(cluster):
     cluster.assert_equal()
 
 
-@pytest.mark.skipif(not can_switch_triggers_off(), reason="this Python cannot switch triggers off, and refuses them")
 def test_a_replace_that_cannot_be_captured_is_still_refused_after_a_pause(cluster):
     host = cluster.hosts[0]
     host.run("CREATE TRIGGER noted AFTER INSERT ON worded BEGIN INSERT INTO plain VALUES (NEW.n, 0); END")

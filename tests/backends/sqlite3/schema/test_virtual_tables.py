@@ -425,7 +425,7 @@ def replicated(indexed):
 
 
 def test_a_python_that_cannot_follow_is_told_before_the_table_is_made(cluster, monkeypatch):
-    monkeypatch.setattr(authorizer, "why_no_virtual_tables", lambda: "needs Python 3.12 or newer")
+    monkeypatch.setattr(authorizer, "why_no_virtual_tables", lambda: "needs SQLite 3.37 or newer")
     with pytest.raises(NotReplicable, match=r"virtual table outside needs Python 3\.12"):
         cluster.hosts[0].script(OUTSIDE[0])
     cluster.assert_equal()

@@ -45,7 +45,7 @@ def simulate(seed: int, directory: Path) -> None:
 
 
 @contextmanager
-def new_simulation(seed: int, directory: Path) -> Iterator["Simulation"]:
+def new_simulation(seed: int, directory: Path) -> Iterator[Simulation]:
     """The default database must have the warehouse's empty tables."""
     with tempfile.TemporaryDirectory(dir=directory) as hosts_directory:
         simulation = Simulation(seed, Path(hosts_directory))
