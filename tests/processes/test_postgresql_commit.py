@@ -265,7 +265,7 @@ def test_draining_the_primary_lets_an_open_transaction_finish(cluster):
         application.run(INSERT.format(name), "COMMIT")
         drain.result()
     assert primary.status(timeout=TIMEOUT)["primary"]["node_id"] != primary.node_id
-    primary.manage("raft", "drain", "--undo", "--grace=0")
+    primary.manage("raft", "drain", "--undo", "--grace=0", "--force")  # this cluster has migrated only the bank
     assert name in recover(cluster, primary)
 
 
