@@ -62,7 +62,7 @@ def test_each_public_module_exports_exactly_the_documented_names():
 
 def test_each_internal_type_in_a_signature_is_explained():
     sources = "".join(path.read_text() for path in (ROOT / "raftlog").rglob("*.py"))
-    defined = set(re.findall(r"^(?:class )?(_?[A-Z]\w+)(?:[(:]| = )", sources, re.M))
+    defined = set(re.findall(r"^(?:class |type )?(_?[A-Z]\w+)(?:[(:\[]| = )", sources, re.M))
     signatures = api_snapshot.render().split("# Signatures")[1].split("# Settings")[0]
     shown = set(re.findall(r"\w+", re.sub(r"caught as .*", "", signatures))) & defined
     type_variables = {"Function", "Parameters", "Result"}

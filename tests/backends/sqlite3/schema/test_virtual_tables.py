@@ -424,9 +424,9 @@ def replicated(indexed):
     return indexed
 
 
-def test_a_python_that_cannot_follow_is_told_before_the_table_is_made(cluster, monkeypatch):
+def test_a_sqlite_that_cannot_follow_is_told_before_the_table_is_made(cluster, monkeypatch):
     monkeypatch.setattr(authorizer, "why_no_virtual_tables", lambda: "needs SQLite 3.37 or newer")
-    with pytest.raises(NotReplicable, match=r"virtual table outside needs Python 3\.12"):
+    with pytest.raises(NotReplicable, match=r"virtual table outside needs SQLite 3\.37"):
         cluster.hosts[0].script(OUTSIDE[0])
     cluster.assert_equal()
 
