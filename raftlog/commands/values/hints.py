@@ -65,6 +65,8 @@ def is_plain(annotation: Any) -> bool:
         return not any(isinstance(each, enum.Enum) for each in arguments)
     if kind is Annotated:
         return is_plain(arguments[0])
+    if kind is frozendict:  # msgspec converts to it, but the codec cannot encode it
+        return False
     if is_subclass(kind, enum.Enum) or is_record_class(kind) or is_typed_dict(kind):
         return False
     return unwrap(annotation) is annotation and all(map(is_plain, arguments))
@@ -116,6 +118,8 @@ def _is_built_in(kind: Any) -> bool:
 
 
 def unsupported(kind: Any) -> TypeError:
+    if kind is frozendict:
+        return TypeError("frozendict cannot be replicated; use dict")
     advice = "its primary key" if hasattr(kind, "_meta") else "a dataclass, an Enum or a built-in type"
     return TypeError(f"{getattr(kind, '__qualname__', kind)} cannot be replicated; use {advice}")
 

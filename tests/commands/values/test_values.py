@@ -252,6 +252,9 @@ def test_a_value_that_would_change_is_refused_as_an_argument_and_as_a_result(ann
         (WithItem, "Item cannot be replicated"),
         (complex, "complex cannot be replicated; use a dataclass"),
         (Line | Offer, "unions may not contain more than one"),
+        (frozendict, "frozendict cannot be replicated; use dict"),
+        (list[frozendict[str, int]] | None, "frozendict cannot be replicated; use dict"),
+        (frozendict[str, Kind], "frozendict cannot be replicated; use dict"),
     ],
 )
 def test_an_unsupported_annotation_is_refused_when_the_command_is_defined(annotation, says):
