@@ -68,6 +68,8 @@ class ValueType:
                     f"{self._subject} cannot be resolved: {error}. Import or define that name at the top level of "
                     "the module that uses it, outside `if TYPE_CHECKING:`"
                 ) from None
+            except ImportError as error:  # of a lazy import, which may succeed once a cycle of modules has loaded
+                raise UnresolvedAnnotation(f"{self._subject} cannot be resolved: {error}") from error
             except TypeError as error:
                 raise TypeError(f"{self._subject} is not supported: {error}") from None
         return self._resolved

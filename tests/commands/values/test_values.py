@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import datetime
 import enum
+import importlib
 import re
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from decimal import Decimal
@@ -277,6 +279,40 @@ def test_a_model_is_refused_as_the_annotation_of_a_result():
 
     with pytest.raises(TypeError, match="the annotation of the result is not supported"):
         command(find)
+
+
+@pytest.mark.parametrize("first", ["lazy_booking", "lazy_seats"])
+@pytest.mark.parametrize("future", ["", "from __future__ import annotations"], ids=["deferred", "text"])
+def test_an_annotation_may_be_imported_lazily_from_a_module_that_imports_the_command(
+    first, future, tmp_path, monkeypatch
+):
+    (tmp_path / "lazy_booking.py").write_text(
+        f"{future}\n"
+        "from raftlog.commands.decorator import Command\n"
+        "lazy from lazy_seats import Seat\n"
+        "@lambda function: Command(function, name='shop.book')\n"
+        "def book(seat: Seat, others: list[Seat]) -> Seat: ...\n"
+    )
+    (tmp_path / "lazy_seats.py").write_text(
+        "import enum\nfrom lazy_booking import book\nSeat = enum.Enum('Seat', 'AISLE')\n"
+    )
+    monkeypatch.syspath_prepend(tmp_path)
+    try:
+        importlib.import_module(first)
+        seats = importlib.import_module("lazy_seats")
+        given = {"seat": seats.Seat.AISLE, "others": [seats.Seat.AISLE]}
+        assert seats.book.arguments.receive(codec.decode(codec.encode(given))) == given
+    finally:
+        sys.modules.pop("lazy_booking", None)
+        sys.modules.pop("lazy_seats", None)
+
+
+def test_a_lazy_import_that_fails_is_reported_with_its_annotation():
+    source = "lazy from no_such_module import Seat\ndef book(seat: Seat): ..."
+    exec(compile(source, "shop", "exec", dont_inherit=True), namespace := {"__name__": "shop"})
+    book = Command(namespace["book"], name="shop.book")
+    with pytest.raises(TypeError, match="'seat' cannot be resolved: No module named 'no_such_module'"):
+        book.encode({"seat": 1}, 1 << 20)
 
 
 def test_a_deferred_annotation_may_name_a_class_that_is_defined_later():
