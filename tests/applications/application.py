@@ -38,7 +38,6 @@ class Application:
     known_losses: str = ""
     lost_by: str = ""  # the part of the application that loses those writes
     django: str = "django==5.2.20"
-    python: str = ""  # the versions that it needs, if not the one that runs this command
     uses_postgresql: bool = False  # instead of SQLite, on the server of tests/services.py
     uses_redis: bool = False  # all hosts share one server, whose port is in the variable REDIS_PORT
 

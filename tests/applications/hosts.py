@@ -84,8 +84,8 @@ users = [User.objects.create_superuser(f"user{{n}}", f"user{{n}}@example.org", {
 def install(application: Application, directory: Path) -> None:
     """Create `venv` and `project` in the directory. raftlog itself is imported from this checkout."""
     venv, project = directory / "venv", directory / "project"
-    uv, python = [sys.executable, "-m", "uv", "--quiet"], application.python or sys.executable
-    subprocess.run([*uv, "venv", "--allow-existing", "--python", python, venv], check=True)
+    uv = [sys.executable, "-m", "uv", "--quiet"]
+    subprocess.run([*uv, "venv", "--allow-existing", "--python", sys.executable, venv], check=True)
     wanted = [*application.requirements, application.django, *SHARED_REQUIREMENTS, "-r", ROOT / "pyproject.toml"]
     subprocess.run([*uv, "pip", "install", "--python", venv, *wanted], check=True)
     if not project.exists():

@@ -182,7 +182,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
                 x509.SubjectAlternativeName([x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]), critical=False
             )
         )
-        # Python 3.13 verifies strictly (RFC 5280): key identifiers, and what a CA's key is for.
+        # Python verifies strictly (RFC 5280): key identifiers, and what a CA's key is for.
         builder = builder.add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
         issuing_key = (signer or key).public_key()
         builder = builder.add_extension(

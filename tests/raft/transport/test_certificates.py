@@ -42,7 +42,7 @@ def connects(client: Certificates, server: Certificates) -> bool:
     thread = threading.Thread(target=serve)
     thread.start()
     trusting = ssl.create_default_context(cafile=client.authority)
-    trusting.verify_flags |= ssl.VERIFY_X509_STRICT  # as from Python 3.13 on
+    assert trusting.verify_flags & ssl.VERIFY_X509_STRICT
     try:
         trusting.wrap_socket(near, server_hostname="localhost").close()
     except ssl.SSLCertVerificationError:
