@@ -90,12 +90,14 @@ def _has_calls(payload: bytes, is_rejected: bool) -> bool:
 def signature_text(command: CommandFunction, *, shows_defaults: bool) -> str:
     """For example "(item_id: int, quantity: int = 1) → Order". A default is an argument's value (rule: secrets)."""
     parameters = []
-    for name, parameter in command.arguments.parameters.items():
+    signature = signature_of(command.function)  # forward references are defined by now
+    for name in command.arguments.parameters:
+        parameter = signature.parameters[name]
         text = name if parameter.annotation is parameter.empty else f"{name}: {_type_text(parameter.annotation)}"
         if parameter.default is not parameter.empty:
             text += f" = {_default_text(command, parameter) if shows_defaults else OMITTED}"
         parameters.append(text)
-    result = signature_of(command.function).return_annotation
+    result = signature.return_annotation
     return f"({', '.join(parameters)})" + ("" if result is inspect.Signature.empty else f" → {_type_text(result)}")
 
 

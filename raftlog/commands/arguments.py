@@ -115,4 +115,5 @@ class Arguments:
         raise InvalidArguments(f"{command}: unknown argument {name!r}; {hint}")
 
     def _described(self) -> str:
-        return ", ".join(str(parameter) for parameter in self.parameters.values()) or "no arguments"
+        current = signature_of(self._function).parameters  # forward references are defined by now
+        return ", ".join(str(current[name]) for name in self.parameters) or "no arguments"

@@ -103,3 +103,11 @@ def test_a_data_directory_that_is_empty_or_missing_is_not_called_damaged(page, s
 def test_a_periodic_command_is_shown_with_its_expression(page, monkeypatch):
     monkeypatch.setattr(commands.registry, "schedules", lambda: {"bank.pay_in": Cron("0 3 * * *", "Europe/Berlin")})
     assert 'amount: int) → None, cron="0 3 * * *" (Europe/Berlin)' in text_of(page.markup())
+
+
+def test_a_signature_shows_a_class_that_is_defined_after_the_command():
+    source = "def book(seats: list[Seat]) -> Seat: ..."
+    exec(compile(source, "shop", "exec", dont_inherit=True), namespace := {"__name__": "shop"})
+    book = CommandFunction(namespace["book"], name="shop.book")
+    exec("import enum\nclass Seat(enum.Enum): AISLE = 1", namespace)
+    assert commands.signature_text(book, shows_defaults=True) == "(seats: list[Seat]) → Seat"

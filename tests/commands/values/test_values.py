@@ -515,3 +515,12 @@ def test_an_attribute_that_cannot_be_stored_is_refused(value):
     echo, _ = echo_of(type(value))
     with pytest.raises(InvalidArguments, match="cannot be stored, so it might arrive changed"):
         echo.encode({"value": value}, 1000)
+
+
+def test_an_error_shows_a_class_that_is_defined_after_the_command():
+    source = "def book(days: list[Day]): ..."
+    exec(compile(source, "shop", "exec", dont_inherit=True), namespace := {"__name__": "shop"})
+    book = Command(namespace["book"], name="shop.book")
+    namespace["Day"] = datetime.date
+    with pytest.raises(InvalidArguments, match=r"it takes days: list\[datetime.date\]$"):
+        book.encode({}, 1 << 20)
