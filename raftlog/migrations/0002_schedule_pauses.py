@@ -94,7 +94,7 @@ def keep_suspensions(app_label: str, alias: str, state: ProjectState) -> None:
 def has_ended_leader(failure: bytes) -> bool:
     try:
         return bool(msgspec.msgpack.decode(failure, type=list)[HAS_ENDED_LEADER])
-    except msgspec.DecodeError, IndexError:  # that build did not suspend a schedule for such a row either
+    except (msgspec.DecodeError, IndexError):  # that build did not suspend a schedule for such a row either
         return False
 
 
