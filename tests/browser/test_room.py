@@ -215,8 +215,9 @@ def test_a_visitor_pays_in_and_sees_the_money_on_each_server(room):
 def only_its_own_page_may_act(address):
     body = json.dumps({"action": "kill", "on": "a"}).encode()
     request = urllib.request.Request(f"{address}act", body, {"Origin": "http://elsewhere.example"}, method="POST")
-    with pytest.raises(urllib.error.HTTPError, match="403"):
+    with pytest.raises(urllib.error.HTTPError, match="403") as refused:
         urllib.request.urlopen(request, timeout=10)
+    refused.value.close()
     request = urllib.request.Request(f"{address}act", b'{"action": "sell", "on": "a"}', method="POST")
     with pytest.raises(urllib.error.HTTPError, match="400") as refused:
         urllib.request.urlopen(request, timeout=10)

@@ -63,7 +63,8 @@ def test_views_on_three_nodes_increment_one_row(cluster, view):
                 with urllib.request.urlopen(f"{node.http_address}/{view}/hot/", timeout=60) as answer:
                     answers.append((answer.status, int(answer.read())))
             except urllib.error.HTTPError as error:
-                answers.append((error.code, error.read().decode()[:2000]))
+                with error:
+                    answers.append((error.code, error.read().decode()[:2000]))
 
     threads = [threading.Thread(target=work, args=(node,)) for node in cluster for _ in range(4)]
     for thread in threads:
