@@ -12,14 +12,17 @@ import tempfile
 from collections.abc import Iterable
 from typing import Final
 
+from raftlog.utils.memory_files import create_memory_file
+
 _MAX_BYTES: Final = 64 << 10
 _END: Final = b"\0"  # what follows is left over from a longer list
 
 
 def create() -> int:
     """Return the descriptor of an empty file without a name. Raises OSError."""
-    if hasattr(os, "memfd_create"):  # a container may have no writable temporary directory
-        return os.memfd_create("raftlog-hooks")
+    # A container may have no writable temporary directory.
+    if (descriptor := create_memory_file("raftlog-hooks")) is not None:
+        return descriptor
     with tempfile.TemporaryFile() as file:
         return os.dup(file.fileno())
 

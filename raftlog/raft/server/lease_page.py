@@ -19,6 +19,7 @@ from zlib import crc32
 
 from raftlog.raft.server.table_marks import MARK_BYTES
 from raftlog.utils import clock
+from raftlog.utils.memory_files import create_memory_file
 
 _WANTED_AT: Final = struct.Struct("d")  # at the start. Applications write this field
 # ReadLease.until, when the record was written, and the rest of the ReadLease.
@@ -105,8 +106,7 @@ class LeasePage:
 
 def new_descriptor() -> int:
     """Return the file descriptor of new shared memory, or -1 if this system has none. Raises OSError."""
-    if not hasattr(os, "memfd_create"):
+    if (descriptor := create_memory_file("raftlog-lease")) is None:
         return -1
-    descriptor = os.memfd_create("raftlog-lease")
     os.ftruncate(descriptor, mmap.PAGESIZE)
     return descriptor

@@ -1,6 +1,7 @@
 """Applications read a node's lease from shared memory, and never rely on a record that is not whole."""
 
 import os
+import sys
 from math import inf
 
 import pytest
@@ -13,8 +14,10 @@ LEASE = ReadLease(until=100.5, marks=EVERYTHING - 2, schema_version=7, epoch=3)
 
 @pytest.fixture
 def descriptor():
-    if (made := new_descriptor()) < 0:
-        pytest.skip("this system has no memfd_create()")
+    if sys.platform != "linux":
+        pytest.skip("only Linux has read leases")
+    made = new_descriptor()
+    assert made >= 0
     yield made
     os.close(made)
 
