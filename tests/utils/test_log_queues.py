@@ -6,7 +6,7 @@ import os
 import threading
 
 import pytest
-from django.db import connection
+from django.db import connections
 
 from raftlog.utils import log_queues
 from raftlog.utils.log_queues import handlers_in_background
@@ -77,7 +77,7 @@ def test_the_projects_own_records_and_those_after_the_node_are_handled_at_once(a
 
 def test_a_transaction_does_not_wait_for_a_busy_handler(add_collector, monkeypatch):
     """The handler may be waiting for that transaction's write lock."""
-    monkeypatch.setattr(connection, "in_atomic_block", True)
+    monkeypatch.setattr(connections["default"], "in_atomic_block", True)  # undoing it on the proxy would delete it
     collector = add_collector()
     with handlers_in_background():
         logging.getLogger("shop").error("idle")
