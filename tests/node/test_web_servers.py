@@ -88,6 +88,7 @@ print(timed_out.held, following.held)
 SILENT_NODE = """
 import socket
 from raftlog.exceptions.proposals import NodeUnavailable
+from raftlog.operations.status.requests import GetStatus
 from raftlog.raft.transport.client import NodeClient
 server = socket.create_server(("127.0.0.1", 0))
 client = NodeClient(f"ws://127.0.0.1:{server.getsockname()[1]}", [b"k" * 32], "cluster", connect_timeout=2)

@@ -1,7 +1,6 @@
 """The recipes for locks, upgrades and caches work as printed if the replicated alias is beside a stock `default`."""
 
 import contextlib
-import re
 import sqlite3
 import subprocess
 import urllib.request
@@ -175,8 +174,10 @@ def test_an_app_that_was_installed_earlier_moves_to_the_replicated_database(clus
     assert "raftlog.W019" in host.manage("check")
     router.write_text(recipe(ROUTING, "router"))
     assert "no longer read: sequences.Sequence." in host.manage("migrate", "--database=replicated")
-    host.shell(re.sub(r"labels = .*", 'labels = ["sequences.Sequence"]', recipe(ROUTING, "move")))
-    query_default(host, "DROP TABLE sequences_sequence")
+    migrate, move = recipe(ROUTING, "move").splitlines()
+    host.manage(*arguments(migrate))
+    host.manage(*arguments(move), "--noinput")
+    query_default(host, "DROP TABLE sequences_sequence_moved")
     assert "no longer read" not in host.manage("migrate")
     assert "raftlog.W019" not in host.manage("check")
     assert evaluate(cluster["b"], *next_value) == 2
