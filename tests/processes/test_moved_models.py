@@ -2,6 +2,7 @@
 
 import pytest
 
+from raftlog.exceptions import RaftlogError
 from tests.hosts import TIMEOUT
 from tests.marks import VENDORS
 from tests.processes.recipe_project import ROUTING, arguments, evaluate, recipe_project
@@ -36,7 +37,7 @@ def test_a_model_moves_with_its_rows(tmp_path, vendor, has_table):
         models.write_text(models.read_text().replace("(models.Model)", "(ReplicatedModel)"))
         for options in ([], ["--database=replicated"]):
             assert "no longer read: shop.Product, shop.Product_tags, shop.Tag." in host.manage("migrate", *options)
-        with pytest.raises(AssertionError, match="raft move"):
+        with pytest.raises(RaftlogError, match="raft move"):
             evaluate(cluster["b"], IMPORTS, ROWS)
         for line in recipe(ROUTING, "move").splitlines():
             host.manage(*arguments(line), "--noinput")
