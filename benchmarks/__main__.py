@@ -12,8 +12,6 @@ systems:
   read leases off, and @COMMIT or @DIRECTORY to use another build of raftlog.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

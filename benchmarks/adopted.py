@@ -3,8 +3,6 @@
 PostgreSQL must run on this machine, where PGHOST and PGUSER say (by default 127.0.0.1 and postgres).
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

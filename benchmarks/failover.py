@@ -6,8 +6,6 @@ A client on a surviving host writes one small entry after the other. The figure 
 acknowledgement of a write that began after it. Each round has another leader.
 """
 
-from __future__ import annotations
-
 import queue
 import tempfile
 import threading

@@ -7,8 +7,6 @@ best of several tries counts. The command fails if a ratio is less than half of 
 the ratios of this run there.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -5,8 +5,6 @@ CPU time, one cluster for each number of learners stays up, and they take turns.
 none share a message. The reads come from the learners or, if there are none, from a follower that ignores its lease.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import subprocess

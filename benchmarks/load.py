@@ -4,8 +4,6 @@ The floor is one message through a Daphne consumer and back, plus one synced wri
 its own, because machines differ. Its ratio to the floor of the same run can be compared.
 """
 
-from __future__ import annotations
-
 import os
 import queue
 import socket

@@ -4,8 +4,6 @@ Every system syncs a write to the disks of a majority. All systems stay up and t
 table shows the medians. Append @COMMIT or @DIRECTORY to the name of one of raftlog's to use another build.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile

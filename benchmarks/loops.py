@@ -1,7 +1,5 @@
 """Puts any system under load from several processes, so that Python's interpreter lock does not limit it."""
 
-from __future__ import annotations
-
 import itertools
 import multiprocessing
 import sys

@@ -7,8 +7,6 @@ exit code is 1 if a step fails. All hosts share one disk, on which the run needs
 PostgreSQL has no temporary learners. It must run on this machine, where PGHOST and PGUSER say.
 """
 
-from __future__ import annotations
-
 import math
 import sys
 import tempfile

@@ -1,7 +1,5 @@
 """Clusters of node processes for the benchmarks."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """What the commands of the benchmarks share: their options, progress messages and tables."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import platform

@@ -5,8 +5,6 @@ compete for this machine's cores, and `buy_slowly` sleeps for 20 ms first. All s
 and the figures are medians. Append @COMMIT to a system for another build. Requires Linux and a C compiler.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

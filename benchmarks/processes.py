@@ -1,7 +1,5 @@
 """Starts the processes of a measured system, reads their CPU time, and ends them."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

@@ -3,8 +3,6 @@
 The stages are the node's own metrics (raftlog_stage_seconds). The CPU time of the threads comes from the kernel.
 """
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import tempfile

@@ -4,8 +4,6 @@ Two clusters of each system stay up and take turns, and one of them has the wait
 compiler.
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import time

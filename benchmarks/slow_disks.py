@@ -4,8 +4,6 @@ One client on a follower's host writes one small entry after the other. The cont
 fault and a generous ELECTION_TIMEOUT. Both stay up and take turns, and each turn begins with the fault.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import tempfile

@@ -6,8 +6,6 @@ cluster with the same fault and "LEASES": False. Both stay up, and take turns of
 A commit counts as having waited if it was under way for most of a freeze or a stall, or for most of a lease.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import random

@@ -8,8 +8,6 @@ examples:
   python -m benchmarks.startup --builds .,8ca889ed --rounds 15
 """
 
-from __future__ import annotations
-
 import compileall
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The CPU time of each thread of a process, its waits for a core, and its switches of context (proc(5))."""
 
-from __future__ import annotations
-
 import dataclasses
 import os
 import re

@@ -5,8 +5,6 @@
 The command fails if a timing is above its limit.
 """
 
-from __future__ import annotations
-
 import argparse
 import logging
 import os

@@ -1,7 +1,5 @@
 """Fair comparisons on a machine whose speed drifts: all systems stay up, and take short turns in a shuffled order."""
 
-from __future__ import annotations
-
 import io
 import random
 import subprocess

@@ -1,7 +1,5 @@
 """The app configuration. `ready()` must not start threads, because it runs in every management command."""
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from functools import cache
 from types import ModuleType

@@ -20,8 +20,6 @@ Each module in a part's directory `subcommands/` is a subcommand of `manage.py r
 that part yet.
 """
 
-from __future__ import annotations
-
 import functools
 import pkgutil
 import sys

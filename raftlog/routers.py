@@ -6,8 +6,6 @@
 The router is stateless and therefore thread-safe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import Any, cast
 

@@ -6,8 +6,6 @@
 This module makes the changes that the README describes. See docs/howto/packaged-applications.md.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from importlib import import_module

@@ -1,7 +1,5 @@
 """The Django signals that raftlog sends. Exceptions raised by receivers are logged and otherwise ignored."""
 
-from __future__ import annotations
-
 import logging
 from typing import Any
 

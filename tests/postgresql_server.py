@@ -7,8 +7,6 @@
 Its data survives the death of its processes, but not that of the machine, because it never calls fsync.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import ctypes

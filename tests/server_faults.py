@@ -6,8 +6,6 @@
 Each is a context manager. The server must be a FaultyServer.
 """
 
-from __future__ import annotations
-
 import atexit
 import itertools
 import shutil

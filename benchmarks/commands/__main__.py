@@ -14,8 +14,6 @@ examples:
   python -m benchmarks.commands --systems raftlog-sqlite,postgresql --loads list,list-follower --rtt 0,1 --seconds 3
 """
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

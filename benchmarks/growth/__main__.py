@@ -15,8 +15,6 @@ examples:
   python -m benchmarks.growth --builds .,HEAD --workloads feed,dataclasses --rounds 9 --json
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

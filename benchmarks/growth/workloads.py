@@ -3,8 +3,6 @@
 Each function runs in a new process, and returns the CPU seconds for one unit of its work and how many units finished.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -28,8 +28,6 @@ examples:
   python -m benchmarks.large --systems raftlog-pg,raftlog-pg@HEAD --steps add_field --tables 500 --json
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import signal

@@ -1,7 +1,5 @@
 """An application process. It reads one call per line, as JSON, and answers with one line."""
 
-from __future__ import annotations
-
 import gc
 import json
 import sys

@@ -1,7 +1,5 @@
 """The benchmark's side of an application process (client.py)."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The tables of the benchmark, and the migrations that it measures."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any, Final
 

@@ -7,8 +7,6 @@ log.
 The loops work directly on byte slices because the log benchmarks spend much of their time here.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

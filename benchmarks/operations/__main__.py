@@ -8,8 +8,6 @@ The run needs eight times the database's size on disk. PostgreSQL must run on th
 (by default 127.0.0.1 and postgres).
 """
 
-from __future__ import annotations
-
 import compileall
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Measures this process and its descendants, which do not include PostgreSQL's server. Requires Linux."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time

@@ -1,7 +1,5 @@
 """The stock database, of which each turn gets a copy."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """One turn, in a process that imports the measured build. Prints a line of JSON for each result."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

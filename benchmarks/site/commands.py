@@ -1,7 +1,5 @@
 """A command that writes one row through the ORM."""
 
-from __future__ import annotations
-
 from benchmarks.site.models import Row
 from raftlog import command
 

@@ -1,7 +1,5 @@
 """One table for commands, and one for transactions."""
 
-from __future__ import annotations
-
 from django.db import models
 
 

@@ -1,7 +1,5 @@
 """The replicated logs that logs.py compares. Each module starts three servers, and provides a Target for the leader."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Protocol
 

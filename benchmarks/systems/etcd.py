@@ -1,7 +1,5 @@
 """etcd with its default settings, through gRPC."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager

@@ -3,8 +3,6 @@
 On two cores, grpcio uses so much CPU time that it halves etcd's rate, so the figure would be that of the client.
 """
 
-from __future__ import annotations
-
 import itertools
 import socket
 import struct

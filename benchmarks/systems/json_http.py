@@ -1,7 +1,5 @@
 """Requests with JSON bodies over a persistent connection."""
 
-from __future__ import annotations
-
 import http.client
 import json
 from typing import Any

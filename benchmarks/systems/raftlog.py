@@ -1,7 +1,5 @@
 """raftlog, from an application process on the leader's host: entries of the log alone, or rows through the ORM."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """rqlite, which replicates SQLite with Raft, through its HTTP API."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path

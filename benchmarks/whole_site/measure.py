@@ -1,7 +1,5 @@
 """Fills a running system, measures each workload on it, and checks the resulting rows."""
 
-from __future__ import annotations
-
 import json
 import math
 import select

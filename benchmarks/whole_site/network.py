@@ -1,7 +1,5 @@
 """The delay between hosts. Every server listens on NEAR, and other hosts reach it on FAR, through delay.c."""
 
-from __future__ import annotations
-
 import mmap
 import struct
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Formats the medians of the measurements, as plain tables of all figures or as Markdown tables of ratios."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from statistics import median

@@ -4,8 +4,6 @@ Only the links that would cross hosts are delayed (network.py): those between ra
 servers, PostgreSQL's WAL streams, and the connections from an application to another host's PostgreSQL server.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import json
 import os

@@ -3,8 +3,6 @@
 It reads calls of Worker's methods from stdin, one JSON array per line, and answers each with one line.
 """
 
-from __future__ import annotations
-
 import io
 import json
 import logging

@@ -1,7 +1,5 @@
 """The requests of each workload. No two processes share a user, so only tpcc, counter and mixed write the same rows."""
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

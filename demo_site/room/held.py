@@ -6,8 +6,6 @@ serve as heartbeats, so no node thinks that another has failed. Raft tolerates l
 There is no sender thread. Held messages that are due go out with the next message that passes, ten times a second.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, NamedTuple

@@ -4,8 +4,6 @@ Peers connect to a node's proxy. Their first frame, the hello of the handshake, 
 are held back and not lost, since TCP would send them again. The connections stay open.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import threading

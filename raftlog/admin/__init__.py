@@ -4,8 +4,6 @@ The pages query this host's node and the other nodes directly, so they work in a
 any node that does not respond. JavaScript is only needed for live updates (live.py).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 from django.apps import apps

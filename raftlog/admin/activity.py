@@ -1,7 +1,5 @@
 """The "Activity" page: what `raft activity` shows."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django.http import HttpRequest, HttpResponseBase

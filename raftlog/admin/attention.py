@@ -4,8 +4,6 @@ The links are relative to the Cluster page, because live updates are rendered wi
 the admin site or the URL prefix.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from django.utils.translation import gettext_lazy as _

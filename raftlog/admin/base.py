@@ -1,7 +1,5 @@
 """What all of raftlog's ModelAdmins share."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.contrib import admin

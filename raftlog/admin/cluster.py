@@ -1,7 +1,5 @@
 """The "Cluster" page: a diagram of the members, their problems and the commands that fix them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.http import HttpRequest, HttpResponseBase

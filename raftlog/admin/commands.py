@@ -1,7 +1,5 @@
 """The "Commands" page: each registered command with its signature, its recent outcomes and its usual duration."""
 
-from __future__ import annotations
-
 import inspect
 import math
 import re

@@ -1,7 +1,5 @@
 """The base of the pages of scheduled calls and of schedules, whose rows only confirmed actions can change."""
 
-from __future__ import annotations
-
 import datetime
 from typing import Any, ClassVar, Final
 

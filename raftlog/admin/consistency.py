@@ -1,7 +1,5 @@
 """The "Consistency" page: known divergences, the nodes' running hashes, and the latest comparison of all rows."""
 
-from __future__ import annotations
-
 import datetime
 from typing import Any, Final
 

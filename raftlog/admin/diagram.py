@@ -1,7 +1,5 @@
 """Lays out the nodes and links of the SVG cluster diagram in the admin. Keeps no state."""
 
-from __future__ import annotations
-
 import math
 from typing import Any, Final
 

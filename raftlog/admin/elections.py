@@ -1,7 +1,5 @@
 """The "Elections" page: the leader of each term, how long it led, and why leadership changed."""
 
-from __future__ import annotations
-
 import datetime
 import threading
 from typing import Any, Final

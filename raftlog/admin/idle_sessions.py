@@ -1,7 +1,5 @@
 """Keeps the requests that an open page makes by itself from extending the session, so that an idle logout works."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from typing import Any, Final

@@ -5,8 +5,6 @@ names the node that issued it and can be opened once, within KEY_LIFE. The node 
 with the issuer and sets a cookie signed with the cluster's secret, which every node accepts for COOKIE_LIFE.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import logging

@@ -6,8 +6,6 @@ the page's script. While none arrive, as under a WSGI server, the script polls f
 The WebSocket has no authority of its own. Each of the browser's messages is a ticket from the page's view (tickets.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """The "Log" page: a sentence for each command and transaction, newest first, laid out like a change list."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The page of one entry, or of one call in it: its arguments, its result or traceback, and its changed rows."""
 
-from __future__ import annotations
-
 import bisect
 import datetime
 import pprint

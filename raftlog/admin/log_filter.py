@@ -4,8 +4,6 @@ matches() decides, and sees only values that the viewer may see. Describing an e
 so may_match() first rules out most entries from their payload.
 """
 
-from __future__ import annotations
-
 import datetime
 import re
 import uuid

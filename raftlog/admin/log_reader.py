@@ -1,7 +1,5 @@
 """Reads this host's log for a member of the staff, with only the values that they may see (rule: secrets)."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Finds the rows that make up an object. With multi-table inheritance, each parent's table has some of its fields."""
 
-from __future__ import annotations
-
 from django.db import DatabaseError
 from django.db.models import Model
 

@@ -1,7 +1,5 @@
 """Words a described entry (operations/inspection/entries.py) in terms of the project's models and users."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

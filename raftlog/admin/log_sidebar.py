@@ -1,7 +1,5 @@
 """The links and forms that change the filters of the "Log" page. Django's list filters require a QuerySet."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Any
 from urllib.parse import urlencode

@@ -1,7 +1,5 @@
 """Shows columns, arguments and results as the admin shows values. Secrets are hidden before this (log_reader.py)."""
 
-from __future__ import annotations
-
 import datetime
 import uuid
 from decimal import Decimal

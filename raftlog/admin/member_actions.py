@@ -3,8 +3,6 @@
 The report may be outdated by the time of the click, so members.py and the leader check each action again.
 """
 
-from __future__ import annotations
-
 from raftlog.operations.membership.majority import has_majority, members_up, voters_of
 from raftlog.operations.status.report import ClusterReport, MemberReport
 

@@ -1,7 +1,5 @@
 """The history of the members, for the "Members" page. It comes from the log of this host's node."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftlog.admin.pages import TIMEOUT, node_not_responding

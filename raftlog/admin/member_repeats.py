@@ -4,8 +4,6 @@ After a double click, the browser shows only the second response. That request i
 made the change, so the page asks the leader whether the cluster already is as the user wanted.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftlog.conf import load_settings

@@ -1,7 +1,5 @@
 """Words how many voters may fail. Like the status, it counts only those that are up."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from django.utils.translation import gettext as _

@@ -1,7 +1,5 @@
 """The "Members" page: lists the members and makes membership changes, showing the quorum before and after."""
 
-from __future__ import annotations
-
 import logging
 from functools import cached_property
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Mixins for a project's own ModelAdmin classes. Every process imports these, so the pages are imported late."""
 
-from __future__ import annotations
-
 from typing import Any
 from urllib.parse import urlencode
 

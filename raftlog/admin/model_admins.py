@@ -1,7 +1,5 @@
 """Asks the project's ModelAdmins which objects and fields they show to the user of a request."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import cached_property
 from typing import Any, Final, NamedTuple

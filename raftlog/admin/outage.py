@@ -1,7 +1,5 @@
 """Tells the staff why a page of the admin cannot be served, without the usual wait for a leader."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Helpers for the cluster's admin pages: permissions, paths and the cluster status report."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django.conf import settings as django_settings

@@ -1,7 +1,5 @@
 """Decides which kinds of values a member of the staff may see on the cluster's pages (rule: secrets)."""
 
-from __future__ import annotations
-
 from django.db.models import Model
 from django.http import HttpRequest
 

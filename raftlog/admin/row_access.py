@@ -6,8 +6,6 @@ So unless the admin treats all objects alike, earlier values and deleted rows ar
 admin can be asked about, which includes a model without one.
 """
 
-from __future__ import annotations
-
 import contextlib
 from functools import cache
 from typing import Any, NamedTuple

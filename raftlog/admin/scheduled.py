@@ -1,7 +1,5 @@
 """The "Scheduled calls" pages: the waiting and failed calls, which a member of the staff can run or cancel."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec

@@ -1,7 +1,5 @@
 """The "Schedules" page: each periodic command with its last outcome and its next time."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from django.contrib import admin, messages

@@ -1,7 +1,5 @@
 """The "Sessions and locks" page: the processes that propose entries, and the rows of the optional apps."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django.db import connections

@@ -1,7 +1,5 @@
 """The cluster's ModelAdmin, which serves the pages. Each view runs in the thread of its request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial, wraps
 from typing import Any

@@ -1,7 +1,5 @@
 """Converts the keys and values of a described change (operations/inspection/entries.py) to those of its model."""
 
-from __future__ import annotations
-
 import datetime
 import json
 import re

@@ -1,7 +1,5 @@
 """The list of pages. A page's module is loaded when it is first opened, because every process imports the admin."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any, Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Keeps raftlog's pages from tenants, whose superusers would otherwise see and change what all tenants share."""
 
-from __future__ import annotations
-
 from django.conf import settings
 from django.db import connections
 from django.http import HttpRequest

@@ -4,8 +4,6 @@ The project's AdminSite, its middleware and its permissions all need a request, 
 page gets a ticket from its own view instead, and another every few seconds. Any host accepts a ticket of any other.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from django.core import signing

@@ -1,7 +1,5 @@
 """Removes what row_access.py does not grant from the rows of a log entry or of a comparison (rule: secrets)."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Each engine's `administration` module implements this interface. The interface a
 a database is adopted.
 """
 
-from __future__ import annotations
-
 import importlib
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """The effects of one apply transaction. Runs in the apply thread."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from operator import attrgetter

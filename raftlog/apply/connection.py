@@ -1,7 +1,5 @@
 """The database connection through which a node applies its log."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from typing import Any

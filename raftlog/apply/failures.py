@@ -7,8 +7,6 @@
 The functions take no lock and may be called from any thread.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -6,8 +6,6 @@ Versions:
     1: The first release.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.raft.consensus.entries import FEATURE_VERSION

@@ -3,8 +3,6 @@
 This module has no models, because backends are imported before Django's apps are loaded.
 """
 
-from __future__ import annotations
-
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from raftlog.apply.administration import administration_of

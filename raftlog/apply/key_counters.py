@@ -4,8 +4,6 @@ A counter is a table's row in sqlite_sequence, or a PostgreSQL sequence. Each en
 this interface.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The modes in which an apply transaction runs its entries. state_machine.py explains when it uses each."""
 
-from __future__ import annotations
-
 import enum
 
 

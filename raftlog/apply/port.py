@@ -6,8 +6,6 @@ The backends in `raftlog.backends` derive from TransactionPort and BackendPort, 
 This module has no models, because backends are imported before Django's apps are loaded.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from contextlib import AbstractContextManager

@@ -15,8 +15,6 @@ Apply runs none of the project's code. A command has run before, and the command
 (rule: commands run once).
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import deque

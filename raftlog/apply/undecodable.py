@@ -1,7 +1,5 @@
 """The error for an entry that cannot be decoded (rule: malformed entries)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

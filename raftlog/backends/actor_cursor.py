@@ -1,7 +1,5 @@
 """The cursor of a request whose user has not been loaded yet (middleware/actor.py)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db.backends.utils import CursorWrapper

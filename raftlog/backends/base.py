@@ -1,7 +1,5 @@
 """The parts of DatabaseWrapper that both backends share (sqlite3/base.py, postgresql/base.py)."""
 
-from __future__ import annotations
-
 import contextlib
 import weakref
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ changed to describe a single node with a temporary data directory, so that a vie
 cannot reach the real node, the node's peers or files.
 """
 
-from __future__ import annotations
-
 import secrets
 import tempfile
 from contextlib import ExitStack

@@ -4,8 +4,6 @@ Wherever the application supplies a subclass of a stock class that raftlog overr
 application's first. The application's `super()` calls then reach raftlog's code instead of bypassing that code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

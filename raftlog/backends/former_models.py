@@ -4,8 +4,6 @@ A migration does not record that a model derived from ReplicatedModel. If the mo
 shows where it belongs. Otherwise its new label or its rows do, or its relations suggest it.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextvars import ContextVar

@@ -5,8 +5,6 @@ and always when the migration is unapplied. On one database the second commit fo
 leader change can come between them, and the next `migrate` would then fail with "duplicate column".
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db import connections

@@ -4,8 +4,6 @@ They only print warnings or stop the command, so a stale read is harmless. Djang
 loads the applied migrations elsewhere, with a fresh read.
 """
 
-from __future__ import annotations
-
 import contextlib
 import functools
 

@@ -1,7 +1,5 @@
 """Overrides of Django's classes that both backends use. Each mixin goes before the vendor's stock class."""
 
-from __future__ import annotations
-
 import sys
 from functools import cache
 from typing import Any

@@ -7,8 +7,6 @@ A table name that ends in COMPUTED means the table's rows followed by the values
 (backends/sqlite3/schema/computed.py). This lets two hosts compare those values in the same way as rows.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The vendor-neutral part of a connection's transaction: its states, and how it is proposed to the log."""
 
-from __future__ import annotations
-
 import enum
 import logging
 import os

@@ -4,8 +4,6 @@ Each is explained in docs/reference/checks.md, but a hint must be enough by itse
 installed with the package. raftlog.conf validates the RAFTLOG setting (E001 to E010).
 """
 
-from __future__ import annotations
-
 import importlib.util
 import shutil
 import sys

@@ -1,7 +1,5 @@
 """System checks for command middleware, and for the tenant packages that require one."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final

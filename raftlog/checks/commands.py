@@ -1,7 +1,5 @@
 """System checks that this release can run its commands, and the calls that earlier releases have scheduled."""
 
-from __future__ import annotations
-
 import contextlib
 from collections import Counter
 from collections.abc import Iterator

@@ -5,8 +5,6 @@ running until its host is restarted. That code selects every column it knows, an
 columns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 docs/reference/packages.md lists them, together with those that need no check.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

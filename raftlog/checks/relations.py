@@ -1,7 +1,5 @@
 """Finds the relations between the replicated database and another one that cannot work (E018)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

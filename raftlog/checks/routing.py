@@ -3,8 +3,6 @@
 Django takes the answer of the first router that has one, and uses `default` if none has.
 """
 
-from __future__ import annotations
-
 import difflib
 from collections import defaultdict
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The actor of the current thread or task, which its commands and transactions carry into the log."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager

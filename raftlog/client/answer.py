@@ -1,7 +1,5 @@
 """The cluster's answer to a proposal or a read, for which threads and tasks can wait."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from concurrent.futures import Future

@@ -4,8 +4,6 @@ Django does not pass that to a router, which needs it for a model that has since
 in one database, so its write to the other would be repeated for each new database, long after its time.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack

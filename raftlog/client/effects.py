@@ -7,8 +7,6 @@ concurrently if a view passes `thread_sensitive=False`.
 Rule: retries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

@@ -6,8 +6,6 @@ node, which answers once the database is up to date.
 Rules: fresh reads, read leases.
 """
 
-from __future__ import annotations
-
 import enum
 import math
 from collections.abc import Callable, Iterable, Mapping

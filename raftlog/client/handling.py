@@ -4,8 +4,6 @@ Both follow from the base classes, as docs/reference/exceptions.md describes. Th
 them.
 """
 
-from __future__ import annotations
-
 import enum
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """Tells whether the calling code is part of a command, which shares its transaction with other calls."""
 
-from __future__ import annotations
-
 from contextvars import ContextVar
 from typing import Final
 

@@ -4,8 +4,6 @@ Each request holds a shared lock on a file in the data directory. The lock belon
 as well as WSGI, so the lock also ends with that thread or process if Django never reports the end of the request.
 """
 
-from __future__ import annotations
-
 import threading
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ SQLite gives the keys of such a transaction to other rows. An instance that outl
 its next save() would overwrite one of those rows (rule: retries).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """NodeLog proposes this process's transactions through the local node. `log_for()` returns the log of an alias."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -4,8 +4,6 @@ The command asks by creating a file in the data directory. While a process has o
 for that file, and appends a line for each request.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from contextlib import suppress

@@ -4,8 +4,6 @@ Work holds a shared lock on a file in the data directory. Unlike a process ID, t
 container, and the kernel releases it if the process dies.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import sys

@@ -3,8 +3,6 @@
 As in read_rounds.py, callers that arrive together share one request to the node (rule: primary first).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from functools import lru_cache
 from typing import NamedTuple, cast

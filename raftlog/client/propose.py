@@ -3,8 +3,6 @@
 Proposals go directly to the node if it runs in this process, and otherwise through a client to the host's node.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

@@ -5,8 +5,6 @@ was committed when the request was sent, but nothing about later commits. A call
 is already in flight. The caller waits for the next one, together with everyone else who arrives in the meantime.
 """
 
-from __future__ import annotations
-
 import asyncio
 import math
 import threading

@@ -6,8 +6,6 @@ RAFTLOG["MAX_STALENESS"] for the statements in the block (client/freshness.py).
 Test databases apply entries inline, so there is nothing to wait for. A Barrier is immutable and therefore thread-safe.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools

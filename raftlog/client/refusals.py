@@ -1,7 +1,5 @@
 """Turns an outcome without a result into the caller's exception."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.apply.failures import SESSION_EXPIRED, read_failure

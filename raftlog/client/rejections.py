@@ -1,7 +1,5 @@
 """Builds the exception for a transaction that was rejected, before it was proposed or when it was applied."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

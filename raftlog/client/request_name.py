@@ -4,8 +4,6 @@ Django's resolve() is not used. A request is named while it takes a lock, or by 
 would run the project's path converters there, which may query the database. The functions are thread-safe.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 from urllib.parse import quote

@@ -7,8 +7,6 @@ and the node for a command.
 Rule: retries.
 """
 
-from __future__ import annotations
-
 import functools
 import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The log as a node's own threads use it, through its server and in a client session of their own."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

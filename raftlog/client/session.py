@@ -9,8 +9,6 @@ later, for one minute or 1,024 proposals, whichever is longer.
 Rule: applied once.
 """
 
-from __future__ import annotations
-
 import bisect
 import threading
 import uuid

@@ -1,7 +1,5 @@
 """`current_node()` returns the node that runs in this process, if any. node/run.py sets it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 # Any thread may read this without a lock.

@@ -1,7 +1,5 @@
 """TransactionLog is the interface through which a database backend commits transactions to the log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Protocol
 

@@ -4,8 +4,6 @@
 sends the report to the host's node, which keeps the metrics and finds out why a long wait lasts (node/activity.py).
 """
 
-from __future__ import annotations
-
 import enum
 import itertools
 import logging

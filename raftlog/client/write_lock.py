@@ -4,8 +4,6 @@ A lock lasts for as long as the process renews the lock, which a thread does in 
 backends/sqlite3/locks/cluster_lock.py decides when a transaction needs the lock.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 import weakref

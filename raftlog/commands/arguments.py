@@ -4,8 +4,6 @@ A call carries only the arguments that its caller has given. The worker's functi
 with the last release's code can call the next release's command.
 """
 
-from __future__ import annotations
-
 import difflib
 import inspect
 from annotationlib import Format

@@ -1,7 +1,5 @@
 """The first argument of a command that is declared with `takes_context=True`."""
 
-from __future__ import annotations
-
 import datetime
 from contextvars import ContextVar
 from dataclasses import dataclass, field

@@ -4,8 +4,6 @@ cronsim matches the fields against the wall clock. Its own handling of zones is 
 past times during a repeated hour, and misses times where the clock changes by half an hour, as on Lord Howe Island.
 """
 
-from __future__ import annotations
-
 import bisect
 import datetime
 import functools

@@ -1,7 +1,5 @@
 """The `@command` decorator. An application proposes a call, and the leader's worker runs it once."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from datetime import datetime, timedelta
 from typing import Any, Concatenate, Literal, cast, overload

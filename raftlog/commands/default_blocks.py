@@ -4,8 +4,6 @@ SET LOCAL, a lock of the transaction and the recovery from a failed query all de
 first query, so that a command that leaves `default` alone also works while that database is down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final

@@ -5,8 +5,6 @@ import them all and ignore the errors would hide a mistake in the project's own 
 first, and the module is imported only if it imports raftlog, directly or through other code of the project or its apps.
 """
 
-from __future__ import annotations
-
 import ast
 import importlib
 import importlib.util

@@ -3,8 +3,6 @@
 The functions take no lock and may be called from any thread.
 """
 
-from __future__ import annotations
-
 import inspect
 import logging
 import textwrap

@@ -1,7 +1,5 @@
 """A declared command: its function and options, and how its calls and results are encoded."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable, Iterable
 from typing import Any, Final

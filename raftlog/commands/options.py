@@ -4,8 +4,6 @@
 would ignore an option.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, TypedDict, Unpack, cast
 

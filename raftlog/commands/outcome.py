@@ -3,8 +3,6 @@
 The function runs in the caller's thread, on that thread's connection, and takes no lock.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

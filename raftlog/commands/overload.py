@@ -4,8 +4,6 @@ Such a refusal costs no message, and none of the CPU time that the leader needs 
 These functions are thread-safe.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 

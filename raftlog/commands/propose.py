@@ -4,8 +4,6 @@ A call returns once the command has been applied to this host's database and its
 hooks), or raises an error from raftlog.exceptions.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any, Final
 

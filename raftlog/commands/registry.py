@@ -4,8 +4,6 @@
 checks, even in a project without commands, so loading it imports nothing else of the package.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress

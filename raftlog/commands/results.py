@@ -1,7 +1,5 @@
 """Restores the result of a command or of an idempotent transaction for its caller."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftlog.commands.registry import idempotent_result_types, registry

@@ -1,7 +1,5 @@
 """Recognizes the errors after which a scheduled call is retried, because they pass (rule: scheduled calls)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.db import Error, InterfaceError, OperationalError

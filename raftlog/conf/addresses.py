@@ -1,7 +1,5 @@
 """Reads the address of a node, and the host and port on which a server listens."""
 
-from __future__ import annotations
-
 import ipaddress
 from typing import Any
 from urllib.parse import urlsplit

@@ -1,7 +1,5 @@
 """Recognizes a second alias for the replicated database, such as one whose writes outlive a rollback on the first."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from typing import Any

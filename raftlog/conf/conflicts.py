@@ -1,7 +1,5 @@
 """Finds the mistakes that show only once each key is valid by itself."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

@@ -1,7 +1,5 @@
 """Declares each key of the RAFTLOG setting, with its default and limits."""
 
-from __future__ import annotations
-
 import sys
 from dataclasses import dataclass, field, fields
 from pathlib import Path

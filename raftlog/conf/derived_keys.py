@@ -1,7 +1,5 @@
 """Derives the keys that authenticate members from Django's SECRET_KEY."""
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """Recognizes raftlog's engines in DATABASES, without importing them."""
 
-from __future__ import annotations
-
 from django.conf import settings as django_settings
 
 _POSTGRESQL_ENGINES = ("raftlog.backends.postgresql", "raftlog.backends.postgis")

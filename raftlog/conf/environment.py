@@ -5,8 +5,6 @@ Other variables that begin with RAFTLOG_, such as RAFTLOG_FENCING_TOKEN, are ign
 key.
 """
 
-from __future__ import annotations
-
 import difflib
 import os
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Chooses the default data directory, and recognizes the directories of installed packages."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from django.conf import settings

@@ -1,7 +1,5 @@
 """Mistakes in the settings."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from django.core.exceptions import ImproperlyConfigured

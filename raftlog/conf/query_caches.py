@@ -4,8 +4,6 @@ Suppose that host C is behind, finds no holder of a lock, and stores that result
 read it there, and grant the lock a second time.
 """
 
-from __future__ import annotations
-
 from django.conf import settings
 
 

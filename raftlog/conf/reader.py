@@ -1,7 +1,5 @@
 """Validates each key of the RAFTLOG setting by itself, and builds the Settings."""
 
-from __future__ import annotations
-
 import difflib
 import os
 import re

@@ -1,7 +1,5 @@
 """Chooses where the node's Unix socket is."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import stat

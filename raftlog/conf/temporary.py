@@ -4,8 +4,6 @@ They are in a file of the data directory rather than in the environment, so that
 started, such as a shell in the same container, finds them too.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Final

@@ -4,8 +4,6 @@ Such a mistake must not fall back to a default. A host without its MEMBERS, for 
 and accepts writes that no other host sees.
 """
 
-from __future__ import annotations
-
 import difflib
 import os
 import re

@@ -3,8 +3,6 @@
 This is not a system check, because a project's tests run those with DEBUG off and with the key of `startproject`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.conf import settings as django_settings

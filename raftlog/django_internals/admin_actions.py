@@ -1,7 +1,5 @@
 """Runs code around each action of the admin, for which Django has no hook."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import wraps

@@ -1,7 +1,5 @@
 """Keeps the admin from joining two databases by itself, and runs code around its change forms."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from functools import wraps

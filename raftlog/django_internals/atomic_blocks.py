@@ -3,8 +3,6 @@
 Only a project that replicates another alias than `default` needs this, so nothing is replaced until watch_blocks().
 """
 
-from __future__ import annotations
-
 import enum
 import sys
 from collections.abc import Callable, Hashable

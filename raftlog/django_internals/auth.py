@@ -1,7 +1,5 @@
 """The user that AuthenticationMiddleware loads lazily."""
 
-from __future__ import annotations
-
 import functools
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tells a management command without `--database` from one with `--database=default`, which Django does not."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from functools import partial, wraps
 from typing import Any, NamedTuple

@@ -8,8 +8,6 @@ The ORM wraps its own writes in blocks without a savepoint, and these stay on `d
 there would mark the other database's transaction for rollback, and code that catches the error would lose its changes.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Makes a model formset work if the model's primary key is a one-to-one field to the other database."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import wraps
 from typing import Any

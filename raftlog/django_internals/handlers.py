@@ -1,7 +1,5 @@
 """`django.db.connections` and `django.core.cache.caches`, and the database connections that the former holds."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any

@@ -1,7 +1,5 @@
 """Requests, responses, and the resolver of URLs."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Callable, Iterable
 from typing import IO, Any

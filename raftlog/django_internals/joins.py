@@ -3,8 +3,6 @@
 An earlier step would not do, because the ORM sets up a join for `owner__pk` too, and then finds that it needs none.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator
 from functools import wraps

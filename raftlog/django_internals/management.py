@@ -1,7 +1,5 @@
 """Management commands. Django has no hook around their checks, and sends no signal when `runserver` starts."""
 
-from __future__ import annotations
-
 import functools
 import os
 import sys

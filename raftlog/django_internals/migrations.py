@@ -1,7 +1,5 @@
 """The migrations that `migrate` is about to run. Django has no hook around one migration or one operation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Makes a fixture's natural key find its row in the other database. Django looks in the one that it is loading."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from functools import wraps

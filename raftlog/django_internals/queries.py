@@ -1,7 +1,5 @@
 """Reads and writes rows without model instances, and inspects querysets."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any
 

@@ -4,8 +4,6 @@ Django asks the routers only about an operation's own model, and assumes that al
 migration's state is left as it is, so that a constraint which was created before a model moved is still dropped.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Changes to a table that has no model any more, for which the schema editor has no methods."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Reads what Django's @sensitive_variables marks. It sets its attribute only once the function is called."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Collection
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """The receivers of a signal."""
 
-from __future__ import annotations
-
 from django.dispatch import Signal
 
 from raftlog.utils.upstream import require

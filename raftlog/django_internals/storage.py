@@ -1,7 +1,5 @@
 """The permissions with which a FileSystemStorage was created."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.files.storage import FileSystemStorage

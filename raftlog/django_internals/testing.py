@@ -1,7 +1,5 @@
 """Django's test environment. Importing this module does not import Django's test tools."""
 
-from __future__ import annotations
-
 import functools
 import sys
 from collections.abc import Callable, Iterator

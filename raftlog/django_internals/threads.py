@@ -1,7 +1,5 @@
 """The threads of asgiref's sync_to_async()."""
 
-from __future__ import annotations
-
 from asyncio import AbstractEventLoop
 
 from asgiref.sync import SyncToAsync

@@ -1,7 +1,5 @@
 """Internal: a host's database cannot apply entries, or does not record their changes."""
 
-from __future__ import annotations
-
 from raftlog.exceptions.base import PermanentError, RaftlogError, RetryableError
 
 

@@ -4,8 +4,6 @@ pickle and Celery rebuild an exception as `type(error)(*error.args)`. So `args` 
 that composes its message from the arguments does that in `__str__()`.
 """
 
-from __future__ import annotations
-
 
 class RaftlogError(Exception):
     """Base class of all raftlog exceptions."""

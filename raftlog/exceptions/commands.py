@@ -1,7 +1,5 @@
 """Internal: the failures of a command's call that raftlog tells apart."""
 
-from __future__ import annotations
-
 from django.db.utils import NotSupportedError
 
 from raftlog.exceptions.base import CommandFailed, Overloaded, PermanentError

@@ -1,7 +1,5 @@
 """Internal: entries and messages that break the rules of the protocol."""
 
-from __future__ import annotations
-
 from raftlog.exceptions.base import RaftlogError
 
 

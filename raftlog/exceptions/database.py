@@ -3,8 +3,6 @@
 Only those in `raftlog.exceptions.__all__` are public.
 """
 
-from __future__ import annotations
-
 import math
 
 from django.db.utils import IntegrityError, OperationalError

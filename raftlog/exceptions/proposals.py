@@ -1,7 +1,5 @@
 """Internal: the reasons for which a node refuses a proposal. It sends the name of the class to the client."""
 
-from __future__ import annotations
-
 from raftlog.exceptions.base import NotInLog, NotProposed, Overloaded
 
 

@@ -1,7 +1,5 @@
 """Internal: the errors of a node's log, data directory and snapshots."""
 
-from __future__ import annotations
-
 from raftlog.exceptions.base import RaftlogError
 
 

@@ -1,7 +1,5 @@
 """Internal: the errors of connections to a node."""
 
-from __future__ import annotations
-
 from raftlog.exceptions.base import RaftlogError
 
 

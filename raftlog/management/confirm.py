@@ -1,7 +1,5 @@
 """Confirmation prompts for destructive subcommands, answered interactively or by options (rule: unreplicated rows)."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any, Final
 
 from django.core.management.base import CommandError, CommandParser

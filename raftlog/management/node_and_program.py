@@ -8,8 +8,6 @@ and the node could not collect those without taking exit codes from the project'
 has a connection to the first process, and shuts down if that process is killed.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

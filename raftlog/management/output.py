@@ -1,7 +1,5 @@
 """Subcommand output: tables, lines and progress bars for people, or a single JSON object for scripts."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import json

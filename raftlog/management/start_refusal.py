@@ -1,7 +1,5 @@
 """Explains why a node cannot start, and what to do about it, for `raft run` and `raft check-host`."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.db import DatabaseError

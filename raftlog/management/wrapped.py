@@ -1,7 +1,5 @@
 """Starts the command of `raft lock`, `raft singleton` or `raft run` as if the wrapper's own parent had started it."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -5,8 +5,6 @@ request has loaded. If it has loaded none, the user is looked up before the firs
 statement that writes (backends/actor_cursor.py).
 """
 
-from __future__ import annotations
-
 import re
 import uuid
 from types import SimpleNamespace

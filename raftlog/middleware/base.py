@@ -4,8 +4,6 @@ For a middleware that is only synchronous, Django runs the rest of the chain thr
 async view has started then fails at its first query after the response.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

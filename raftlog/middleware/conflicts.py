@@ -3,8 +3,6 @@
 All state is stored on the request, so the middleware is thread-safe.
 """
 
-from __future__ import annotations
-
 from django.http import HttpRequest, HttpResponse
 
 from raftlog.client import effects

@@ -4,8 +4,6 @@ A browser then reconnects, through the balancer, to another host. Other streamin
 their clients would mistake the part that they have received for the whole.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Iterator
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Puts a request back as the client sent it, so that a retry sees nothing of what an earlier attempt has done."""
 
-from __future__ import annotations
-
 import io
 import weakref
 from collections.abc import Callable

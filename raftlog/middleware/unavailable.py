@@ -4,8 +4,6 @@ A load balancer may resend a request after a 503, so that status is used only if
 idempotent (RFC 9110, 9.2.2). The logged warning quotes the error, which tells the operator what to do.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

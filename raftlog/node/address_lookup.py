@@ -4,8 +4,6 @@ A member that has moved announces its address when it connects. If B and C move 
 neither knows where the other is. With C as the leader, B would never get another entry.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.exceptions import RaftlogError

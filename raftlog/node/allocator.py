@@ -5,8 +5,6 @@ about thirty threads, which would waste 20 to 30 MiB. Two heaps are enough becau
 holds the GIL.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 from typing import Final

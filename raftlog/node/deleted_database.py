@@ -1,7 +1,5 @@
 """Tells a developer who has deleted the database, in order to start afresh, that the log brings it back."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

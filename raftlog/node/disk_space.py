@@ -4,8 +4,6 @@ Every host stores the same data, so their disks fill up together. A caller there
 large.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import defaultdict
 from concurrent.futures import ThreadPoolExecutor, as_completed

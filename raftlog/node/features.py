@@ -4,8 +4,6 @@ Rule: feature version. Each node states its supported version when accepting a c
 while the connection lasts, because a node that is down may come back with older code.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Derives from the settings and the installed code what a node is assembled with (node.py)."""
 
-from __future__ import annotations
-
 from django.db import connections
 
 from raftlog.conf import Settings

@@ -1,7 +1,5 @@
 """An in-memory record of a node's recent elections and applied entries, for the admin's pages."""
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence

@@ -8,8 +8,6 @@ This lets `runserver` and `shell` take turns, and `raft run` take over at the ne
 calls wait for `raft run` instead (rule: restarts).
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -5,8 +5,6 @@ CHANNEL_LAYERS, through an in-memory layer that reaches only the pages served by
 the pages poll instead (admin/live.py); nothing else depends on it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -1,7 +1,5 @@
 """The proposer of this process, and what happens to it around a fork."""
 
-from __future__ import annotations
-
 import atexit
 import threading
 

@@ -1,7 +1,5 @@
 """Keeps the markers in the data directory (raft/log/markers.py) in line with the node's configuration."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from raftlog.conf import Settings

@@ -3,8 +3,6 @@
 Metrics are built on request from existing counters, so nothing is counted twice.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
 from itertools import accumulate

@@ -1,7 +1,5 @@
 """Decides whether a request would succeed on this host now, and takes the host out of service for `raft drain`."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from concurrent.futures import Future, wait

@@ -1,7 +1,5 @@
 """What `runserver` prints about a step that the developer has yet to take."""
 
-from __future__ import annotations
-
 import sys
 
 from django.core.management.color import color_style

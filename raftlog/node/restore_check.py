@@ -5,8 +5,6 @@ address of each voter to which it is not connected. The request uses an authenti
 of another cluster refuses a peer before either side has proved that it has the secret.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Sequence
 from typing import Final

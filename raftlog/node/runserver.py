@@ -5,8 +5,6 @@ have the data directory. A thread therefore polls the table, and starts the node
 replaces the whole process, so calls run the edited code.
 """
 
-from __future__ import annotations
-
 import atexit
 import logging
 import sys

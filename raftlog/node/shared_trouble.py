@@ -4,8 +4,6 @@ All hosts apply the same entries and store the same data, so a long entry or a f
 they all failed their probes, the load balancer would refuse even the pages that make no query.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgspec

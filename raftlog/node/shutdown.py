@@ -1,7 +1,5 @@
 """Lets the work of this host's other processes finish before the node stops (rule: graceful shutdown)."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable

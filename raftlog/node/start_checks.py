@@ -1,7 +1,5 @@
 """The checks of the data directory and the database before a node starts. `raft check-host` runs them too."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 from raftlog.apply.metadata.position import check_position

@@ -1,7 +1,5 @@
 """The status of a node and its peers, for `raft status`, the admin and metrics."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping

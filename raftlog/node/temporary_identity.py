@@ -1,7 +1,5 @@
 """Makes this host a temporary learner before its node starts, by choosing a name and an address for it."""
 
-from __future__ import annotations
-
 import re
 import secrets
 import socket

@@ -4,8 +4,6 @@ Every node answers them with `JoinRequests`, and a temporary learner sends them 
 client connections, because a node accepts peer connections only from members.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from concurrent.futures import as_completed

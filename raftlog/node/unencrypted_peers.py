@@ -1,7 +1,5 @@
 """The node component that reports the peers whose raftlog is too old to encrypt (rule: encrypted traffic)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftlog.raft.server.component import Component

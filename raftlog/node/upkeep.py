@@ -1,7 +1,5 @@
 """The node component that vacuums this host's database, and runs the ANALYZE statements of other hosts."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

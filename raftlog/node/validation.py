@@ -6,8 +6,6 @@ anyway. They raise MalformedEntry if every release must reject it, and InvalidEn
 A call of a command is not checked here, because the worker gives a result even to one that it cannot decode.
 """
 
-from __future__ import annotations
-
 from raftlog.apply.transactions.well_formed import check_write_set
 from raftlog.apply.transactions.write_set import decode_write_set
 from raftlog.exceptions.consensus import MalformedEntry

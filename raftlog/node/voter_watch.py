@@ -1,7 +1,5 @@
 """Logs once that a voter is away, and once that it is back."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

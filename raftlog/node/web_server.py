@@ -1,7 +1,5 @@
 """Watches this host's web server for the readiness probe, because Kubernetes allows a container only one such probe."""
 
-from __future__ import annotations
-
 import http.client
 import os
 from collections.abc import Callable

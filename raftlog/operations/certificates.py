@@ -1,7 +1,5 @@
 """This host's certificates for wss://: those that the settings name, or else those of `raft certificates`."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 

@@ -1,7 +1,5 @@
 """The results of `raft check-host`, to which the optional parts add their own (parts.py)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 

@@ -1,7 +1,5 @@
 """What a node gives to an optional part, from which that part makes its components (parts.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final, NamedTuple, Protocol
 

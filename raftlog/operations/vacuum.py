@@ -1,7 +1,5 @@
 """Vacuums the databases of the members one after the other, so that the others keep serving meanwhile."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

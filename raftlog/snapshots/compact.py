@@ -13,8 +13,6 @@ Only whole, sealed files are removed. On a quiet site the open file could take y
 half the age limit. The file's newest entry is then half that age by the time the oldest one is due.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import sys

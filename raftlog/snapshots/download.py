@@ -1,7 +1,5 @@
 """Reads a peer's snapshot in chunks, for a node that has fallen behind (pull.py) and for `raft repair`."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 

@@ -1,7 +1,5 @@
 """What snapshots need from a database engine. Each engine's `snapshot` module implements this interface."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol

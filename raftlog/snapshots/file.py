@@ -11,8 +11,6 @@ Any change to the format requires a new magic.
 These functions run on the thread that creates, verifies or installs the snapshot.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Sequence
 from contextlib import closing

@@ -5,8 +5,6 @@ a peer (pull.py), which is installed here. In the meantime, application connecti
 (backends/sqlite3/connection/file.py).
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -4,8 +4,6 @@ DATA_DIR/incoming contains three files. `part` holds the bytes received so far, 
 `snapshot` appears once the file is complete, verified and durable. Only `snapshot` is ever installed.
 """
 
-from __future__ import annotations
-
 import contextlib
 from functools import partial
 from pathlib import Path

@@ -3,8 +3,6 @@
 A snapshot is an ordinary file, so it can be copied, sent in chunks, or kept as a backup.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 from collections.abc import Callable

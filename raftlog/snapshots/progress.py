@@ -1,7 +1,5 @@
 """The callback through which long work on a snapshot reports its progress."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 # (bytes done, total bytes)

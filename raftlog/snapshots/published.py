@@ -1,7 +1,5 @@
 """Finds out whether the site would publish a backup, because its location is served or its ACL is public."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath

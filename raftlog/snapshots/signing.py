@@ -5,8 +5,6 @@ add an administrator or, on PostgreSQL, to run arbitrary SQL. Signing does not e
 The functions are stateless and thread-safe.
 """
 
-from __future__ import annotations
-
 import hmac
 from collections.abc import Sequence
 from hashlib import blake2b

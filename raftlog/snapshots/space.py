@@ -1,7 +1,5 @@
 """Checks for free disk space before anything large is written, because a full disk also stops the log."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterable
 from pathlib import Path

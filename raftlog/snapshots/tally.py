@@ -1,7 +1,5 @@
 """Metrics for the snapshots that this node created, pulled and installed: outcomes, bytes and seconds."""
 
-from __future__ import annotations
-
 import threading
 from typing import Any, Final
 

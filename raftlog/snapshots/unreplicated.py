@@ -7,8 +7,6 @@ The database is read on a separate connection that changes nothing, not even SQL
 stateless and run on the caller's thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final, NamedTuple
 

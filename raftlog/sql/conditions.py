@@ -8,8 +8,6 @@ all.
 The results are immutable, so all threads share them. Rule: reads by condition.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -13,8 +13,6 @@ A placeholder stands for a constant from the module, or for an earlier statement
 so a statement that is run with parameters must follow its driver's rules, such as `%%` for a percent sign in psycopg.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

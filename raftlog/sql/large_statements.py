@@ -7,8 +7,6 @@ backend also asks its database about functions, triggers and tables (replayable.
 Everything here is stateless. Whatever is not recognized counts as depending on the order.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Final
 

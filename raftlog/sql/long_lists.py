@@ -3,8 +3,6 @@
 Every length is a new text with thousands of tokens. The short text is only analysed, and never run.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from functools import lru_cache

@@ -1,7 +1,5 @@
 """Finds the names that a query uses as tables, so that an unknown one is noticed (rule: read leases)."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Final
 

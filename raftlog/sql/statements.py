@@ -1,7 +1,5 @@
 """The kinds of SQL statement. Each backend's interceptor.py handles a statement according to its kind."""
 
-from __future__ import annotations
-
 import enum
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Gets the text of a statement, which drivers also accept in forms other than `str`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -5,8 +5,6 @@ SQLite and PostgreSQL have different lexical rules, and sqlparse, which Django d
 Everything here is immutable and therefore thread-safe. Rule: observed effects.
 """
 
-from __future__ import annotations
-
 import re
 import string
 from collections.abc import Collection, Iterator, Sequence

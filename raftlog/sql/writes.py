@@ -1,7 +1,5 @@
 """Decides whether SQL writes, for every part of raftlog that sees a statement before a database has run it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Template tags and filters for the cluster's admin pages: `{% load raftlog_cluster %}`. They are thread-safe."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -8,8 +8,6 @@ For example:
             self.assertEqual(self.raft_inline.entries[0].command, "shop.buy")
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.test import SimpleTestCase, TestCase, TransactionTestCase

@@ -1,7 +1,5 @@
 """The wall clock of a test that runs commands inline. Times are microseconds since the epoch."""
 
-from __future__ import annotations
-
 import datetime
 from contextlib import ExitStack
 

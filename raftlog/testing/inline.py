@@ -7,8 +7,6 @@ before propose() returns.
 A test's own transaction never commits, so `CommitWatch` treats the release of an outermost savepoint as a commit.
 """
 
-from __future__ import annotations
-
 import datetime
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Keeps the test tools away from real databases, and one test's background threads away from the next test."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final, Protocol

@@ -4,8 +4,6 @@ pytest loads the plugin automatically. Django is imported only inside the fixtur
 environment can run their tests without Django.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any

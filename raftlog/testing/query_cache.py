@@ -1,7 +1,5 @@
 """Keeps django-cachalot's cache correct while the test tools replace threads, databases and the clock."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager

@@ -4,8 +4,6 @@ A cluster's worker has its own connections, and cannot see such rows. A test sha
 cannot hide them, so a query that might see them fails. Rows of a TestCase's own transaction count as committed.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final

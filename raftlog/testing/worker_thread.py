@@ -4,8 +4,6 @@ The thread opens its own connections where it can. It borrows those that are ins
 database is in memory, because no other connection could read the test's rows.
 """
 
-from __future__ import annotations
-
 import decimal
 import threading
 from collections.abc import Callable, Iterator

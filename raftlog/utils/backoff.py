@@ -1,7 +1,5 @@
 """Exponential backoff between attempts to reach another process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 

@@ -1,7 +1,5 @@
 """Makes a `with` block cover the code that it appears to cover, in coroutine functions and in new threads."""
 
-from __future__ import annotations
-
 import functools
 import inspect
 import sys

@@ -4,8 +4,6 @@ The functions of `time` are captured at import, so that a project's tests can mo
 node's threads.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Callable

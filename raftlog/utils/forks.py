@@ -8,8 +8,6 @@ uWSGI forks in C and by default runs none of Python's fork hooks. A child theref
 the database or the node, and uWSGI's master stops its threads after each use instead of before the fork.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

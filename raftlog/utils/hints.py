@@ -3,8 +3,6 @@
 Messages say `manage.py`, which would reach the project's real cluster. In a playground, each node has a script instead.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from typing import Final

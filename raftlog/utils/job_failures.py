@@ -1,7 +1,5 @@
 """Contains the unforeseen errors of work without which a process can continue (rule: optional parts)."""
 
-from __future__ import annotations
-
 import logging
 import traceback
 from collections.abc import Callable, Iterator

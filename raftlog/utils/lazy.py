@@ -1,7 +1,5 @@
 """Defers the import of a module that few processes use (docs/internals/architecture.md, "What a process loads")."""
 
-from __future__ import annotations
-
 from importlib import import_module
 from typing import Any
 

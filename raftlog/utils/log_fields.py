@@ -6,8 +6,6 @@ Each field becomes an attribute of the record, such as `record.raftlog_event`. T
 project's own attributes. docs/reference/logs.md lists all events and fields.
 """
 
-from __future__ import annotations
-
 from typing import Final, TypedDict, Unpack
 
 PREFIX: Final = "raftlog_"

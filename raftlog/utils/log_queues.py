@@ -6,8 +6,6 @@ own. The project's own records reach the handler directly, as they do in any oth
 deadlock (see HandlerQueue._could_deadlock()).
 """
 
-from __future__ import annotations
-
 import copy
 import logging
 import queue

@@ -1,7 +1,5 @@
 """Keeps a project's LOGGING from silencing raftlog by accident. docs/reference/logs.md describes the behaviour."""
 
-from __future__ import annotations
-
 import logging
 from typing import Final
 

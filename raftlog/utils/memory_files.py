@@ -1,7 +1,5 @@
 """Files that exist only in memory and have no name, which processes share by passing their descriptors."""
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Final

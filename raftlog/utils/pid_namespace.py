@@ -1,7 +1,5 @@
 """The containers of one host share its database and often its host name, but each has its own process IDs."""
 
-from __future__ import annotations
-
 import functools
 import os
 

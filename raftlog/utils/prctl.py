@@ -3,8 +3,6 @@
 Scripts without site-packages import this module, so it uses only the standard library.
 """
 
-from __future__ import annotations
-
 import ctypes
 import sys
 from typing import Final

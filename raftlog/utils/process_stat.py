@@ -3,8 +3,6 @@
 Scripts without site-packages import this module, so it uses only the standard library.
 """
 
-from __future__ import annotations
-
 import os
 from functools import partial
 from typing import NamedTuple

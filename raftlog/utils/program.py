@@ -3,8 +3,6 @@
 Messages always say `manage.py`. Only generated deployments need the real program.
 """
 
-from __future__ import annotations
-
 import functools
 import os
 import shutil

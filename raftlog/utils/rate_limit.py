@@ -1,7 +1,5 @@
 """A limit on the rate of I/O."""
 
-from __future__ import annotations
-
 from typing import Final
 
 BURST: Final = 0.1  # the largest burst, in seconds at the full rate

@@ -1,7 +1,5 @@
 """Keeps values and credentials out of the status, log records and errors (rule: secrets). Thread-safe."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Any, Final

@@ -4,8 +4,6 @@ Sentry learns of a view's exception from `got_request_exception`, whose receiver
 ignores log records by default. It is therefore called directly, if the project has imported it.
 """
 
-from __future__ import annotations
-
 import logging
 import sys
 import traceback

@@ -3,8 +3,6 @@
 Rule: fresh reads.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Makes text safe to write to a terminal."""
 
-from __future__ import annotations
-
 import re
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Formats times for people, so that any option that takes a time reads the text back as the same instant."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime, timedelta
 from typing import Final
 

@@ -4,8 +4,6 @@ Reading a missing attribute raises by itself. But assigning to it does not, an o
 and an attribute that is set only at times appears never to be set. docs/reference/patches.md lists what is affected.
 """
 
-from __future__ import annotations
-
 import re
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Names the person who runs a subcommand, for the record."""
 
-from __future__ import annotations
-
 import getpass
 import os
 

@@ -1,7 +1,5 @@
 """Runs the chosen applications, and prints a table of the results."""
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import dataclasses

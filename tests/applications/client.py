@@ -1,7 +1,5 @@
 """A client behind a round-robin load balancer, and the record of what all clients were told."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import json

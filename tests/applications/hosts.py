@@ -1,7 +1,5 @@
 """Installs an application, and runs its processes on three hosts."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

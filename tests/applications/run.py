@@ -1,7 +1,5 @@
 """One run of an application's script, and what is checked afterwards."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor

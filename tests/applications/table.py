@@ -1,7 +1,5 @@
 """Formats the results of the applications as a Markdown table."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from tests.applications.application import Application

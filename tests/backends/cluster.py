@@ -1,7 +1,5 @@
 """Several SQLite hosts in one process, for tests of the backend: each applies one shared log at its own pace."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from django.db import connections

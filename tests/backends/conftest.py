@@ -1,7 +1,5 @@
 """A replicated database for a test: a file, a log that applies at once, and a replica with the same entries."""
 
-from __future__ import annotations
-
 import sqlite3
 import tempfile
 from functools import cache

@@ -1,7 +1,5 @@
 """Lowers the thresholds for large statements, tables and transactions, so that a few rows take those paths."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from unittest import mock

@@ -1,7 +1,5 @@
 """The profile of a put: the CPU time of threads out of /proc, and the stages out of the node's metrics."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

@@ -1,7 +1,5 @@
 """A moving picture of a page: the frames that Chromium draws, as an animated WebP of a modest size."""
 
-from __future__ import annotations
-
 import base64
 import io
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Nodes of the demo site with users of three kinds, and a browser's tab in which the cluster's pages are looked at."""
 
-from __future__ import annotations
-
 import os
 import re
 from contextlib import contextmanager

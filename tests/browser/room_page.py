@@ -1,7 +1,5 @@
 """A visitor of `manage.py demo --serve`: the demo's process, its page, and what each node says of itself."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ An operation without an answer has an *unknown outcome*: it may take effect at a
 operation that certainly had no effect, such as a refused one, does not belong in a history.
 """
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterable, Iterator

@@ -20,8 +20,6 @@ Two rules make the search shorter:
   if it changes the state. Of two configurations that are otherwise equal, only the one with fewer of them counts.
 """
 
-from __future__ import annotations
-
 import html
 from collections import defaultdict
 from collections.abc import Hashable, Iterable

@@ -3,8 +3,6 @@
 For a model of your own, write a subclass of `Model` with `init()` and `step()`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from typing import Any
 

@@ -15,8 +15,6 @@ There is a serial order if and only if the graph has no cycle. Cycles have the n
 reads are G1a and G1b. The names come from Adya, "Generalized Isolation Level Definitions", 2000, and Elle, VLDB 2020.
 """
 
-from __future__ import annotations
-
 import enum
 import itertools
 import math

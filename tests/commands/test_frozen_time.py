@@ -1,7 +1,5 @@
 """Commands take and return dates under freezegun, which replaces the classes of `datetime` in every module."""
 
-from __future__ import annotations
-
 import dataclasses
 from datetime import UTC, date, datetime
 

@@ -3,8 +3,6 @@
 They stay in the user's cache directory. Delete it to get newer versions.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

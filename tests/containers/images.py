@@ -1,7 +1,5 @@
 """Builds the images of the shop in tests/deployment, with the guide's settings and this working tree's raftlog."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

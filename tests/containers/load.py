@@ -1,7 +1,5 @@
 """Steady load without retries. Each order has a customer of its own, and is read back at once through any host."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json

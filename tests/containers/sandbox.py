@@ -4,8 +4,6 @@ Everything in the sandbox ends with the process that made it. While it runs, its
 `python -m tests.containers.sandbox` prints why this machine cannot run the tests, if it cannot.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shlex

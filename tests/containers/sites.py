@@ -1,7 +1,5 @@
 """The deployed shop, on Kubernetes or in Compose. Tests operate it with the commands of the guide."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import shlex

@@ -1,7 +1,5 @@
 """Steady load through the balancer. A customer orders with a picture, and at once asks for the page and the picture."""
 
-from __future__ import annotations
-
 import ctypes
 import http.client
 import itertools

@@ -4,8 +4,6 @@ A test cannot rely on systemd, so Host stands in for it: it takes the user, dire
 the unit, and waits for the readiness notification. nginx and HAProxy start as root and drop privileges, as on Debian.
 """
 
-from __future__ import annotations
-
 import configparser
 import contextlib
 import json

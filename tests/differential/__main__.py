@@ -1,7 +1,5 @@
 """The differential test: runs generated Django projects on Django's own backends and on raftlog, and compares."""
 
-from __future__ import annotations
-
 import argparse
 import faulthandler
 import os

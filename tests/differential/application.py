@@ -3,8 +3,6 @@
 For the differential test, `python -m tests.differential`.
 """
 
-from __future__ import annotations
-
 from django.db import models
 
 from tests.differential import raw_statements

@@ -5,8 +5,6 @@ operations, so their entries precede the migration's in the log, although the mi
 each migration, all hosts must have the stock backend's definitions and rows, and none may have needed a snapshot.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import Final, NamedTuple

@@ -6,8 +6,6 @@ with `now` and `any`. A row's key is left out, and a reference to one is replace
 refers to.
 """
 
-from __future__ import annotations
-
 import datetime
 from collections import Counter
 from typing import Any, Final

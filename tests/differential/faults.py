@@ -3,8 +3,6 @@
 python -m tests.differential --fault NAME --seeds 0-199
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace

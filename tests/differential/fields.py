@@ -3,8 +3,6 @@
 The beginning of a field's name says what it holds: `now` a time of the clock, `any` a random value.
 """
 
-from __future__ import annotations
-
 import random
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 For the differential test, `python -m tests.differential`.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from dataclasses import dataclass, field
 from typing import Any, Final

@@ -3,8 +3,6 @@
 For the differential test, `python -m tests.differential`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

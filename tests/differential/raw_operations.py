@@ -3,8 +3,6 @@
 For the differential test, `python -m tests.differential`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.db.migrations.state import ModelState, ProjectState

@@ -1,7 +1,5 @@
 """shrink() makes a program smaller for as long as the sides still differ."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ Each side has a connection for each host. Those of the stock side lead to the sa
 has a second connection, which writes beside a migration.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from dataclasses import replace

@@ -4,8 +4,6 @@ A step can have children: the operations of a migration, or the statements of an
 therefore be printed, run again, and made smaller by leaving out steps at any depth.
 """
 
-from __future__ import annotations
-
 import datetime
 import decimal
 import textwrap

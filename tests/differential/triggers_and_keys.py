@@ -3,8 +3,6 @@
 For the differential test, `python -m tests.differential`. All values come from a few, so that most writes meet a row.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from random import Random

@@ -3,8 +3,6 @@
 For the differential test, `python -m tests.differential`.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from typing import Final

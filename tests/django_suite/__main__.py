@@ -1,7 +1,5 @@
 """Runs the chosen apps on both engines and compares."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 import tempfile

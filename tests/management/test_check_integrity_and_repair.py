@@ -1,7 +1,5 @@
 """`raft check-integrity` and `raft repair`: what they find, what they do, and how they end."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -3,8 +3,6 @@
 SQLite keeps its locks partly in the process's memory and partly in the kernel. A fork copies only the first part.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 

@@ -1,7 +1,5 @@
 """Tries the chosen packages, and prints the table of docs/reference/packages.md."""
 
-from __future__ import annotations
-
 import argparse
 import copy
 import json

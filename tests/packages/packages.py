@@ -1,7 +1,5 @@
 """The packages, at the versions that are tried."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads and writes the table of docs/reference/packages.md, which shows the results of the last runs."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from itertools import takewhile
 from typing import Any

@@ -7,8 +7,6 @@ a$ systemctl restart shop-node
 ```
 """
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

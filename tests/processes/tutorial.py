@@ -4,8 +4,6 @@ A comment before each block says what it is. `<!-- run -->` calls Tutorial._run(
 "The steps of the page".
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -4,8 +4,6 @@ A client repeats a proposal on another node, with the same session and sequence 
 reads do what a query does (client/freshness.py). If the clocks are wrong, those are left out of the history.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any, Final
 

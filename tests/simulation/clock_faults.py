@@ -4,8 +4,6 @@ A wall clock may be wrong by minutes, hours or years, even on the leader. A susp
 later continues where it was.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Final
 

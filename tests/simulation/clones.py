@@ -4,8 +4,6 @@ Peers listen only to the process that answers at the member's address (membershi
 `copy-heard` has them listen to the copy, too, until the member has connected again. Committed entries are lost then.
 """
 
-from __future__ import annotations
-
 import random
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final

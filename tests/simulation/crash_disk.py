@@ -7,8 +7,6 @@ is called before each change, so that a crash can be tried there.
 Real file systems keep some changes in order. So code that survives here survives there too.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Callable, Iterator

@@ -19,8 +19,6 @@ Then bits are flipped in what is durable: last batch, hard state slots, footers,
 refused as LogDamaged or leave the contents whole.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import random

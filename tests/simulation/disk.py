@@ -20,8 +20,6 @@ Tests and the simulation switch on these faults:
 Not thread-safe. After crash(), earlier files and locks raise Crashed.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 from collections.abc import Callable

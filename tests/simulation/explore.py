@@ -18,8 +18,6 @@ With `--compactions`, servers compact their logs, and others may get snapshots o
 violation the command prints the shortest list of actions that leads to it, and ends with 1.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -4,8 +4,6 @@ To add one, write a function of (simulation, rng) and mark it with @operation. I
 or "" if it could do nothing. A fault that ends schedules its own end. `Simulation.heal()` ends all of them.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import dataclass

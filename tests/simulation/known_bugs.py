@@ -1,7 +1,5 @@
 """The bugs of `mutations.py`, one function each. A replacement repeats the original with one line missing or wrong."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 from zlib import crc32

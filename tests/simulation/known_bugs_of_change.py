@@ -3,8 +3,6 @@
 A replacement repeats the original with one line missing or wrong.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

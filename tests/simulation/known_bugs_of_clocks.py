@@ -1,7 +1,5 @@
 """Known bugs of the time that the log goes by (tests.simulation.mutations)."""
 
-from __future__ import annotations
-
 from raftlog.raft.consensus import clocks
 from raftlog.raft.consensus.server_state import ServerState
 from tests.simulation.mutation import Patch, mutation

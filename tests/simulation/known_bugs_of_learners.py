@@ -1,7 +1,5 @@
 """Known bugs of temporary learners (tests.simulation.mutations)."""
 
-from __future__ import annotations
-
 from functools import partial
 from math import inf
 

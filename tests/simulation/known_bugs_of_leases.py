@@ -1,7 +1,5 @@
 """Known bugs of read leases (tests.simulation.mutations)."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Any
 

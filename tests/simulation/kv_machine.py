@@ -7,8 +7,6 @@ whose last commits were not synced; never between two.
 Rules: applied once, log position.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any, Final

@@ -4,8 +4,6 @@ Like the real worker, it proposes one entry for a batch, and takes the next batc
 the real one, it leaves running the calls to the machine. The SQL workload has the real worker (sql/command_worker.py).
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from raftlog.raft.server.commands.calls import Report

@@ -15,8 +15,6 @@ safety.py checks that a batch waits for the previous configuration to commit. si
 exactly the running learners are members.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING

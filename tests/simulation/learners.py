@@ -4,8 +4,6 @@ A learner is a node like any other, so clients use it and the other faults hit i
 node/temporary_membership.py does. Its requests may be lost or late, and may reach a deposed leader.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

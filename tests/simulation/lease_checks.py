@@ -5,8 +5,6 @@
 2. Commits resume. A leader that keeps running does not wait for holders for long, whatever they and the clocks do.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from raftlog.raft.consensus.entries import TRANSACTION

@@ -1,7 +1,5 @@
 """The lease pages that the applications of a simulated host can read (raft/server/lease_page.py)."""
 
-from __future__ import annotations
-
 import random
 from math import inf
 from typing import TYPE_CHECKING, Final

@@ -5,8 +5,6 @@ change was first, the leader refuses. Operators never ask for a configuration wh
 disks. A removed host leaves once it learns of its removal. If it comes back, its disk is empty, or still the old one.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final

@@ -8,8 +8,6 @@ because of a recent heartbeat, and heartbeat rounds have no numbers. The simulat
 need time.
 """
 
-from __future__ import annotations
-
 import hashlib
 import random
 from collections import deque

@@ -3,8 +3,6 @@
 A mutation replaces functions of the code under test. That code knows nothing of it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass

@@ -9,8 +9,6 @@
 planted-bugs` replays those runs.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

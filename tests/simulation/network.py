@@ -1,7 +1,5 @@
 """The wire between simulated nodes: it drops, delays, doubles and reorders messages; links are cut one way or both."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

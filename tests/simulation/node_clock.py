@@ -1,7 +1,5 @@
 """The clock of one simulated node."""
 
-from __future__ import annotations
-
 
 class NodeClock:
     """A monotonic clock that runs at its own rate, and may jump forward."""

@@ -6,8 +6,6 @@ term. Until then it takes part in no election here. An election before the first
 the same time.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

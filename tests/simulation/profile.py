@@ -1,7 +1,5 @@
 """The profile that a seed gives to a run: the quality of network and disks, and the kinds and rates of faults."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field, replace
 from typing import Final

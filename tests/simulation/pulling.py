@@ -10,8 +10,6 @@ The steps are those of a real node (rule: installed snapshots). Their order keep
 After a crash the node continues with a complete file if its database still needs it. Else it begins again.
 """
 
-from __future__ import annotations
-
 import errno
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final

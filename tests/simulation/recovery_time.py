@@ -1,7 +1,5 @@
 """Causes one long fault in a healthy cluster, and checks how soon writes resume (rule: adaptive timeouts)."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final

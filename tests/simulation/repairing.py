@@ -1,8 +1,6 @@
 """Damage of a simulated node's disk, and `raft repair`: what was lost is fetched again, and meanwhile the node
 neither votes nor counts (raft/consensus/recovery.py)."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Final
 

@@ -29,8 +29,6 @@ A step checks only the entries that it changed. Each must agree with the registe
 Log Matching, the whole history before it then agrees too.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 

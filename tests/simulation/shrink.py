@@ -4,8 +4,6 @@ Leaving a fault out changes everything that happens after it; what is looked for
 that breaks the same invariant. Every attempt is a deterministic run of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Final

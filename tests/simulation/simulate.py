@@ -7,8 +7,6 @@
 A failing seed prints the invariant, the step, and the one command that replays it. Exit code 1 where any seed fails.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import logging

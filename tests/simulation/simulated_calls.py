@@ -1,7 +1,5 @@
 """Calls from outside to a simulated node: by applications of its host, by operators, and by broken connections."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, cast

@@ -15,8 +15,6 @@ Calls that return do the work of a real node's threads, in the same order and un
 A crash may come between any two of these, and inside any call of the disk.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The monitor of a simulated node: the real ConsensusState, with the simulation's clocks and without threads."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftlog.raft.consensus.messages import RaftMessage

@@ -14,8 +14,6 @@ slow disks (`slow_disks.py`), or recover soon after one long fault (`recovery_ti
 linearizable.
 """
 
-from __future__ import annotations
-
 import hashlib
 import heapq
 import random

@@ -1,7 +1,5 @@
 """Slows the disks of all voters, or of a majority, and checks progress while that lasts (rule: adaptive timeouts)."""
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Final
 

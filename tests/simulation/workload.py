@@ -1,7 +1,5 @@
 """The workloads of the simulation: a key-value machine with its clients, or transactions on SQLite."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol

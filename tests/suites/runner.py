@@ -1,7 +1,5 @@
 """Runs suites on the stock backend and on ours, two processes at a time, and compares them test by test."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -1,7 +1,5 @@
 """Tests of whole nodes use a network in one process. It behaves like a real one."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from typing import Any

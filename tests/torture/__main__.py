@@ -1,7 +1,5 @@
 """The command: `python -m tests.torture --minutes 5`."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -4,8 +4,6 @@
 `PublicAsker` is an application: `command.propose()`, and again by the proposal id where the outcome is unknown.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import queue

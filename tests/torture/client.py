@@ -6,8 +6,6 @@ continues with another one. A proposal keeps its session and sequence over all a
 bytes again. The process works until its stdin ends.
 """
 
-from __future__ import annotations
-
 import json
 import random
 import sqlite3

@@ -1,7 +1,5 @@
 """The client processes of a torture run: started, killed, replaced and ended. For the main thread only."""
 
-from __future__ import annotations
-
 import random
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """A proxy between a node's Unix socket and its clients, which can cut all their connections."""
 
-from __future__ import annotations
-
 import contextlib
 import socket
 import threading

@@ -11,8 +11,6 @@ to the disk looks at first. So a test changes the disk of a running node:
 - `{}`: the disk works, as without the file.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import time

@@ -1,7 +1,5 @@
 """Faults of the disk under a node's log: a file that the node reads (tests.torture.disk_faults)."""
 
-from __future__ import annotations
-
 import json
 import os
 from pathlib import Path

@@ -7,8 +7,6 @@ and the leader is killed every few seconds.
 At the end each job has one row, the counters fit, both callers have the same answer, and all nodes are equal.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import random

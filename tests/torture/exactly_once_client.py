@@ -4,8 +4,6 @@ It repeats each job until it has an answer, and writes the answer into its journ
 does all jobs without an answer, even if some of them were done.
 """
 
-from __future__ import annotations
-
 import os
 import random
 from collections.abc import Callable

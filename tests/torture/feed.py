@@ -20,8 +20,6 @@ Compare the readers' journals with the snapshots' entries in the node's log.
 The mutation `feed-apart` writes the feed in a second transaction, after that of the entries.
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import math

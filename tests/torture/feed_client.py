@@ -5,8 +5,6 @@ continues there after it was killed. In its directory, `journal` has a line for 
 last saved state.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import logging

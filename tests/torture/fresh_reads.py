@@ -4,8 +4,6 @@ The clients check their own reads (fresh_reads_client.py). The run continues unt
 also measures for how long writes stop when a node is killed.
 """
 
-from __future__ import annotations
-
 import itertools
 import statistics
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Each table has a row for each host, which only that host writes, and whose value
 connections, and never begin a request.
 """
 
-from __future__ import annotations
-
 import mmap
 import random
 import threading

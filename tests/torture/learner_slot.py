@@ -1,7 +1,5 @@
 """One temporary learner after the other, each with a client, for the workload `learners`. For the main thread only."""
 
-from __future__ import annotations
-
 import random
 import signal
 from collections import Counter

@@ -4,8 +4,6 @@ Every host's client checks its reads as in `fresh-reads`. Those on the learners 
 continues until the learners have had each of their faults (learner_slot.py).
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from collections import Counter

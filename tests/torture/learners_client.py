@@ -1,7 +1,5 @@
 """An application process of the workload `learners`: that of `fresh-reads`, with a thread that adds to the ledger."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ The contenders write down, on this machine's one clock, each moment at which `le
 tokens must never interleave, and tokens must grow with time: that is what a lease promises, whatever is killed.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 import signal

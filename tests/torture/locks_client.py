@@ -9,8 +9,6 @@ that the line reports. The letters mean:
 - W: the resource accepted a write. R: the resource refused it.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import random

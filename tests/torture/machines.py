@@ -3,8 +3,6 @@
 A copy is taken while the node is stopped in the middle of what it did, as a snapshot of a virtual machine is.
 """
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The workload `mixed`: all kinds of writer take consecutive numbers from one table, while migrations alter it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from typing import ClassVar

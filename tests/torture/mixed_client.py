@@ -1,7 +1,5 @@
 """An application process of the workload `mixed`. Its journal has the end of each attempt."""
 
-from __future__ import annotations
-
 import datetime
 import itertools
 import os

@@ -3,8 +3,6 @@
 Used by the main thread only: nodes die with the thread that started them.
 """
 
-from __future__ import annotations
-
 import math
 import random
 import sqlite3

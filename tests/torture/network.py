@@ -8,8 +8,6 @@
 The local sockets of the nodes use neither. So clients can always reach the node of their host.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import platform

@@ -4,8 +4,6 @@ Each function notes its reads and writes in its Attempt. A version of a row is k
 reference of the transaction that wrote it.
 """
 
-from __future__ import annotations
-
 from django.db import close_old_connections, connection, transaction
 from django.db.models import F, QuerySet, Value
 

@@ -5,8 +5,6 @@
 writes are recorded. So its place in a serial order can be checked even if the commit has no answer.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import suppress

@@ -6,8 +6,6 @@ lenient. All processes share one monotonic clock.
 Rules: fresh reads, keys in order, cluster's write lock.
 """
 
-from __future__ import annotations
-
 import bisect
 import math
 from collections import Counter

@@ -1,7 +1,5 @@
 """The rows of a torture run's transactions, as they are at first, and the names that clients and checks share."""
 
-from __future__ import annotations
-
 from typing import Final
 
 ACCOUNTS: Final = 12

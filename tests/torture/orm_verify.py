@@ -1,7 +1,5 @@
 """Checks the transactions of a run: its rows must fit together, and a serial order must explain all reads."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence

@@ -3,8 +3,6 @@
 Transactions run at READ COMMITTED and are never retried. Only their row and advisory locks keep them serializable.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final

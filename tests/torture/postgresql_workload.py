@@ -1,7 +1,5 @@
 """The workloads that also run on PostgreSQL: each node has a server of its own, which faults strike too."""
 
-from __future__ import annotations
-
 import json
 import sqlite3
 from contextlib import closing

@@ -4,8 +4,6 @@ Each acknowledged call must have one row, with the values that its caller got. A
 at most once, and only for a call with a row.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from pathlib import Path
 from typing import ClassVar

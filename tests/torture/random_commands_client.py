@@ -1,7 +1,5 @@
 """An application process of the workload `random-commands`. Its journal has the beginning and end of each call."""
 
-from __future__ import annotations
-
 import itertools
 import os
 from collections.abc import Callable

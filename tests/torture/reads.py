@@ -5,8 +5,6 @@ all their operations. The mutation `no-barrier` reads the local database at once
 Other reads use max_staleness(). They may return old values, but none that was overwritten longer ago.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter, defaultdict
 from pathlib import Path

@@ -3,8 +3,6 @@
 Each thread records a history. At the end, all of them go into NODE.history, with one operation a line.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

@@ -1,7 +1,5 @@
 """The workloads `commands` and `orm`, whose clients record every call (records.py)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import ClassVar
 

@@ -4,8 +4,6 @@ A client writes a line before each call, and a line after its end. A killed clie
 outcome is unknown. Each line is one write(2), so at most the last line is incomplete.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import threading

@@ -1,7 +1,5 @@
 """The report of a torture run, for people and for scripts."""
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """One torture run, from the first node's start to the result. Everything it starts ends with it."""
 
-from __future__ import annotations
-
 import shutil
 import signal
 import tempfile

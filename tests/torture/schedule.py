@@ -4,8 +4,6 @@ The schedule draws a number for each victim. The node behind that number is chos
 come first, and "the leader" is the leader of that moment. Real processes make every run different all the same.
 """
 
-from __future__ import annotations
-
 import itertools
 import math
 import random

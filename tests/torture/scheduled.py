@@ -1,7 +1,5 @@
 """The workload `scheduled`: each call takes effect once, never early, and never after its cancellation."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from pathlib import Path
 from typing import ClassVar, Final

@@ -1,7 +1,5 @@
 """An application process of the workload `scheduled`. Its journal has what it has scheduled and cancelled."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import itertools

@@ -1,7 +1,5 @@
 """The workload `sick-host`: one host stays sick while its application keeps trying, and the others must not suffer."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Final, NamedTuple

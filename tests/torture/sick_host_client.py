@@ -1,7 +1,5 @@
 """An application process of the workload `sick-host`. Each thread repeats one kind of call, whatever the errors."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from functools import partial

@@ -1,7 +1,5 @@
 """Strikes PostgreSQL servers that keep running but cannot commit, and judges where and how often the primary moved."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """A control file makes the disk of a running node fail, fill, slow down or hang, and heal again."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

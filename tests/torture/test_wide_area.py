@@ -1,7 +1,5 @@
 """Proxies delay the messages between three nodes. The default settings work over such distances."""
 
-from __future__ import annotations
-
 import queue
 import random
 import signal

@@ -1,7 +1,5 @@
 """Pauses every host again and again, as a CPU limit does: its node, its command workers and its PostgreSQL server."""
 
-from __future__ import annotations
-
 import random
 import signal
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Checks after a run: the ledger of commands, the databases, the logs and the histories."""
 
-from __future__ import annotations
-
 import hashlib
 import itertools
 import json

@@ -4,8 +4,6 @@ TCP hides loss, so a lost segment costs only time. The connection waits for two 
 again. Congestion windows are not modelled, so a real link may be slower. Delays are exact to about a millisecond.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import random

@@ -4,8 +4,6 @@ A signal from outside rarely arrives during a function that takes a millisecond.
 file, which makes the next call send the signal to its own process.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from contextlib import suppress

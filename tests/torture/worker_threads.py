@@ -1,7 +1,5 @@
 """The frame of every client process: its worker threads, and its end when stdin is closed."""
 
-from __future__ import annotations
-
 import os
 import sys
 import threading

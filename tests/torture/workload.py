@@ -1,7 +1,5 @@
 """What the clients of a torture run do, and how the result is judged."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, ClassVar, Final

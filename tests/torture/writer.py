@@ -3,8 +3,6 @@
 Tests and benchmarks use it while they change a cluster of processes. The nodes need benchmarks.site.
 """
 
-from __future__ import annotations
-
 import sqlite3
 import threading
 from collections.abc import Iterable

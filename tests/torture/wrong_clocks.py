@@ -3,8 +3,6 @@
 The settings of a node call `follow_file()`. The process that starts the nodes uses `WrongClocks`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from pathlib import Path

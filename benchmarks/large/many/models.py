@@ -1,7 +1,5 @@
 """The models, each with three foreign keys."""
 
-from __future__ import annotations
-
 import os
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """A hundred tests in twenty classes of Django's TestCase. Each class writes to three tables."""
 
-from __future__ import annotations
-
 import unittest
 from collections.abc import Sequence
 from typing import Any, Final

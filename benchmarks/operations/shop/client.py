@@ -1,7 +1,5 @@
 """An application process, which benchmarks.large.remote.Client calls."""
 
-from __future__ import annotations
-
 from django.apps import apps
 from django.db import connection
 from django.utils import timezone

@@ -1,7 +1,5 @@
 """Generates the same rows in every run. Their text compresses about as well as prose."""
 
-from __future__ import annotations
-
 import json
 import random
 from collections.abc import Iterator

@@ -11,8 +11,6 @@ This module has no models, because backends are imported before Django's apps ar
 its functions run in the thread of the connection passed to them.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -4,8 +4,6 @@ Such an entry has no keys, and a client session forgets its results, so the log 
 an object. Like `raftlog_rejection`, the table is replicated state, and its rows are kept for KEPT_ENTRIES entries.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftlog.apply.metadata.rejections import KEPT_ENTRIES

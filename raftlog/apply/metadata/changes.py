@@ -13,8 +13,6 @@ begin at the log time of its first entry, in microseconds, so that every index o
 The feed contains row keys and the names of changed columns, but no values. Readers fetch the values from the row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any, Final, NamedTuple
 

@@ -4,8 +4,6 @@ Apply adds a row for the first entry of each new cluster. The table is replicate
 a backup carries it into the next restore. An adopted database belonged to no cluster, so its row has the ID "".
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 FORMER_CLUSTER_TABLE: Final = (

@@ -3,8 +3,6 @@
 After the log is lost, only this tells whether another host may have a copy of the database.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """Checks that the database matches a position in this node's log, at startup and after the database is replaced."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.exceptions.storage import DatabaseExchanged, IdentityMismatch, LogLost

@@ -8,8 +8,6 @@ The row of a group of calls is never removed, because the archive may be read ye
 more often and only the log's viewers ask about them, so their rows are kept for KEPT_ENTRIES entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 

@@ -10,8 +10,6 @@ The value is updated in the entry's transaction and does not depend on batching,
 the same index have different rows or results.
 """
 
-from __future__ import annotations
-
 import threading
 from bisect import bisect_right
 from collections.abc import Callable

@@ -5,8 +5,6 @@ Recent sessions and their results are stored in the apply metadata row, and the 
 Everything here is determined by the log alone: sessions expire by log time, and the limits are constants.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

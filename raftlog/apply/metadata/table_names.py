@@ -1,7 +1,5 @@
 """Maps between models and the names that their tables have in log entries and in the change feed's table."""
 
-from __future__ import annotations
-
 import functools
 import re
 from typing import Final

@@ -4,8 +4,6 @@ Migrations do not manage the apply metadata (applied.py). Each node creates thos
 their version. The other models have ordinary tables. The functions use the calling thread's connection.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django.db import connections, models, transaction

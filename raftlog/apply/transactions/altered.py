@@ -16,8 +16,6 @@ rows of a small table. For a large table it has the columns that are constant, a
 The backends implement Rows. Everything here runs in their connection's thread, inside its transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from hashlib import blake2b

@@ -6,8 +6,6 @@ on the state that earlier entries left, never on a setting. An entry whose resul
 An applier has no lock, and is used only by the connection's thread.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager

@@ -1,7 +1,5 @@
 """Tells which tables a transaction's entry may change, without decoding its rows (rule: read leases)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -4,8 +4,6 @@ An entry has only positions and a digest of its table's schema. A schema entry a
 it introduces, which each host adds to the replicated table `raftlog_columnnames`. Rows are never removed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The interface through which BaseApplier applies one transaction or schema change on either database."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Any
 

@@ -4,8 +4,6 @@ The fingerprint is the sum of the row hashes, modulo 2**128. Apply keeps the sum
 old row and adding that of each new one, and a full scan verifies the sum. The functions are stateless.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, NamedTuple
 

@@ -8,8 +8,6 @@ database transaction, and deletes them. Until then no query can see any of the c
 The table is replicated state, so a snapshot may be taken, and a leader may change, between any two fragments.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """What this host has learned by applying a transaction. Only the report's `result` is identical on every node."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 
 from raftlog.apply.metadata.changes import Group

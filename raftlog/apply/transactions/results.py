@@ -1,7 +1,5 @@
 """The result of applying a transaction or a schema change, which is identical on every node (rule: apply results)."""
 
-from __future__ import annotations
-
 import enum
 from typing import Any, Final, NamedTuple
 

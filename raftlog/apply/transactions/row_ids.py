@@ -4,8 +4,6 @@ Two keys with the same ID would only cause a needless conflict, about once in 2*
 so any thread may call them. Rule: certification.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 from typing import Any, Final

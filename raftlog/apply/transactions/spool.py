@@ -1,7 +1,5 @@
 """A list of byte strings that moves to a temporary file as it grows, so that large transactions need little memory."""
 
-from __future__ import annotations
-
 import os
 import tempfile
 import weakref

@@ -1,7 +1,5 @@
 """Turns a transaction's captured changes into the steps of its write set (rule: order of changes)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from itertools import chain
 from operator import length_hint

@@ -5,8 +5,6 @@ included in snapshots. The recent ones are in the metadata row, and the others i
 their checkpoint. SQLite certifies transactions, so it also gives rows versions (backends/sqlite3/apply/versions.py).
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple

@@ -1,7 +1,5 @@
 """The conditions that a write set meets in every release, beyond the types of its fields (rule: malformed entries)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from itertools import chain
 from typing import Any, Final

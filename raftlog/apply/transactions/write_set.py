@@ -10,8 +10,6 @@ A row's hash is the 16-byte BLAKE2b of the row's image as a msgpack array, with 
 Rules: bounded messages, certification, order of changes, net changes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import blake2b
 from itertools import compress, groupby

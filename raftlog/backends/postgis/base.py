@@ -3,8 +3,6 @@
 PostGIS needs nothing else. CREATE EXTENSION is a schema statement, and spatial_ref_sys is replicated like any table.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.contrib.gis.db.backends.postgis import base as stock

@@ -1,7 +1,5 @@
 """Inspects, adopts and empties a PostgreSQL database. apply.administration.Administration documents the methods."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path

@@ -3,8 +3,6 @@
 Runs in the connection's thread, which owns all fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """The components that a node has only on PostgreSQL (parts.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftlog.backends.postgresql.primary.health import PrimaryProbe

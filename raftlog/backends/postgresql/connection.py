@@ -3,8 +3,6 @@
 As in Django, only one thread at a time uses the connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, NoReturn

@@ -1,7 +1,5 @@
 """What `raft check-host` tests on PostgreSQL: this host's connections, and every member's server (parts.py)."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path

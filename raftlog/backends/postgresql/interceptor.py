@@ -6,8 +6,6 @@ commit. This runs in the connection's thread, without a lock.
 Rules: primary, order of changes, schema entries, large statements, transaction statements, stored code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from functools import partial

@@ -3,8 +3,6 @@
 A sequence is named as in an entry: with its schema, and quoted where necessary.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final

@@ -3,8 +3,6 @@
 psycopg may change these in any release. tests/backends/postgresql/test_psycopg_internals.py fails after such a change.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Collection, Mapping
 from typing import Any

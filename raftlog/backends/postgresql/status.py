@@ -1,7 +1,5 @@
 """The conditions of `raft status` that concern the servers and the primary (rule: primary health; parts.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import Final

@@ -3,8 +3,6 @@
 One thread at a time uses a reader, without a lock. The node cancels a reader that blocks a schema change.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from typing import Any, Final

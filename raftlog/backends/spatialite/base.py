@@ -4,8 +4,6 @@ SpatiaLite changes the schema through functions (`SELECT AddGeometryColumn(…)`
 SQL. The R*Trees behind its spatial indexes are virtual tables, which its triggers fill.
 """
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Inspects, adopts and moves a whole SQLite database. apply.administration.Administration documents the methods."""
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Iterator, Sequence

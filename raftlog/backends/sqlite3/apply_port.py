@@ -3,8 +3,6 @@
 Only the connection's thread uses this. internal() takes the connection's lock.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

@@ -1,7 +1,5 @@
 """Django's SQLite backend, extended so that its transactions are replicated through the log."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import sys

@@ -1,7 +1,5 @@
 """Finds the errors that are specific to SQLite, for raftlog.checks."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Iterator

@@ -3,8 +3,6 @@
 Each function runs in the thread of the connection that is passed to it.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Final
 

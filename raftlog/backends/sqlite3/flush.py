@@ -4,8 +4,6 @@ Closing any descriptor of a file drops all POSIX locks that the process has on i
 connections. A descriptor that this module opens therefore stays open for as long as its file has a name.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 

@@ -9,8 +9,6 @@ one. Otherwise, once the parent exits, another process would consider the databa
 reinitialize the file while the child is using it.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 import weakref

@@ -8,8 +8,6 @@ The effect is the same as with CONN_MAX_AGE = None, so a changed schema, a repla
 same way as between two requests on one connection.
 """
 
-from __future__ import annotations
-
 import atexit
 from typing import Final, NamedTuple
 

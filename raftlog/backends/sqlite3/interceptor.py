@@ -6,8 +6,6 @@ Errors about BEGIN, COMMIT and savepoints use SQLite's own wording, as they do o
 Rules: order of changes, schema entries, cluster's write lock.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from abc import ABC, abstractmethod
 from collections.abc import Iterator

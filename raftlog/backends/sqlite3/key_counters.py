@@ -1,7 +1,5 @@
 """Reads and raises SQLite's auto-increment counters. apply.key_counters.KeyCounters documents the methods."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing

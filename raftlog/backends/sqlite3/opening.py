@@ -4,8 +4,6 @@ Django loads the backend with the first model, but a process may never make a qu
 of this package through this module, which it imports when it first connects.
 """
 
-from __future__ import annotations
-
 from raftlog.backends.base import max_transaction_bytes
 from raftlog.backends.sqlite3 import idle_pool
 from raftlog.backends.sqlite3.apply_port import ApplyPort

@@ -13,8 +13,6 @@ because nodes identify rows by rowid in tables without a primary key.
 These functions are stateless. They run on the caller's thread and open their own connections.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import sqlite3

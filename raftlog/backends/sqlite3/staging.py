@@ -3,8 +3,6 @@
 Nothing else opens such a *staged* file. These functions raise SnapshotError, OSError and sqlite3.Error.
 """
 
-from __future__ import annotations
-
 import atexit
 import contextlib
 import os

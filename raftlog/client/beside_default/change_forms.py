@@ -3,8 +3,6 @@
 The admin opens a transaction only on the database of the form's own model.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING

@@ -3,8 +3,6 @@
 Nothing shows what a RunPython operation reads, so each one that precedes the drop counts.
 """
 
-from __future__ import annotations
-
 import re
 from functools import partial
 from typing import Any, Final

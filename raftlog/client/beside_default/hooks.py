@@ -1,7 +1,5 @@
 """Makes an on_commit() hook wait for the transactions of two databases."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """Without `--database`, a management command covers the replicated models too, or is refused."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 from typing import Any, Final

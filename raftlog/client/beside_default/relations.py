@@ -3,8 +3,6 @@
 The refusal cannot be left to the database, because `default` may still have the old table of a replicated model.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final
 

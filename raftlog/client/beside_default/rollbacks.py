@@ -5,8 +5,6 @@ set_rollback() in that view still means only `default`. Which blocks will be rol
 the request fails at its end instead, before either database has committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -1,7 +1,5 @@
 """Puts this package's rules into force for the whole process."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from django.apps import apps

@@ -1,7 +1,5 @@
 """Tells migrations which tables are in the other database. An old migration may predate the move of its models."""
 
-from __future__ import annotations
-
 from django.db import DEFAULT_DB_ALIAS, router
 from django.db.models import Model
 

@@ -3,8 +3,6 @@
 The project expects such a write to be rolled back with that transaction, as a failed transfer's first half would be.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext

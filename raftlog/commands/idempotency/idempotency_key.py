@@ -1,7 +1,5 @@
 """Idempotency keys as callers supply them. idempotency_table.py records them in the database."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 from raftlog.commands.values import codec

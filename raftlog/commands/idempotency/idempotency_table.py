@@ -12,8 +12,6 @@ early. One use of a key in 64 also removes expired rows.
 The functions use the calling thread's connection, inside its transaction.
 """
 
-from __future__ import annotations
-
 import hmac
 from hashlib import blake2b
 from typing import Final, NamedTuple

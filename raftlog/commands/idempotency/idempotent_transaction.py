@@ -6,8 +6,6 @@ the same key, the second waits on PostgreSQL and conflicts on SQLite, and then f
 Modules with models are imported inside functions, so that this one can be imported before the app registry is ready.
 """
 
-from __future__ import annotations
-
 import functools
 import logging
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """The class from which all command middleware derives."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from contextlib import AbstractContextManager
 from typing import Any

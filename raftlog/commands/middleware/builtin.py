@@ -3,8 +3,6 @@
 It only sets context variables. Each call and each hook has a contextvars.Context of its own, so nothing is restored.
 """
 
-from __future__ import annotations
-
 import datetime
 from contextlib import AbstractContextManager, nullcontext
 from types import ModuleType

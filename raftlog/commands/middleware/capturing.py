@@ -1,7 +1,5 @@
 """Runs command middleware in the caller (rule: caller's context)."""
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 from urllib.parse import urlencode
 

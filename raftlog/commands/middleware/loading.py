@@ -1,7 +1,5 @@
 """Loads the middleware that RAFTLOG["COMMAND_MIDDLEWARE"] lists."""
 
-from __future__ import annotations
-
 import functools
 from typing import Any, Final
 

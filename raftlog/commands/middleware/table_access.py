@@ -4,8 +4,6 @@ On PostgreSQL, a middleware's SET LOCAL outlasts the middleware. The key would t
 recorded in a tenant's table of the same name, or under a role that may not write it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Runs command middleware in the worker (rule: caller's context)."""
 
-from __future__ import annotations
-
 import dataclasses
 from contextlib import AbstractContextManager, ExitStack
 from types import TracebackType

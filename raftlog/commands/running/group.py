@@ -5,8 +5,6 @@ queue (raft/server/commands/) hands out every call again that has no outcome yet
 group, or whose group was rolled back, needs no handling here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial

@@ -1,7 +1,5 @@
 """Runs the `on_commit()` hooks of commands in threads of their own, so that one that hangs delays no other call."""
 
-from __future__ import annotations
-
 import decimal
 import logging
 import threading

@@ -3,8 +3,6 @@
 Django's exceptions do not name that database. The functions may be called from any thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 from collections.abc import Callable, Iterator, Mapping

@@ -4,8 +4,6 @@ The request's signals are not sent, because their receivers expect a request, an
 holds the group's transaction.
 """
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress

@@ -3,8 +3,6 @@
 The worker (group.py) and a project's tests (testing/inline.py) both use this.
 """
 
-from __future__ import annotations
-
 import os
 import traceback
 from collections.abc import Callable, Iterator

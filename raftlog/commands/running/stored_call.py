@@ -3,8 +3,6 @@
 An entry carries the call's changes, so nothing needs its arguments again, except to show them.
 """
 
-from __future__ import annotations
-
 import msgspec
 from msgspec.structs import replace
 

@@ -3,8 +3,6 @@
 The worker calls these functions inside its transaction.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from django.db import connections

@@ -4,8 +4,6 @@ The code declares each schedule. Its row in the table `raftlog_schedule` records
 pause. The functions use the calling thread's connection. Times are microseconds since the epoch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from math import inf
 from typing import Final, Literal

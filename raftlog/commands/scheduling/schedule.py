@@ -1,7 +1,5 @@
 """`schedule()` and `cancel()` check their arguments, and change the table of scheduled calls (schedule_table.py)."""
 
-from __future__ import annotations
-
 import datetime
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ row or the call's effect, and a cancellation either deletes the row first or fin
 The functions use the calling thread's connection. Times are microseconds since the epoch.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager

@@ -4,8 +4,6 @@ A call is either waiting or failed. A waiting call may also be retrying, overdue
 the epoch.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from django.db.models import Q, QuerySet

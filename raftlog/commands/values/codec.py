@@ -9,8 +9,6 @@
 Everything else is rejected. The functions are thread-safe.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import datetime

@@ -1,7 +1,5 @@
 """Compares a value with what its receiver would get, and says where the two differ."""
 
-from __future__ import annotations
-
 import enum
 from datetime import datetime
 from decimal import Decimal

@@ -4,8 +4,6 @@ msgspec accepts neither those subclasses nor their instances. freezegun replaces
 module, so they are looked up on each use.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 

@@ -5,8 +5,6 @@ no callable and imports no module: a class is only looked up among the loaded mo
 tag requires. The exception's own `__init__()` is bypassed, because that method's parameters may differ from `args`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import enum
 import sys

@@ -3,8 +3,6 @@
 msgspec.inspect cannot do this, because it rejects a whole annotation that contains an Enum of Decimals or dates.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import enum

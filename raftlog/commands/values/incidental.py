@@ -4,8 +4,6 @@ A model instance has the plain text of its encrypted fields, and a call that fai
 project itself puts on an exception is stored (rule: secrets).
 """
 
-from __future__ import annotations
-
 import json
 import sysconfig
 import traceback

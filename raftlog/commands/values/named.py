@@ -4,8 +4,6 @@ A position or an `auto()` value may mean something else in the release that read
 it can be moved or renamed. The functions are thread-safe.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import enum

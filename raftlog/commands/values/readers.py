@@ -3,8 +3,6 @@
 Members and fields are matched by name here. The parts of an annotation that have neither are left to msgspec.
 """
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import datetime

@@ -1,7 +1,5 @@
 """Takes the secrets out of stored values, and out of texts that quote them (rule: secret arguments)."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterator
 from functools import cached_property

@@ -3,8 +3,6 @@
 A value whose parts are shared, such as `[row] * count`, can be small in memory, and yet exhaust it when it is encoded.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Collection
 from decimal import Decimal

@@ -5,8 +5,6 @@ sender first makes the same round trip and compares, so whatever a conversion wo
 proposed or committed.
 """
 
-from __future__ import annotations
-
 import contextlib
 import types
 import typing

@@ -1,7 +1,5 @@
 """The thread that a node runs for mail to ADMINS (parts.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from django.conf import settings as django_settings

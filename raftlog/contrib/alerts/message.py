@@ -1,7 +1,5 @@
 """The wording of a mail. Keeps no state."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterator
 from typing import Final, NamedTuple

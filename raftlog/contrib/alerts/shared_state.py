@@ -4,8 +4,6 @@ It cannot be in the log, because a cluster without a majority writes nothing. In
 data directory, and the nodes exchange their copies. The later of two changes wins.
 """
 
-from __future__ import annotations
-
 import threading
 from contextlib import suppress
 from pathlib import Path

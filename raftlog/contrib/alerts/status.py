@@ -1,7 +1,5 @@
 """The condition of `raft status` for mail that cannot be sent (parts.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Decides from a node's successive reports when the beginning and the end of a problem are due for a mail."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final, NamedTuple
 

@@ -6,8 +6,6 @@ A piece is either read in full or rejected. It records the position of the entry
 it follows a given piece or backup. The functions are stateless and run on the caller's thread.
 """
 
-from __future__ import annotations
-
 import io
 from collections.abc import Sequence
 from typing import Annotated, BinaryIO, Final

@@ -4,8 +4,6 @@ The storage is the only record of what has been archived. Each round begins at t
 log, so it does not matter who has archived before, or whether an upload was interrupted.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterator
 from math import inf

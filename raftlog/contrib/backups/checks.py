@@ -1,7 +1,5 @@
 """The system checks of backups (parts.py)."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ A storage often has several clusters of the same name. Each restore and each rec
 that have lost all their data found an unrelated one.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from raftlog.apply.metadata.former_clusters import Origin

@@ -1,7 +1,5 @@
 """The threads that a node runs for backups (parts.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 

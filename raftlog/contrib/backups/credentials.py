@@ -5,8 +5,6 @@ They are collected from the settings, the environment and the storage's attribut
 these.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterator, Mapping

@@ -3,8 +3,6 @@
 The database cannot tell, because it may be the reason for the restore. This code runs on a subcommand's main thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from contextlib import closing
 from itertools import chain

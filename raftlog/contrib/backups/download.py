@@ -1,7 +1,5 @@
 """Copies everything that a restore needs to this host, so that the storage cannot fail once data has been replaced."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Final

@@ -6,8 +6,6 @@ the signatures inside the files, because anyone who knows the public key can enc
 Only pyrage's stream functions are used. encrypt_file() holds the GIL throughout, which would stop a node's heartbeats.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -1,7 +1,5 @@
 """The errors of backups and restores."""
 
-from __future__ import annotations
-
 from raftlog.exceptions.storage import RecoveryError
 
 

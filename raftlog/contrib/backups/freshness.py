@@ -1,7 +1,5 @@
 """The fresh read before `raft backup`, without which a backup could be older than its date (rule: fresh reads)."""
 
-from __future__ import annotations
-
 from raftlog.client.node_log import log_for
 from raftlog.conf import Settings
 from raftlog.contrib.backups.errors import StaleHost

@@ -5,8 +5,6 @@ Names decide almost everything, so a piece is read only if another file ends in 
 shows that it is complete.
 """
 
-from __future__ import annotations
-
 import bisect
 from collections.abc import Iterator
 

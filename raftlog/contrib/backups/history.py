@@ -1,7 +1,5 @@
 """Supplies `history()` with the archived entries that belong to this host's log (parts.py)."""
 
-from __future__ import annotations
-
 import bisect
 from typing import NamedTuple
 

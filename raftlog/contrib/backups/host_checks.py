@@ -1,7 +1,5 @@
 """The test of BACKUP_STORAGE in `raft check-host` (parts.py)."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftlog.conf import Settings

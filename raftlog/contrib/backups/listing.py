@@ -1,7 +1,5 @@
 """Lists a directory of a Django storage in the same form for every backend. Raises the backend's own exceptions."""
 
-from __future__ import annotations
-
 import posixpath
 
 from django.core.files.storage import Storage

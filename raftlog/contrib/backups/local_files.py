@@ -3,8 +3,6 @@
 Django gives a file the mode of an upload, and does not sync it. These functions raise OSError.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from pathlib import Path

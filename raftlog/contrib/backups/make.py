@@ -3,8 +3,6 @@
 This code runs on a subcommand's main thread, or on one of the threads in schedule.py.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path

@@ -4,8 +4,6 @@ The keys often come from a service's environment, which a shell or one host's se
 marker in the data directory, where encryption.py finds it even while the nodes that have the keys are down.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection
 from pathlib import Path

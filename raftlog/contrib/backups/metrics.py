@@ -1,7 +1,5 @@
 """The Prometheus metric of backups (parts.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from prometheus_client.core import GaugeMetricFamily, Metric

@@ -10,8 +10,6 @@
 Each `id` is random, so no file is ever overwritten, even if an old and a new leader store the same entries.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from datetime import UTC, datetime

@@ -3,8 +3,6 @@
 A thread lists the storage, and the status only repeats its last result, so a slow storage delays nothing.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from math import inf
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Finds the backup and the archived entries that lead to the goal of a restore, or refuses (rule: restore goals)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Deletes a cluster's old backups, and the part of its archive that only they needed."""
 
-from __future__ import annotations
-
 from raftlog.contrib.backups.histories import find_histories
 from raftlog.contrib.backups.names import StoredFile
 from raftlog.contrib.backups.store import BackupStore, Listing

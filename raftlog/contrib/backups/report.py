@@ -1,7 +1,5 @@
 """This part's field of a node's status, `parts["backups"]`. Each of its components reports one value."""
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

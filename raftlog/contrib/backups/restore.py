@@ -11,8 +11,6 @@ differ, so an interrupted restore is never mistaken for a complete one.
 This code runs on a subcommand's main thread.
 """
 
-from __future__ import annotations
-
 import uuid
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack

@@ -3,8 +3,6 @@
 The first run has replaced the database that showed those keys (rules: used keys, repeatable subcommands).
 """
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Final
 

@@ -7,8 +7,6 @@ older than BACKUP_INTERVAL, and deletes those in excess of BACKUP_KEEP. Each has
 Any voter also archives when it stops, because it cannot know whether there will be another leader.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 from collections.abc import Callable

@@ -5,8 +5,6 @@ transform what it stores, or quote its password in an exception. BackupStorage h
 decrypts, and distinguishes a damaged file from a storage that is down.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -1,7 +1,5 @@
 """Tests BACKUP_STORAGE for `raft check-host`, by saving, listing, reading and deleting a small file."""
 
-from __future__ import annotations
-
 import contextlib
 import io
 import secrets

@@ -7,8 +7,6 @@ A recovered or restored cluster has a new ID, and therefore its own directory. S
 without locking, but a BackupStore belongs to one thread.
 """
 
-from __future__ import annotations
-
 import io
 import socket
 from collections.abc import Callable

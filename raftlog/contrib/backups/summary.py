@@ -1,7 +1,5 @@
 """The newest backup, as `raft status` shows it (parts.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -3,8 +3,6 @@
 A restore installs the database, moves the old directory aside, and creates a new one (rule: repeatable subcommands).
 """
 
-from __future__ import annotations
-
 from django.db import DatabaseError
 
 from raftlog.conf import Settings

@@ -3,8 +3,6 @@
 This code runs on a subcommand's main thread, and changes nothing.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Iterator
 from contextlib import closing, suppress

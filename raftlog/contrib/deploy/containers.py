@@ -5,8 +5,6 @@ That starts the node and, once the node is ready, a shell script that migrates a
 stored in MEDIA_ROOT, all containers share another volume there.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -1,7 +1,5 @@
 """The environment variables of the services, which must give them the same settings as this process has."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

@@ -1,7 +1,5 @@
 """Renders the deployment files from a plan, with the quoting that each format needs."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -3,8 +3,6 @@
 Requests go from HAProxy to nginx on one of the hosts, which serves files itself and passes the rest to gunicorn.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import sys
 from collections.abc import Mapping

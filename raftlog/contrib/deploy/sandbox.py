@@ -1,7 +1,5 @@
 """Finds the exceptions that this site needs from the systemd sandbox (templates/sandbox.service)."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

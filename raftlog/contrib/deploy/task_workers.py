@@ -1,7 +1,5 @@
 """Finds the `db_worker` services that a project with django-tasks-db needs."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple

@@ -1,7 +1,5 @@
 """Sends the feed's signals in the node's own process, if they have receivers (parts.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftlog.contrib.feed import follow

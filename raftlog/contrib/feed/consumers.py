@@ -16,8 +16,6 @@ All browsers on an event loop share one feed reader, and the encoding of each ch
 changes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json

@@ -1,7 +1,5 @@
 """Reloads the session and the user of an open WebSocket, which middleware loads only when the browser connects."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from importlib import import_module
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """`follow_changes()` starts a thread that reads the change feed and sends a Django signal for each change."""
 
-from __future__ import annotations
-
 import itertools
 import logging
 import threading

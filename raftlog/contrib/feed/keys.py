@@ -4,8 +4,6 @@ The feed has SQLite's stored values, and PostgreSQL's text. `Field.to_python()` 
 meant for forms and fixtures. For example, it leaves SQLite's times without a time zone, and skips `from_db_value()`.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

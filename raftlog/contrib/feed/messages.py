@@ -1,7 +1,5 @@
 """Encodes the feed's values as JSON for browsers. consumers.py describes the messages."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from datetime import datetime

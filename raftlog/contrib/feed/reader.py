@@ -4,8 +4,6 @@ Any process on the host can read the feed, starting from any index. A reader hol
 one delays nobody else. A change is always visible in the database by the time the reader receives the change.
 """
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import logging

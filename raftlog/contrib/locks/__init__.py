@@ -1,7 +1,5 @@
 """Cluster-wide locks and semaphores with fencing tokens, stored in the replicated log."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 

@@ -4,8 +4,6 @@ Locks expire by the lock clock, which runs at most 10% faster than real time. Th
 *before* sending the request or renewal, so the holder stops well before the lock can expire.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tells the user of `raft lock` who holds the lock, because a holder that has crashed keeps it for its whole ttl."""
 
-from __future__ import annotations
-
 import shlex
 import threading
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ guard() writes NewestToken in its caller's transaction. Only commands.py writes 
 in microseconds of the lock clock, `LockClock.elapsed`, which has no meaning elsewhere.
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import ClassVar
 

@@ -1,7 +1,5 @@
 """One thread per process renews its locks, detects lost ones and retries failed releases."""
 
-from __future__ import annotations
-
 import atexit
 import logging
 import threading

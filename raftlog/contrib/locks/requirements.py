@@ -1,7 +1,5 @@
 """Checks that this app is installed and migrated, with errors that name the remedy. Thread-safe."""
 
-from __future__ import annotations
-
 import functools
 import math
 from typing import Final

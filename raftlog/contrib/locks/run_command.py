@@ -1,7 +1,5 @@
 """Runs a shell command while holding a lock, for `raft lock` and `raft singleton`."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """In a project's tests, a lease ends when Django rolls back or flushes its claim."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 from django.db import connections

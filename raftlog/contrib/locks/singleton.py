@@ -4,8 +4,6 @@ An election is a lock from raftlog.contrib.locks, and the process that holds the
 to the Raft leader, which may be on another host.
 """
 
-from __future__ import annotations
-
 import atexit
 import functools
 import logging

@@ -5,8 +5,6 @@ the *poller*, reads the lock's rows and renews all their places. The others slee
 turn. If the poller is held up, for example by its event loop, a waiter whose place is about to expire takes over.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import deque
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The system checks of tasks (parts.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from django.core.checks import CheckMessage

@@ -4,8 +4,6 @@ The status only repeats its last result, so a locked table delays nothing. Follo
 does not seem to end with a failover.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final

@@ -3,8 +3,6 @@
 The decorator marks the function and not the Task, so it is the same for `django.tasks` and for django-tasks.
 """
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, cast, overload

@@ -1,7 +1,5 @@
 """This part's field of a node's status, `parts["tasks"]`. It never has a task's arguments or errors."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec import Struct

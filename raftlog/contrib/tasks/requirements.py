@@ -1,7 +1,5 @@
 """The apps that this part needs."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django.apps import apps

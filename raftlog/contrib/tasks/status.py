@@ -1,7 +1,5 @@
 """The conditions of `raft status` that concern tasks (parts.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Final
 

@@ -1,7 +1,5 @@
 """Interrupts an attempt at its time limit. Otherwise a task that hangs would occupy one more worker with each retry."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import inspect

@@ -4,8 +4,6 @@ All state is in the rows of django-tasks-db, where a worker appends its ID to `w
 Each update repeats the condition by which its rows were found, because a slow worker may record a success in between.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from datetime import timedelta
 from typing import Any, Final, NamedTuple

@@ -7,8 +7,6 @@ examples:
   manage.py raft activity --json
 """
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Any
 

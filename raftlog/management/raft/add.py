@@ -20,8 +20,6 @@ examples:
   manage.py raft add d ws://10.0.0.4:8000 --learner               d replicates everything but never votes
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any
 

@@ -13,8 +13,6 @@ examples:
   manage.py raft certificates
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import CommandError

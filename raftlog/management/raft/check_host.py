@@ -20,8 +20,6 @@ exit codes:
   1  a check failed; the table explains how to fix it
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

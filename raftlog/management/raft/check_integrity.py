@@ -18,8 +18,6 @@ exit codes:
   2  there is no log to verify
 """
 
-from __future__ import annotations
-
 import os
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final

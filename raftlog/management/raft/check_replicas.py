@@ -17,8 +17,6 @@ exit codes:
   2  the nodes that could be compared are identical; others did not respond or have stopped applying entries
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import CommandParser

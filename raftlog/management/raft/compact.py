@@ -16,8 +16,6 @@ exit codes:
 see also: raft vacuum
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser

@@ -10,8 +10,6 @@ examples:
   manage.py raft dashboard-url --json
 """
 
-from __future__ import annotations
-
 import socket
 from typing import Any
 from urllib.parse import urlsplit

@@ -23,8 +23,6 @@ exit codes:
   2  timed out; the message says what is unfinished, and you can run the command again
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

@@ -23,8 +23,6 @@ examples:
 """
 # Its tests are in tests/processes/test_setup_paths.py.
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django.apps import apps

@@ -15,8 +15,6 @@ examples:
   manage.py raft leave --force
 """
 
-from __future__ import annotations
-
 import os
 from typing import Any
 

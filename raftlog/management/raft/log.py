@@ -34,8 +34,6 @@ examples:
   manage.py raft log --no-arguments                      hide application data, so that you can share the output
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import re

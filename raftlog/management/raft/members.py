@@ -15,8 +15,6 @@ examples:
 see also: raft add, raft remove, raft replace, raft promote, raft demote, raft update, raft transfer
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -7,8 +7,6 @@ examples:
   manage.py raft metrics > /var/lib/node_exporter/raftlog.prom      from cron, for the textfile collector
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser

@@ -12,8 +12,6 @@ examples:
   manage.py raft move --keep shop.Product --noinput
 """
 
-from __future__ import annotations
-
 import os
 from io import StringIO
 from typing import Any

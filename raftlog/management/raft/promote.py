@@ -6,8 +6,6 @@ examples:
 see also: raft demote
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import CommandParser

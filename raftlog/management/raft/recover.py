@@ -19,8 +19,6 @@ examples:
   manage.py raft add b ws://10.0.0.2:8000                  on a
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any
 

@@ -8,8 +8,6 @@ examples:
   manage.py raft remove d e --noinput     remove both in a single change
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import CommandParser

@@ -33,8 +33,6 @@ exit codes:
   2  the log cannot be repaired; the message says what to do instead
 """
 
-from __future__ import annotations
-
 import os
 import secrets
 from typing import Any, Final

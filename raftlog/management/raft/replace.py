@@ -11,8 +11,6 @@ examples:
   manage.py raft replace c d ws://10.0.0.4:8000               a different node
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import CommandParser

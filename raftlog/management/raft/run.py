@@ -28,8 +28,6 @@ With a program, the exit code is the program's, unless the node ends first. 127 
 started, and 128 + N that signal N killed it or arrived before it had started.
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import logging

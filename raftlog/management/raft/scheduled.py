@@ -21,8 +21,6 @@ examples:
   manage.py raft scheduled --pause --schedule shop.reset_quotas
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

@@ -43,8 +43,6 @@ exit codes:
   4  unknown: too few members answered in time, although those that did are in contact with them
 """
 
-from __future__ import annotations
-
 from argparse import SUPPRESS
 from contextlib import nullcontext, suppress
 from functools import partial

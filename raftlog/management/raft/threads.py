@@ -9,8 +9,6 @@ examples:
   manage.py raft threads --node b --json
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

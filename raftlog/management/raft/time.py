@@ -16,8 +16,6 @@ examples:
   manage.py raft time --set-back
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser

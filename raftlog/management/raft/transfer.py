@@ -12,8 +12,6 @@ examples:
   manage.py raft transfer b
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser

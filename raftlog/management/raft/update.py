@@ -8,8 +8,6 @@ examples:
   manage.py raft update d --priority 10                  make d the leader whenever possible
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

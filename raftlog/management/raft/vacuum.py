@@ -19,8 +19,6 @@ exit codes:
 see also: raft compact
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.core.management.base import CommandError, CommandParser

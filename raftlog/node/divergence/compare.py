@@ -8,8 +8,6 @@ A diverged node stops serving: it refuses linearizable reads and proposals, and 
 first entry and the rows that differ, and applies no further entries, even after a restart.
 """
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import Counter

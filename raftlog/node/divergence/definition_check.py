@@ -1,7 +1,5 @@
 """The node's part of comparing definitions (definitions.py): answers other hosts, and compares them while leading."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any, Final

@@ -6,8 +6,6 @@ it has been idle for a while. Entries continue to be applied in the meantime.
 The checksums are the same as the ones that the apply thread maintains, but are computed from the rows themselves.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

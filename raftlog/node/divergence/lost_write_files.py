@@ -3,8 +3,6 @@
 operations/divergence/lost_writes.py finds them. `raft status` warns about each file until an operator removes it.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from typing import Any, Final

@@ -5,8 +5,6 @@ members, because an older result would otherwise take its place when this node s
 a result quotes the rows that differ.
 """
 
-from __future__ import annotations
-
 import threading
 from typing import Final
 

@@ -7,8 +7,6 @@ that entry completes the checksum everywhere. A host with other rows then differ
 edit.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter
 from collections.abc import Callable, Collection

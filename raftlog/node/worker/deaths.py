@@ -4,8 +4,6 @@ The log cannot tell a death from an election. Each node therefore keeps a file f
 a node that finds the file when it starts reports that to whoever asks. A node that stops in order says so first.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress

@@ -8,8 +8,6 @@ If the fork server itself is killed, its workers are killed too, and the node st
 because it has threads by then, and a newly started program might load another release.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

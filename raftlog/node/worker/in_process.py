@@ -1,7 +1,5 @@
 """The worker of a node that runs inside an application's process, in development and in tests. It has no time limit."""
 
-from __future__ import annotations
-
 import decimal
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -5,8 +5,6 @@ first. Only anonymous memory counts, because the kernel frees the page cache bef
 not do: it counts address space, of which threads and mapped files reserve far more than they use.
 """
 
-from __future__ import annotations
-
 import mmap
 from collections.abc import Iterator
 from contextlib import suppress

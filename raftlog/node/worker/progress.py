@@ -1,7 +1,5 @@
 """Shared memory in which a worker says which call it is running, so that its node needs no message for each call."""
 
-from __future__ import annotations
-
 import mmap
 import struct
 from typing import Final, NamedTuple

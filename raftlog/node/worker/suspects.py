@@ -4,8 +4,6 @@ After a failover, a call that the former leader may have been running is marked 
 The commit of its result removes the mark. A leader that finds a mark therefore knows which call was running.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable
 from itertools import takewhile

@@ -4,8 +4,6 @@ The node reads it to decide whether to wait before killing the worker, and to na
 do, because the node does not listen to a worker that it has replaced.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import tempfile

@@ -15,8 +15,6 @@ PostgreSQL, a dropped, truncated or rewritten table is missing or empty even in 
 repeated.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from collections.abc import Callable, Iterator, Mapping

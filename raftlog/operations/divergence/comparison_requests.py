@@ -1,7 +1,5 @@
 """The requests with which the admin has a node compare all rows, and reads the result (node/divergence/results.py)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgspec

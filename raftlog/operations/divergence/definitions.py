@@ -8,8 +8,6 @@ A difference is only reported. The host continues to serve, because an index or 
 added may do no harm. An entry that the host cannot apply for that reason makes the host fetch a snapshot.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing

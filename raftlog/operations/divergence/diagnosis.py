@@ -1,7 +1,5 @@
 """Describes a divergence: the entry after which this database differs, the cause, and the affected rows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass

@@ -4,8 +4,6 @@ A host acknowledges a write as soon as the write is applied there. If the other 
 majority wins and a snapshot replaces this database. The write is saved first so that it does not vanish unnoticed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftlog.apply.metadata.running_hash import HashHistory

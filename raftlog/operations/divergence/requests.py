@@ -3,8 +3,6 @@
 row_requests.py has the requests about rows, and definitions.py the one about PostgreSQL's objects.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftlog.apply.transactions.fingerprint import Remainder

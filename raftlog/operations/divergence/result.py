@@ -1,7 +1,5 @@
 """What a node has found out about its divergence (diagnosis.py), as its status and its log report it."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

@@ -3,8 +3,6 @@
 A table's checksum and rows are read in one snapshot, so a scan is exact although the node continues to apply entries.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, Protocol

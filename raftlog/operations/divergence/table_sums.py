@@ -3,8 +3,6 @@
 Rows are hashed identically on all databases. A scan runs on the caller's thread and takes no lock.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Collection, Iterator
 from contextlib import AbstractContextManager, nullcontext

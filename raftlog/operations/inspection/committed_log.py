@@ -1,7 +1,5 @@
 """A running node's committed entries, as its components and other processes see them."""
 
-from __future__ import annotations
-
 from concurrent.futures import Future
 from typing import TYPE_CHECKING, Final, NamedTuple
 

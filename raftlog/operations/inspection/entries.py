@@ -4,8 +4,6 @@ Descriptions are plain data, although database values may have types that JSON l
 be decoded is described as such instead of raising an exception. The module keeps no state.
 """
 
-from __future__ import annotations
-
 import datetime
 import re
 from collections import Counter

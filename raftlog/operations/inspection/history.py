@@ -5,8 +5,6 @@ A call in the log has not necessarily happened. The call's entry may be uncommit
 idempotency key. None of those calls is reported.
 """
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 from collections.abc import Iterable, Iterator, Sequence

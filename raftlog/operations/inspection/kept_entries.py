@@ -1,7 +1,5 @@
 """Reads the applied entries that are still kept: from this host's log, and before that from the archive."""
 
-from __future__ import annotations
-
 import bisect
 import datetime
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Reads the calls of the entries that this host has applied and not rejected, for history()."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import sys

@@ -3,8 +3,6 @@
 A source may only be used by the thread that created it.
 """
 
-from __future__ import annotations
-
 import bisect
 import contextlib
 import itertools

@@ -1,7 +1,5 @@
 """Reads a log without the values that have the name of a secret, for the admin and `raft log` (rule: secrets)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftlog.apply.batch import Entry

@@ -1,7 +1,5 @@
 """The requests about a node's log, and about the elections and applied entries that the node remembers."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 import msgspec

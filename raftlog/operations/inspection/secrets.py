@@ -5,8 +5,6 @@ or sessions must still not be able to log in as them. It goes by the name of the
 field, and so cannot be complete. The functions are thread-safe.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Collection, Iterator, Mapping

@@ -3,8 +3,6 @@
 The membership subcommands, `raft drain` and the admin's Members page all ask here.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from raftlog.operations.status.report import ClusterReport

@@ -1,7 +1,5 @@
 """Tells the history of the members from a log's configurations, in which one change can take three entries."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
 

@@ -10,8 +10,6 @@ before a node accepts a connection from a peer, the node probes that member's ad
 responds there, and accepts a different one only if nothing responds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

@@ -3,8 +3,6 @@
 A refusal is a RequestFailed that names a NotInLog, such as NotLeader or ConfigurationChangeRefused, or InvalidEntry.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftlog.operations.status.sections import ConfigurationStatus

@@ -1,7 +1,5 @@
 """A digest of a table's rows that does not depend on their order."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Sequence
 from typing import Any, Final

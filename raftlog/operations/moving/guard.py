@@ -1,7 +1,5 @@
 """Refuses the routed queries of a model whose rows are still in `default`, so that no site serves the empty table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar

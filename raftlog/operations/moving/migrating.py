@@ -1,7 +1,5 @@
 """What `migrate` does about the old tables. A test run is left alone, because its other alias may be the real one."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager

@@ -4,8 +4,6 @@ The rows and the records are one replicated transaction, which commits before `d
 an interruption, therefore, either nothing has changed, or only the renaming remains.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 
 from django.apps import apps

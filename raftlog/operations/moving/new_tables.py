@@ -1,7 +1,5 @@
 """Prepares the new tables: records that they wait, creates the missing ones, and notes what migrations put in them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -1,7 +1,5 @@
 """Takes the old tables out of use, and keeps their rows."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from django.db import DEFAULT_DB_ALIAS, connections

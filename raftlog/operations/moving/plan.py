@@ -1,7 +1,5 @@
 """Decides what `raft move` does with each old table, or refuses if rows would be lost."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from enum import Enum
 from typing import NamedTuple

@@ -4,8 +4,6 @@ The records are rows of django_migrations, whose apps Django ignores if it does 
 raftlog's own, that one exists before the first migration runs, and `flush` and `dumpdata` leave it alone.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from django.db import connections, transaction

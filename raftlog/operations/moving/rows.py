@@ -1,7 +1,5 @@
 """Reads and writes a table's rows in batches. It creates no model instances, so it sends no signals."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal

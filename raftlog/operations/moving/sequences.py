@@ -1,7 +1,5 @@
 """Reads and advances the sequence of a table's auto-increment primary key."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db import connections

@@ -3,8 +3,6 @@
 The router would apply it only to the new table, and `raft move` would then fill that with rows of the earlier form.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

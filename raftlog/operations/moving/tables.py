@@ -1,7 +1,5 @@
 """Finds the old tables, and describes a table in either database."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final

@@ -13,8 +13,6 @@ Leaving drops raftlog's own tables and, on PostgreSQL, its functions and trigger
 This code runs on a subcommand's main thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 from collections.abc import Sequence

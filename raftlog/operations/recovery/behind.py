@@ -4,8 +4,6 @@ An acknowledged write is in the logs of a majority. The database is therefore co
 write, and the members that do not respond could not have formed a majority by themselves.
 """
 
-from __future__ import annotations
-
 import contextlib
 import glob
 

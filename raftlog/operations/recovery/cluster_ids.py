@@ -4,8 +4,6 @@ A restore drill is marked in its cluster ID, because the ID reaches every member
 compaction, and appears in `raft status` (rule: restore drills).
 """
 
-from __future__ import annotations
-
 import uuid
 from pathlib import Path
 from typing import Final

@@ -6,8 +6,6 @@ in chunks and may change in the meantime, in which case a changed row counts as 
 This code runs on a subcommand's main thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple

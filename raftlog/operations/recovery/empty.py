@@ -5,8 +5,6 @@ A directory or SQLite file is renamed. A PostgreSQL database is dumped to a file
 This code runs on a subcommand's main thread.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 from collections.abc import Iterator

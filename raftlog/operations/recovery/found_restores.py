@@ -1,7 +1,5 @@
 """The file in which a node remembers that a restore has replaced its cluster (rule: replaced clusters)."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import msgspec

@@ -3,8 +3,6 @@
 Code can write to any path, so this is a guess from the settings and from the files beside the database.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -6,8 +6,6 @@ them aside, a subcommand asks the user to confirm their number (management/confi
 This code runs on a subcommand's main thread.
 """
 
-from __future__ import annotations
-
 import contextlib
 from typing import Final, NamedTuple
 

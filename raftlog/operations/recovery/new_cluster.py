@@ -13,8 +13,6 @@ There are three steps, each durable before the next:
 This code runs on a subcommand's main thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import closing
 from typing import Any

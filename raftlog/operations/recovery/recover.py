@@ -6,8 +6,6 @@ Several voters would first have to agree on the end of their logs, which require
 This code runs on a subcommand's main thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

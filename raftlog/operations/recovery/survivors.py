@@ -1,7 +1,5 @@
 """Reads what `raft recover` needs to know about a surviving node, from its data directory or from a report."""
 
-from __future__ import annotations
-
 import os
 from contextlib import closing, suppress
 from pathlib import Path

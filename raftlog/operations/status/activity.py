@@ -1,7 +1,5 @@
 """Collects the waits and the holders of locks from all members, for `raft activity` and the admin."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 

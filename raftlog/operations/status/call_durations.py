@@ -1,7 +1,5 @@
 """How long each command usually runs, according to the histograms of the members that have been the leader."""
 
-from __future__ import annotations
-
 import bisect
 import itertools
 import math

@@ -1,7 +1,5 @@
 """Follows nodes that are catching up, so that a subcommand can show their progress and wait for as long as it lasts."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftlog.operations.status.report import NodeStatus

@@ -1,7 +1,5 @@
 """Formats the values of a member's row for `raft status` and the admin. Every process with templates loads this."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:

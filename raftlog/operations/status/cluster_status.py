@@ -1,7 +1,5 @@
 """`cluster_status()` gives a project's code the essentials of `raft status`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 

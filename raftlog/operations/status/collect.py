@@ -1,7 +1,5 @@
 """Asks every member for its status, for `raft status` and the admin. summary.py judges the answers."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from concurrent.futures import Future, wait

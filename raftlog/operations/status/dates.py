@@ -1,7 +1,5 @@
 """The expiry of certificates and the dates of the optional parts, for the cluster report (summary.py)."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from typing import Final
 

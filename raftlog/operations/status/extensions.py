@@ -1,7 +1,5 @@
 """What the optional parts add to the report of `raft status` (parts.py)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final, Protocol
 

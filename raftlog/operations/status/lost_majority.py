@@ -1,7 +1,5 @@
 """Recognizes a cluster whose remaining voters are no majority, and says where to run `raft recover`. Keeps no state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from operator import attrgetter
 from typing import Final

@@ -3,8 +3,6 @@
 These functions read this host's copy, and so need no node.
 """
 
-from __future__ import annotations
-
 import importlib.util
 import pkgutil
 from typing import Final

@@ -1,7 +1,5 @@
 """Facts that the Cluster page and a plain `raft status` mention only while they are unusual."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from msgspec.structs import replace

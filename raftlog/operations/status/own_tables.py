@@ -1,7 +1,5 @@
 """Finds those of raftlog's tables that this release cannot read, for example between an upgrade and `migrate`."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import Future

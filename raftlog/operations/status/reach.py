@@ -4,8 +4,6 @@ Each node is asked to open a new connection to every other member. A node's exis
 because an idle one outlives a partition.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from typing import Final

@@ -1,7 +1,5 @@
 """The requests about a node's condition, for `raft status`, the other monitoring subcommands and the admin."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftlog.operations.status.report import NodeStatus

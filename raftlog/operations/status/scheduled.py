@@ -1,7 +1,5 @@
 """Judges the scheduled calls and the schedules, for a leader's status and for a single host without a node."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 
 from raftlog.apply.metadata.tables import Schedule

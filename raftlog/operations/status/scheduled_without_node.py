@@ -1,7 +1,5 @@
 """Reads from the database what the leader's scheduler would report, for a single member without `raft run`."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 from math import inf

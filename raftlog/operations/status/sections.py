@@ -1,7 +1,5 @@
 """The nested values of a node's status and of the cluster report (report.py), whose rules apply to them too."""
 
-from __future__ import annotations
-
 from typing import TypedDict
 
 import msgspec

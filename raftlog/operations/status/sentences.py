@@ -1,7 +1,5 @@
 """Puts the report of a cluster into words."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.operations.status.conditions import (

@@ -1,7 +1,5 @@
 """Judges the members' answers, and builds one report of the cluster from them."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from operator import attrgetter
 from typing import Final, NamedTuple

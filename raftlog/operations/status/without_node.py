@@ -4,8 +4,6 @@ Nothing listens there, and starting a node only to look at it would add a term a
 directory has everything instead, because all entries of a single voter are committed.
 """
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING, Final
 
 from raftlog.conf import Settings

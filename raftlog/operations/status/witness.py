@@ -4,8 +4,6 @@ If a node still hears from the members that have failed to answer in time, then 
 names a leader is not enough, because it does so for an election timeout after that leader has frozen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Final
 

@@ -7,8 +7,6 @@ Invariants:
 The caller logs a ProtocolViolation with a remedy, and automatically retries a proposal after LeaderBusy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from math import inf
 

@@ -17,8 +17,6 @@ commits.
 All times are microseconds, except `now`.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.raft.consensus.durations import describe_clock_error

@@ -6,8 +6,6 @@ that has not heard from the leader of its term has no estimate, because its own 
 All times are microseconds since the epoch, except `now`.
 """
 
-from __future__ import annotations
-
 from raftlog.raft.consensus import clocks, log_time
 from raftlog.raft.consensus.server_state import ServerState
 

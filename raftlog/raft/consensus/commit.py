@@ -1,7 +1,5 @@
 """The commit rule (paper §5.3, §5.4.2): an entry is committed once a majority has it durably, in the leader's term."""
 
-from __future__ import annotations
-
 from raftlog.exceptions.consensus import ProtocolViolation
 from raftlog.raft.consensus import membership, primary, read_leases, reads, slow_followers
 from raftlog.raft.consensus.progress import ProgressState

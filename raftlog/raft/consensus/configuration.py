@@ -6,8 +6,6 @@ its log", committed or not.
 A configuration never changes, so any thread may use it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Timeouts decide only when a server gives up waiting, so nothing here affects saf
 `settings.vote_hold`.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

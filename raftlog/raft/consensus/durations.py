@@ -1,7 +1,5 @@
 """Describes long durations and the errors of clocks, for events and the status."""
 
-from __future__ import annotations
-
 from typing import Final
 
 _UNITS: Final = ((365.25 * 86_400, "years"), (86_400, "days"), (3_600, "hours"), (60, "minutes"))

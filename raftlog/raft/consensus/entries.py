@@ -18,8 +18,6 @@ InvalidEntry suggests no remedy, because only the code that catches the error kn
 or a disk.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, NamedTuple
 

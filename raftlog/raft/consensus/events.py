@@ -3,8 +3,6 @@
 str() of an event is its log line.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import msgspec

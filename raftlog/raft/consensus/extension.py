@@ -4,8 +4,6 @@
 too short for a bad day, or too long for a failover on a good one.
 """
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass
 from typing import Final

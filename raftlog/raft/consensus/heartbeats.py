@@ -6,8 +6,6 @@ success or a refusal, reports the follower's state.
 The caller logs a ProtocolViolation with the remedy, and drops the message.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from raftlog.exceptions.consensus import ProtocolViolation

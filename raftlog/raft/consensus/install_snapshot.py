@@ -12,8 +12,6 @@ Invariants:
 - A server whose database is behind the base of its own log also needs a snapshot, with or without an offer.
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftlog.raft.consensus import heartbeats, membership, primary, recovery, removal, roles, temporary_learners

@@ -16,8 +16,6 @@ host is suspended. The lease lasts as long as the promises of a majority of the 
 log.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

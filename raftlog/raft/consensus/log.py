@@ -10,8 +10,6 @@ Invariants:
 A ValueError or IndexError that no caller catches is a bug in raftlog.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Sequence
 from itertools import accumulate

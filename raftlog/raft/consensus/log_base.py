@@ -1,7 +1,5 @@
 """The base of a compacted log, and the snapshot for a server that needs the compacted entries (paper §7)."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import msgspec

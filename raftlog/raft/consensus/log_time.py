@@ -10,8 +10,6 @@ Log time follows the majority's time (clocks.py), so that no single clock can mo
 - If log time is far ahead, an operator can set log time back with a special entry.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

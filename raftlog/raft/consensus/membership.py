@@ -17,8 +17,6 @@ Invariants:
 - A leader that is losing its vote transfers leadership before Cnew, so that one of the new voters appends Cnew.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 import msgspec

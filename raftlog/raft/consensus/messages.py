@@ -7,8 +7,6 @@ inclusive.
 Fields are encoded by position, so only append new ones, with a default (rule: stored formats).
 """
 
-from __future__ import annotations
-
 import msgspec
 
 from raftlog.raft.consensus.entries import EntryBatch

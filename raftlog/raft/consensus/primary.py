@@ -8,8 +8,6 @@ usual, but apply nothing beyond the limit. The leader also states the epoch, onc
 entry that a host may have applied without a limit.
 """
 
-from __future__ import annotations
-
 from raftlog.raft.consensus.server_state import ServerState
 
 # Any server

@@ -21,8 +21,6 @@ Invariants:
   down.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from math import inf
 

@@ -12,8 +12,6 @@ Either one ----> SNAPSHOT   the leader's log begins after next_index: the leader
 SNAPSHOT ------> PROBE      the follower's log has the entry before the ones that the leader holds
 """
 
-from __future__ import annotations
-
 import enum
 from collections import deque
 from dataclasses import InitVar, dataclass, field

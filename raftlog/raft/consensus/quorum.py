@@ -3,8 +3,6 @@
 In a joint configuration every decision needs a majority of the voters, and a majority of the outgoing voters.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Mapping
 

@@ -9,8 +9,6 @@ Design rules:
 - It is not thread-safe, so the caller must hold a lock (raft/server/monitor.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from math import inf
 from typing import Any, Final

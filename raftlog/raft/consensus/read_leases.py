@@ -22,8 +22,6 @@ Only the length of a lease depends on clocks, and only reads depend on a lease. 
 commits (slow_followers.py), gets none, and takes read indexes instead (reads.py).
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

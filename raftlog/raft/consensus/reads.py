@@ -16,8 +16,6 @@ Reads are batched: while one round with reads is under way, later reads wait for
 (ReadIndexRequest) with one request for all its reads.
 """
 
-from __future__ import annotations
-
 from raftlog.raft.consensus import primary
 from raftlog.raft.consensus.messages import Message, ReadIndexRequest, ReadIndexResponse
 from raftlog.raft.consensus.quorum import majority_value

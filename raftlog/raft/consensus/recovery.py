@@ -27,8 +27,6 @@ Invariants:
   may do so again and forget the recovery too.
 """
 
-from __future__ import annotations
-
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.events import RecoveryBegan, RecoveryEnded
 from raftlog.raft.consensus.messages import AppendEntriesResponse, Heartbeat, HeartbeatResponse

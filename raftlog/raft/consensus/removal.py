@@ -5,8 +5,6 @@ from leaders and responses from voters therefore carry the index of the committe
 removed server. A temporary learner is never told, because it joins again (temporary_learners.py).
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from raftlog.raft.consensus import roles

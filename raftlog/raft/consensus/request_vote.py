@@ -5,8 +5,6 @@ vote of every first member, and each must state an empty log and its incarnation
 campaigns. Such a server votes only if the candidate's configuration records the server's incarnation.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from raftlog.raft.consensus import delays, removal, roles, timing

@@ -1,7 +1,5 @@
 """Role transitions (paper §5.1, §5.2; Figure 4) and the table of legal ones. Only this module sets a role."""
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

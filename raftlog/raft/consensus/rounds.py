@@ -5,8 +5,6 @@ the response echoes the number. A round that a majority acknowledged proves that
 round began.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from raftlog.raft.consensus import delays

@@ -4,8 +4,6 @@ Each rule of Figure 2 is a function over one ServerState. Class Raft (raft.py) i
 these functions. The caller holds the server's monitor. A failed assertion is a bug in raftlog.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Sequence

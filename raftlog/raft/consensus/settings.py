@@ -1,7 +1,5 @@
 """The core's timeouts (in seconds) and limits. Byte limits count payloads only."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, dataclass
 
 

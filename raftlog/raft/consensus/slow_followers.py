@@ -16,8 +16,6 @@ then keep to half of that limit, so that the lease does not flap.
 None of this affects safety. A new leader knows nothing of its predecessor's measurements.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

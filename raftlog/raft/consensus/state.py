@@ -1,7 +1,5 @@
 """A server's roles, the states of its read lease, and what it must persist beside its log (Figure 2 of the paper)."""
 
-from __future__ import annotations
-
 import enum
 
 import msgspec

@@ -10,8 +10,6 @@ Invariants:
 - A leader counts silence from its own election. Any response ends the silence, also one to the offer of a snapshot.
 """
 
-from __future__ import annotations
-
 from math import inf
 from typing import Final
 

@@ -8,8 +8,6 @@ A TimeoutNow may arrive at any time in its term, so that term can have no more l
 transfer has failed therefore has itself elected for a new term.
 """
 
-from __future__ import annotations
-
 from math import inf
 
 from raftlog.raft.consensus.events import TransferAbandoned, TransferStarted

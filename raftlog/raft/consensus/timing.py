@@ -1,7 +1,5 @@
 """Deadlines for elections, and for a leader that is suspected to be lost (paper §5.2; dissertation §4.2.3)."""
 
-from __future__ import annotations
-
 from math import inf
 
 from raftlog.raft.consensus.leases import hold_votes, holds_votes

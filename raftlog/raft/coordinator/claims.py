@@ -8,8 +8,6 @@ A claim that is behind another one of the same node cannot be granted before the
 is therefore sent with the earlier claim's proposal or release, instead of in a message of its own.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from math import inf

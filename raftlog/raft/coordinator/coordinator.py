@@ -1,7 +1,5 @@
 """Coordinator is the package's interface to ConsensusState, and exchanges the requests and responses between nodes."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from math import inf
 from typing import Final

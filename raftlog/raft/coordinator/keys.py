@@ -5,8 +5,6 @@ along, and is forgotten with the leadership. Certification rejects a key that is
 stored.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Callable, Mapping
 from math import inf

@@ -1,7 +1,5 @@
 """What callers ask of their node, and the one request and response between that node and the leader."""
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ A read completes when this host's database has the rows of the index that the le
 deadline. Until then, the read is retried if the leader was lost or could not confirm its leadership.
 """
 
-from __future__ import annotations
-
 import heapq
 from collections.abc import Iterable
 from math import inf

@@ -4,8 +4,6 @@ A long SQLite transaction keeps its host from applying entries. Client sessions 
 on that host should have to wait for those.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.raft.consensus.entries import COMMAND, PLAIN, SCHEMA, TRANSACTION

@@ -8,8 +8,6 @@ If the web server and the node run as different users, they share the database t
 stock SQLite.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import stat

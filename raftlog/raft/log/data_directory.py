@@ -16,8 +16,6 @@
 initialized again from scratch. After that point, a missing file counts as damage.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import closing
 from pathlib import Path

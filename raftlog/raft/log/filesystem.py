@@ -12,8 +12,6 @@ Storage relies on only these guarantees after a crash:
 4. A rename is atomic: after a crash, the new name refers to either the old file or the new one.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -5,8 +5,6 @@ are always valid and have consecutive sequence numbers, even after a crash. Anyt
 damaged). A vote may have been lost in that case, so loading rejects the file instead of falling back to the older slot.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.exceptions.storage import StorageFailed

@@ -3,8 +3,6 @@
 The waiter holds a shared flock on a file next to the lock. The kernel releases it however the process exits.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Final

@@ -3,8 +3,6 @@
 The caller must ensure that only one thread writes at a time. Any thread may call `read` at any time.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from raftlog.raft.consensus.entries import EntryBatch

@@ -4,8 +4,6 @@ Flushing only limits how much the disk has to do at once. A file that must be du
 error of a flush is always raised, because that final sync might not report it again.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -13,8 +13,6 @@ yet. If a slot is corrupted later, the older slot refers to segments that are mi
 Only the log's writer saves this file.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

@@ -3,8 +3,6 @@
 Unless noted, only the process that has locked the data directory changes them, and a missing marker is safe.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Build the Raft core's in-memory view of the log from the log on disk at startup."""
 
-from __future__ import annotations
-
 import msgspec
 
 from raftlog.exceptions.storage import LogDamaged

@@ -29,8 +29,6 @@ payloads. A truncation has no body, and discards the entries from first_index on
 BadRecord suggests no remedy, because the code that catches the error decides between a torn tail and damage.
 """
 
-from __future__ import annotations
-
 import struct
 import sys
 from array import array

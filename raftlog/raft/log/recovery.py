@@ -17,8 +17,6 @@ Anything else is damage, which raises LogDamaged and changes nothing (rule: torn
 Recovery runs on the thread that opens the log, before other threads can use the log.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left, bisect_right
 from contextlib import closing
 from dataclasses import dataclass, field

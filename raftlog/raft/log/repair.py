@@ -22,8 +22,6 @@ discarded the entries from their first index on, so the log is also cut before e
 deleted: everything that is cut off is kept in `damaged-…`.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import dataclass, field
 from typing import Final

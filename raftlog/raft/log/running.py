@@ -4,8 +4,6 @@ The node holds a lock on a file, which it removes when it is asked to stop. The 
 that has ended, so an unlocked file shows a crash.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress

@@ -3,8 +3,6 @@
 It holds a flock on a file in the data directory, which the kernel releases however the process exits.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from contextlib import suppress

@@ -4,8 +4,6 @@ Recovery uses this to replay the newest segment, and rejects the log at the firs
 to check every segment, and continues past damage. Both catch BadRecord and report the error as damage.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

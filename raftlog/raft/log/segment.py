@@ -26,8 +26,6 @@ that index in earlier segments are superseded. The footer's body has these field
 One thread writes at a time, and other threads may read concurrently.
 """
 
-from __future__ import annotations
-
 import struct
 from array import array
 from bisect import bisect_left, bisect_right

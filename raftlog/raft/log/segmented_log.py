@@ -14,8 +14,6 @@ See the rules "one disk writer", "torn or damaged" and "bounded messages".
 A ValueError is a bug in raftlog, and so is a write to a log that is closed or opened for reading.
 """
 
-from __future__ import annotations
-
 import errno
 from bisect import bisect_right
 from collections.abc import Iterator

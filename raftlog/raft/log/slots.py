@@ -7,8 +7,6 @@ A slot contains magic (8 bytes), sequence (8), length (4) and the value in msgpa
 end of a sector, the CRC32 (4) of everything before the CRC. Numbers are little-endian.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from contextlib import closing

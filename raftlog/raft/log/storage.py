@@ -1,7 +1,5 @@
 """Opens a data directory: its lock, its metadata, the hard state and the log."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

@@ -12,8 +12,6 @@ to a running node.
 This checks more than startup does: the bodies of sealed segments, truncated records and the zeros after a footer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass

@@ -6,8 +6,6 @@ thread then enters the monitor to advance last_applied and notify the waiting ca
 whether another process has written to the database.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Final

@@ -4,8 +4,6 @@ Batching pays because a database transaction costs several times as much as an a
 reader of the change feed counts as a waiting caller.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Final

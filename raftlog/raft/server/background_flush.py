@@ -1,7 +1,5 @@
 """The thread that flushes a large file whose writer cannot be made to wait (rule: large files)."""
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """Callbacks and sends that a thread collects inside the monitor and runs after leaving it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Sequence
 from typing import Any

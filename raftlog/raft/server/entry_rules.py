@@ -1,7 +1,5 @@
 """What the server must know about the state machine's payloads, which it does not decode itself."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final

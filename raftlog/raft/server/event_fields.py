@@ -1,7 +1,5 @@
 """The structured logging fields for Raft events (see log_fields.py)."""
 
-from __future__ import annotations
-
 import re
 from typing import Any, Final
 

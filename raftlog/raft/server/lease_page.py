@@ -7,8 +7,6 @@ Python has no memory barriers, so the lease is one record with a checksum. A rea
 whatever order the processor has written them, finds a wrong checksum.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import struct

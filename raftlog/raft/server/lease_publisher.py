@@ -6,8 +6,6 @@ entry.
 Monitor: held, in every method.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import reduce

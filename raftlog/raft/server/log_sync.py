@@ -5,8 +5,6 @@ sent to the peers. `log_writer_busy` keeps other threads from writing in the mea
 entries are durable, so that they can be committed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 

@@ -9,8 +9,6 @@ Invariants:
   transfers leadership itself. Any other slow write only extends the timeouts (rule: adaptive timeouts).
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from math import inf

@@ -6,8 +6,6 @@ reaches that index, the stage has ended for all entries up to that index.
 The monitor protects the fields of StageTimer.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Mapping

@@ -5,8 +5,6 @@ would make that thread wait for the lock, at the cost of two more context switch
 threads.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from math import inf

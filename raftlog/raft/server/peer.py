@@ -5,8 +5,6 @@ the frame. One thread sends at a time, and checks for more afterwards. Sending m
 would block, because the socket buffer is full or entries must be read from disk.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 from collections.abc import Callable

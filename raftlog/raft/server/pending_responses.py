@@ -3,8 +3,6 @@
 The follower can then answer its caller without hearing of the commit and applying the entry. Monitor: held.
 """
 
-from __future__ import annotations
-
 from collections import deque
 
 from raftlog.raft.server.ports import ForwardResponse, Outcome

@@ -4,8 +4,6 @@
 MaintenanceHooks. `client` calls a Proposer, and `node` wires everything together.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple, Protocol
 

@@ -4,8 +4,6 @@ The primary's server shows a transaction's rows from COMMIT PREPARED on. The sta
 then adds further entries to the same batch, for as long as nobody needs the metadata.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftlog.raft.consensus.entries import EntryBatch

@@ -1,7 +1,5 @@
 """What keeps a node from working normally. Decisions read a problem's code, and only people read its text."""
 
-from __future__ import annotations
-
 from enum import StrEnum
 
 from msgspec import Struct

@@ -13,8 +13,6 @@ not apply to a committed proposal that is only waiting to be applied here, becau
 Monitor: held, in every method. Methods return the calls to run outside the monitor instead of making them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Container, Iterable, Mapping
 from dataclasses import dataclass
 from math import ceil, inf

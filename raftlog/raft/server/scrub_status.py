@@ -1,7 +1,5 @@
 """What the scrubber (scrubber.py) reports in a node's status."""
 
-from __future__ import annotations
-
 from msgspec import Struct
 
 

@@ -4,8 +4,6 @@ This lets the node find damage before needing the entries. The scrubber reads up
 monitor.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

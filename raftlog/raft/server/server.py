@@ -5,8 +5,6 @@ The transport's consumers pass inbound messages to the server, and callers in th
 ports.Proposer.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import random

@@ -1,7 +1,5 @@
 """What a node reports about snapshots and compaction in its status. Applications may not import snapshots/."""
 
-from __future__ import annotations
-
 from msgspec import Struct, field
 
 

@@ -4,8 +4,6 @@ The log has one writer at a time (rule: one disk writer), and compaction counts 
 snapshot's base is done by the log-sync thread, like any other write.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

@@ -3,8 +3,6 @@
 Several tables may share a bit. That can make a query wait without need, but never lets it miss a change.
 """
 
-from __future__ import annotations
-
 from typing import Final
 from zlib import crc32
 

@@ -1,7 +1,5 @@
 """A named thread that reports its status and notifies the node if it dies."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Those deadlines are heartbeats, a leader stepping down without a quorum, and calls that time out.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from math import inf
 from typing import Final

@@ -3,8 +3,6 @@
 autobahn may change these in any release. Like daphne.py, import this module only in a process that serves.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from autobahn.websocket.protocol import WebSocketProtocol

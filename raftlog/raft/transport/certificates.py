@@ -12,8 +12,6 @@ The certificates never expire, because a cluster must not stop on a certain date
 them, change the secret.
 """
 
-from __future__ import annotations
-
 import datetime
 import hmac
 import ipaddress

@@ -1,7 +1,5 @@
 """The calls of a NodeClient that wait for the node's answer, and how they end without one."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable
 from typing import Any, Final, NamedTuple

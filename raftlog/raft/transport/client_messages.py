@@ -4,8 +4,6 @@ Proposals and their hooks have their own message types, because they are frequen
 Everything else is a NodeRequest inside a Request, so that a node can refuse one that it does not know.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import msgspec

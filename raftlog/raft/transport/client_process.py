@@ -5,8 +5,6 @@ A process ID is of no use across PID namespaces, so the client opens its own dir
 descriptor with its first message after the handshake.
 """
 
-from __future__ import annotations
-
 import os
 import threading
 

@@ -1,7 +1,5 @@
 """The close codes that say why a connection ended, on WebSockets and on the Unix socket."""
 
-from __future__ import annotations
-
 from typing import Final
 
 BAD_FRAME: Final = 4400

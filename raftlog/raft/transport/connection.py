@@ -1,7 +1,5 @@
 """An outgoing connection: a WebSocket to another host, or the Unix socket of this host's node."""
 
-from __future__ import annotations
-
 import os
 import socket
 import ssl

@@ -1,7 +1,5 @@
 """Why a node could not be asked. Decisions read a failure's cause, and only people read its text."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import ssl

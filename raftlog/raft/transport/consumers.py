@@ -6,8 +6,6 @@ messages to the connection's service thread. Replies return through an Outbox an
 Invalid input is counted and logged, and closes the connection with a code and a reason. The other side then reconnects.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections import Counter

@@ -4,8 +4,6 @@ Import this module late, and only in a process that serves: importing Daphne ins
 whole process, and a reactor can only run once.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine

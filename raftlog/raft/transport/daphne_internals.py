@@ -4,8 +4,6 @@ Daphne documents none of its classes, so any release may change these. Importing
 reactor, as daphne.py describes.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

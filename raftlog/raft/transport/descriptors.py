@@ -1,7 +1,5 @@
 """Divides the process's file descriptors, so that the public can never take those that the log and the members need."""
 
-from __future__ import annotations
-
 import contextlib
 import resource
 from typing import Final

@@ -6,8 +6,6 @@ The cipher is AES-256-GCM, with the sequence as its nonce, and the sequence and 
 never repeat, because each direction of each connection has its own session key, and uses each sequence once.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final
 

@@ -16,8 +16,6 @@ There are two kinds:
 Every error ends the connection, and the side that opened the connection reconnects. close_codes.py has the remedies.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final, Protocol

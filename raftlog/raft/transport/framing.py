@@ -3,8 +3,6 @@
 A framing does no I/O. One thread may decode while another encodes. Bytes must be sent in the order of their encoding.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Final, Protocol
 

@@ -6,8 +6,6 @@ queue, in which a member would wait for longer than its timeout (rule: public po
 Everything here runs on Daphne's event loop. Like daphne.py, import this module only in a process that serves.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import Counter

@@ -3,8 +3,6 @@
 Every error ends the connection, and the side that opened it reconnects. close_codes.py has the remedies for refusals.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import threading

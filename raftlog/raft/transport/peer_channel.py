@@ -3,8 +3,6 @@
 Errors suggest no remedy, because raft/server/peer.py reconnects automatically.
 """
 
-from __future__ import annotations
-
 import ssl
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

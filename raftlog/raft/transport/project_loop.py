@@ -4,8 +4,6 @@ Heartbeats arrive on Daphne's event loop. If the project shared that loop, an as
 example by calling a synchronous library, would delay them and could cause an election.
 """
 
-from __future__ import annotations
-
 import asyncio
 import threading
 from collections.abc import Awaitable

@@ -6,8 +6,6 @@ therefore always accepted, and an idle one is closed to make room for the new on
 Everything here runs on Daphne's event loop. Like daphne.py, import this module only in a process that serves.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator

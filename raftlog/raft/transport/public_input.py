@@ -4,8 +4,6 @@ By themselves, Twisted parses a whole form in memory, and Daphne puts the whole 
 unbounded queue. Like daphne.py, import this module only in a process that serves.
 """
 
-from __future__ import annotations
-
 import io
 from tempfile import SpooledTemporaryFile
 from typing import Any, Final

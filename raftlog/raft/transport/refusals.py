@@ -1,7 +1,5 @@
 """Count refused connections and frames by close code, and log them at a limited rate."""
 
-from __future__ import annotations
-
 import logging
 import threading
 from collections import Counter

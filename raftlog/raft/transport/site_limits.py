@@ -4,8 +4,6 @@ Django starts a thread for each request, and keeps part of each body in memory. 
 the node's heartbeats, because they all share one interpreter.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager

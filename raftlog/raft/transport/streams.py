@@ -4,8 +4,6 @@ One thread reads a connection while another writes to it. An SSLSocket does not 
 buffers instead of the socket.
 """
 
-from __future__ import annotations
-
 import socket
 import ssl
 import struct

@@ -3,8 +3,6 @@
 Twisted may change these in any release. Like daphne.py, import this module only in a process that serves.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable
 from typing import Any

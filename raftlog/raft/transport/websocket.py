@@ -1,7 +1,5 @@
 """The framing of an outgoing connection to another host, with the `websockets` library. See framing.py."""
 
-from __future__ import annotations
-
 import logging
 import threading
 

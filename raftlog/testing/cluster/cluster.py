@@ -13,8 +13,6 @@ A cluster replaces only the replicated database, so the others must be Django's 
 the transaction of a TestCase, because threads of the leader run the commands and their hooks on other connections.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, ExitStack
 from itertools import combinations, product

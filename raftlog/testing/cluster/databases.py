@@ -4,8 +4,6 @@ A node's threads connect to that node's database. Any other thread connects to t
 `on()`. All databases start as copies of a single migrated file.
 """
 
-from __future__ import annotations
-
 import re
 import tempfile
 import threading

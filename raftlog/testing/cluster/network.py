@@ -6,8 +6,6 @@ by a single thread on the peer, so a connection's messages are never reordered.
 A TransportError here represents a broken link, after which the node reconnects automatically.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """One node of an in-process cluster, with its own data directory and database."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor

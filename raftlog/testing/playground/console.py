@@ -1,7 +1,5 @@
 """The playground's prompt, below the output of the nodes and the summaries of the status."""
 
-from __future__ import annotations
-
 import cmd
 import shlex
 import subprocess

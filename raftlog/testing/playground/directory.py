@@ -1,7 +1,5 @@
 """The directory that has all of a playground's files, for as long as the playground runs."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Starts a playground's processes on a copy of the project's databases, and ends them all."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -3,8 +3,6 @@
 It has node a's settings. The command's own process has the real ones, so it must use neither a database nor the status.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import io
 import os

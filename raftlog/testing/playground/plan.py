@@ -1,7 +1,5 @@
 """What every process of a playground knows about it. The command makes the plan, and passes it in the environment."""
 
-from __future__ import annotations
-
 import os
 import string
 from pathlib import Path

@@ -3,8 +3,6 @@
 Nothing here connects to a service, because the settings may be production's.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing

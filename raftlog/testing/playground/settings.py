@@ -1,7 +1,5 @@
 """The Django settings of a playground's processes: the project's, with the playground's cluster in place of its own."""
 
-from __future__ import annotations
-
 import json
 import os
 from importlib import import_module

@@ -1,7 +1,5 @@
 """Shares one terminal between the prompt, the output of the nodes, and a subcommand that asks questions."""
 
-from __future__ import annotations
-
 import sys
 import threading
 from collections.abc import Callable, Iterator

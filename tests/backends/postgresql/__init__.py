@@ -3,8 +3,6 @@
 The engine is imported only where it is used, because tests of both engines also run without it (tests/core_only.py).
 """
 
-from __future__ import annotations
-
 import atexit
 import os
 import threading

@@ -3,8 +3,6 @@
 The messages are described in "Logical Replication Message Formats", in PostgreSQL's documentation.
 """
 
-from __future__ import annotations
-
 import io
 from typing import NamedTuple
 

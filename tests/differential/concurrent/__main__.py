@@ -1,7 +1,5 @@
 """Runs interleaved clients on one stock database and on three hosts with raftlog, and compares what they see."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

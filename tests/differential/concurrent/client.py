@@ -1,7 +1,5 @@
 """A client: a thread with one Django connection, which stops before each SQL statement until it is told to continue."""
 
-from __future__ import annotations
-
 import enum
 import re
 import threading

@@ -11,8 +11,6 @@ The kinds of steps are:
 A step that does not fit is skipped, such as one whose client is waiting. Any part of a program is therefore a program.
 """
 
-from __future__ import annotations
-
 import threading
 import time
 from abc import ABC, abstractmethod

@@ -4,8 +4,6 @@ The stock backend has more than one run because some differences are permitted. 
 the stock side, and nothing else is tolerated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass

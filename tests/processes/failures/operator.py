@@ -1,7 +1,5 @@
 """Somebody at the terminals of all hosts, who reads what `raft status` says and does what it names, word for word."""
 
-from __future__ import annotations
-
 import io
 import re
 import shlex

@@ -9,8 +9,6 @@ def ended(operator):
     ...            # what else the next failure needs
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 from tests.processes.failures.operator import Operator

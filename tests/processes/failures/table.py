@@ -7,8 +7,6 @@
 "…" stands for anything. A cell of the last column holds the steps in their order, each with its host.
 """
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import NamedTuple

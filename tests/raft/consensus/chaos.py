@@ -1,7 +1,5 @@
 """Clusters whose messages, disks, members and logs meet every accident, from a seed. test_random.py runs them."""
 
-from __future__ import annotations
-
 import copy
 import random
 from collections import deque

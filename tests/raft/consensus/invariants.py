@@ -6,8 +6,6 @@
 - ClusterHistory: of a whole run, restarts included.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from itertools import combinations, pairwise
 from math import inf

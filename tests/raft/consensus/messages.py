@@ -1,7 +1,5 @@
 """Messages as another server would send them. A test names only the fields that matter to it."""
 
-from __future__ import annotations
-
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.messages import AppendEntries, AppendEntriesResponse, RequestVoteResponse
 from tests.raft.consensus.cluster import command

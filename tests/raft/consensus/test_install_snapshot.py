@@ -1,7 +1,5 @@
 """Snapshots (paper §7): offers, restoring a snapshot, and how long a leader keeps its log for a follower."""
 
-from __future__ import annotations
-
 import msgspec
 import pytest
 

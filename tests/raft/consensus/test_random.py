@@ -3,8 +3,6 @@
 A failing seed replays with `pytest "tests/raft/consensus/test_random.py::test_…[seed]"`.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from raftlog.raft.consensus.events import SnapshotNeeded, SnapshotOffered, SnapshotRestored

@@ -1,7 +1,5 @@
 """A server whose disk lost some of its promises neither votes nor counts until it has them again (FAST '18)."""
 
-from __future__ import annotations
-
 import copy
 import random
 

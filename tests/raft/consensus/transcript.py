@@ -10,8 +10,6 @@ An entry is written term:index. Everything is delivered after each command.
 Commit a changed transcript only when you can say why it changed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftlog.raft.consensus.entries import CONFIGURATION, HEADER_BYTES, PLAIN

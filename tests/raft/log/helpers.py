@@ -1,7 +1,5 @@
 """Batches and directories for the tests of storage."""
 
-from __future__ import annotations
-
 from raftlog.raft.consensus.configuration import Configuration, encode_configuration
 from raftlog.raft.consensus.entries import COMMAND, EntryBatch, Run
 from raftlog.raft.consensus.log_base import LogBase

@@ -3,8 +3,6 @@
 They keep the promises of raftlog/raft/log/interface.py, and no others.
 """
 
-from __future__ import annotations
-
 from raftlog.exceptions.storage import DiskFull, LogCompacted, LogTruncated, StorageFailed
 from raftlog.raft.consensus.entries import CONFIGURATION, EntryBatch, Run
 from raftlog.raft.consensus.log_base import NO_BASE, LogBase

@@ -1,7 +1,5 @@
 """A data directory with a log, which tests copy and damage."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftlog.raft.consensus.state import HardState

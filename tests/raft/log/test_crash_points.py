@@ -1,7 +1,5 @@
 """No crash breaks a promise of storage. If a bug is planted, the exploration finds it."""
 
-from __future__ import annotations
-
 import io
 import json
 

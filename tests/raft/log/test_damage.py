@@ -1,7 +1,5 @@
 """No flipped, lost or missing byte gives wrong entries: opening raises LogDamaged, or the contents are whole."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

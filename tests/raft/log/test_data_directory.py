@@ -1,7 +1,5 @@
 """A directory has one owner and one identity, is made whole or not at all, and its errors say what is wrong."""
 
-from __future__ import annotations
-
 import errno
 import os
 

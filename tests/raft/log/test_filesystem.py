@@ -1,7 +1,5 @@
 """The operating system's files do what the protocol says."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Term and vote survive every crash, and a damaged slot is refused."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftlog.exceptions.storage import LogDamaged, StorageFailed

@@ -1,7 +1,5 @@
 """The log and the hard state in memory forget unsynced writes at a crash, and nothing else."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftlog.exceptions.storage import DiskFull, LogCompacted, LogTruncated, StorageFailed

@@ -1,7 +1,5 @@
 """A log can be read beside its owner, and reading it changes no byte."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftlog.exceptions.storage import StorageFailed

@@ -1,7 +1,5 @@
 """Records are decoded as they were encoded. A torn record and a damaged one give different answers."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st

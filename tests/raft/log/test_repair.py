@@ -1,7 +1,5 @@
 """A repair cuts a damaged directory before the damage, keeps everything aside, and keeps the node from voting."""
 
-from __future__ import annotations
-
 import random
 from unittest.mock import patch
 

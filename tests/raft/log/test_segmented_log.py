@@ -1,7 +1,5 @@
 """The log on disk keeps what LogStore promises."""
 
-from __future__ import annotations
-
 import os
 import threading
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The log on a disk that is full, or fails."""
 
-from __future__ import annotations
-
 import errno
 
 import pytest

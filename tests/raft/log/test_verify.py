@@ -1,7 +1,5 @@
 """Verification finds every byte that is not as it was written. It raises no alarm beside an owner that writes."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

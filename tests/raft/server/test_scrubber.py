@@ -1,7 +1,5 @@
 """The scrubber finds damage in a directory in use, reports each once, keeps to its rate and stops when asked."""
 
-from __future__ import annotations
-
 import collections
 import queue
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Echo nodes in processes of their own: a Twisted reactor runs once in a process."""
 
-from __future__ import annotations
-
 import datetime
 import ipaddress
 import multiprocessing

@@ -4,8 +4,6 @@ It answers a RequestVote with a RequestVoteResponse that carries the same number
 its payloads. It applies a proposal at once, and returns its body as the result.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable

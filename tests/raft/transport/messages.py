@@ -1,7 +1,5 @@
 """Raft messages for the tests of connections between peers."""
 
-from __future__ import annotations
-
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.consensus.messages import AppendEntries
 

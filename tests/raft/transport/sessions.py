@@ -1,7 +1,5 @@
 """Runs a handshake without a connection."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftlog.raft.transport.handshake import ClientHandshake, ServerHandshake, Session

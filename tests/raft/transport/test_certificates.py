@@ -1,7 +1,5 @@
 """Each host makes its own certificate from the cluster's secret. The hosts trust only such certificates."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import socket

@@ -1,7 +1,5 @@
 """The client of an app process works with a real Daphne server."""
 
-from __future__ import annotations
-
 import os
 import signal
 import threading

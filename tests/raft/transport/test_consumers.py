@@ -1,7 +1,5 @@
 """The consumers in a real Daphne server accept nodes and clients of the cluster, and refuse all others."""
 
-from __future__ import annotations
-
 import http.client
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Where a node listens, which addresses it refuses, and how it stops."""
 
-from __future__ import annotations
-
 import socket
 import subprocess
 import sys

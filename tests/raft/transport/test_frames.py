@@ -1,7 +1,5 @@
 """Frames carry messages whole, in order, and only once. The reader refuses all other bytes."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 

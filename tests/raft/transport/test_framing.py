@@ -1,7 +1,5 @@
 """Both framings return whole frames however the stream is split, and report why a connection ends."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The handshake: which sides may talk to each other, and the reasons that the others get."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A local connection never makes the thread that produces a reply wait for the client."""
 
-from __future__ import annotations
-
 import socket
 import threading
 from collections.abc import Iterator

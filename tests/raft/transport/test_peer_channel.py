@@ -1,7 +1,5 @@
 """The outgoing connection to a peer works with a real Daphne server."""
 
-from __future__ import annotations
-
 import socket
 import ssl
 import threading

@@ -1,7 +1,5 @@
 """PeerConsumer is an ordinary Channels consumer, which Channels' WebsocketCommunicator can drive."""
 
-from __future__ import annotations
-
 import asyncio
 import copy
 import threading

@@ -1,7 +1,5 @@
 """Refused connections are counted, and logged without flooding the log."""
 
-from __future__ import annotations
-
 import pytest
 
 from raftlog.raft.transport.close_codes import (

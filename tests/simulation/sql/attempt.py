@@ -1,7 +1,5 @@
 """The record of a transaction: its statements and their answers. serial.py runs it again, alone."""
 
-from __future__ import annotations
-
 import enum
 from dataclasses import dataclass, field
 from math import inf

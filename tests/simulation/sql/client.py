@@ -1,7 +1,5 @@
 """An application on a simulated host, which runs one transaction or command after another."""
 
-from __future__ import annotations
-
 import random
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING, Any, Final

@@ -4,8 +4,6 @@ The real run_group() runs in a simulated process, which can be stopped and kille
 node, so it may commit the calls of a leader that was deposed long ago.
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext

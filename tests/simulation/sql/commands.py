@@ -1,7 +1,5 @@
 """Commands of the simulation: they break deferred references, unique values and their own promises now and then."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Django for the simulation: the project's own settings where there are some, else the least that works."""
 
-from __future__ import annotations
-
 import django
 from django.apps import apps
 from django.conf import settings

@@ -3,8 +3,6 @@
 simulation.py imports this file, so that @operation adds each function to the faults that a schedule draws.
 """
 
-from __future__ import annotations
-
 import random
 from typing import TYPE_CHECKING, Any
 

@@ -17,8 +17,6 @@ leader that steps down, a clock that jumps, or a crash, pause, slow disk or lost
 So is one that is cut off, which means that its node's reports or their answers are overtaken or missing for SILENCE.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ The last transactions are not synced. After a power failure the write-ahead log 
 checkpoint, and SQLite recovers the last complete transaction.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import sqlite3

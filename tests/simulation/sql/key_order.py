@@ -4,8 +4,6 @@ If one insert was acknowledged before another into the same table began, the sec
 twice, even after its row was deleted. An insert begins with its statement, and is acknowledged with its transaction.
 """
 
-from __future__ import annotations
-
 from tests.simulation.safety import Violation
 from tests.simulation.sql.attempt import Attempt
 

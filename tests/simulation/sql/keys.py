@@ -4,8 +4,6 @@ Of all entries under one key, only one may have an effect, and all callers must 
 sources of their own, so that runs without keys do not change.
 """
 
-from __future__ import annotations
-
 import random
 from dataclasses import dataclass, field
 from typing import Any, Final

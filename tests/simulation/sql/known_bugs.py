@@ -3,8 +3,6 @@
 The changed modules are imported only when a bug is switched on, because they need Django.
 """
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 

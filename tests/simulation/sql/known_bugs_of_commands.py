@@ -1,7 +1,5 @@
 """Known bugs against each part of the rule "commands run once": as `tests.simulation.sql.known_bugs`."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from types import SimpleNamespace
 from typing import Any

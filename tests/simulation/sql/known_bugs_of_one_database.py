@@ -1,7 +1,5 @@
 """Known bugs in fresh reads, keys in order and the cluster's write lock: as `tests.simulation.sql.known_bugs`."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

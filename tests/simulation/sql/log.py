@@ -1,7 +1,5 @@
 """The log of a simulated host: the real NodeLog, with the timeout and the write locks of the running process."""
 
-from __future__ import annotations
-
 from contextlib import nullcontext
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The state machine of a simulated node: the real one, over the database of the node's host."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The connection of a simulated process to its host's node, in place of transport/client.py and leader_requests.py."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -4,8 +4,6 @@ The real client runs in it: sessions, proposals, read rounds and write locks. in
 client takes from the operating system, which is clocks, waiting, threads and random session IDs.
 """
 
-from __future__ import annotations
-
 import random
 import uuid
 from collections.abc import Callable, Iterator

@@ -1,7 +1,5 @@
 """One transaction of an application: statements at random, each recorded with what it gave."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ The second check does not use write sets, certification or raftlog's tables. It 
 again, at their places in the log, and expects the same answers.
 """
 
-from __future__ import annotations
-
 import ast
 import sqlite3
 from collections.abc import Callable

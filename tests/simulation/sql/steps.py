@@ -1,7 +1,5 @@
 """The statements of the simulation's applications, on few rows, so that they meet."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from typing import Any, Final

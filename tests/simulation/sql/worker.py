@@ -4,8 +4,6 @@ Where the code under test would block, its thread parks and says what it waits f
 happened (process.py). Only one thread runs at a time, so the run stays deterministic.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

@@ -22,8 +22,6 @@ These promises are checked, besides those of safety.py:
 1, 2 and 8 to 11 are checked during the run, and the others at its end (serial.py).
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random

@@ -1,7 +1,5 @@
 """The host's write lock and its watchdog in virtual time. Real processes use a lock on a file, and a thread."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import partial

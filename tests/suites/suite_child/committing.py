@@ -4,8 +4,6 @@ A TestCase makes its data before each test, and flushes the tables afterwards, a
 rolled back. The flush goes through the log like any other write.
 """
 
-from __future__ import annotations
-
 import functools
 from typing import Any
 

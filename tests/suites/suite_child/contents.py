@@ -1,7 +1,5 @@
 """All that a database holds, comparable with another's."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from typing import Any

@@ -1,7 +1,5 @@
 """The parent process sets environment variables. The settings follow from them."""
 
-from __future__ import annotations
-
 import os
 import zlib
 from pathlib import Path

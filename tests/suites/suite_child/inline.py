@@ -1,7 +1,5 @@
 """Two more databases for an alias. They apply the log's entries without Raft, and must stay equal to the first one."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from django.db import connections

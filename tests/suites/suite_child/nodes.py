@@ -3,8 +3,6 @@
 The first entry starts them. By then the test runner has made the database of node a.
 """
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Writes the outcome of each test and the comparison of the databases as JSON, at the end of the run."""
 
-from __future__ import annotations
-
 import json
 import os
 import unittest

@@ -3,8 +3,6 @@
 `python -m suite_child.package` writes the outcome of each step into the file that SUITE_RESULT names.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The PostgreSQL server that the runs use, and the databases of the nodes in it."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 Pytest loads this with `-p suite_child.pytest_plugin`. It writes the outcomes into the file that SUITE_RESULT names.
 """
 
-from __future__ import annotations
-
 import functools
 
 import pytest

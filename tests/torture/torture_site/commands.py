@@ -1,7 +1,5 @@
 """The commands of a torture run: each writes its unique reference into the ledger, whatever else it does."""
 
-from __future__ import annotations
-
 import builtins
 import contextlib
 import datetime

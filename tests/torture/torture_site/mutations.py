@@ -4,8 +4,6 @@ RAFTLOG_TORTURE_MUTATION names one of them. apps.py then calls it in every node 
 They exchange functions of the code under test; nothing in it knows of them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

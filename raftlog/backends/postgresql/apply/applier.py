@@ -8,8 +8,6 @@ a row that differs from what the transaction saw means that a database has diver
 This runs in the connection's thread, without a lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial

@@ -9,8 +9,6 @@ The pipeline mode of the protocol would release the GIL several times for each s
 This runs in the connection's thread, without a lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final, NamedTuple, Self

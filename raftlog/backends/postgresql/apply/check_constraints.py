@@ -8,8 +8,6 @@ same transaction.
 The functions are stateless, and run in the caller's transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import partial

@@ -7,8 +7,6 @@ runs in such a function, which the statement's role owns and which exists only f
 This runs in the apply transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any, Final

@@ -6,8 +6,6 @@ texts first, from which they are inserted as the rows of an entry are. That need
 The functions are stateless, and run in the caller's transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial

@@ -9,8 +9,6 @@ than the view's owner has.
 The functions are stateless, and run in the caller's transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final

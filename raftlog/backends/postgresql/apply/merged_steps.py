@@ -7,8 +7,6 @@ written after what has been collected for its table.
 This runs in the connection's thread, inside BatchingCursor.transaction().
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 

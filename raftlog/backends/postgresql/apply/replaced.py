@@ -6,8 +6,6 @@ room for only so many locks. Until the old content is gone, snapshots and compar
 The functions are stateless, run on the caller's thread, and raise psycopg.Error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final

@@ -4,8 +4,6 @@ Values are passed as text: one parameter per column for a single row, and one ar
 arrays()). An *address* is a row's ctid, which is valid until the transaction changes that row.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Any

@@ -3,8 +3,6 @@
 This runs in the connection's thread, without a lock.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, NoReturn

@@ -6,8 +6,6 @@ they stay in the session instead.
 This runs in the connection's thread, without a lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

@@ -13,8 +13,6 @@ steps:
 This runs in the connection's thread, inside the entry's transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import closing
 from functools import partial

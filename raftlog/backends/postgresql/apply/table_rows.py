@@ -3,8 +3,6 @@
 TableRows implements apply.transactions.altered.Rows. The class runs in the connection's thread, without a lock.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """A thread that ends local transactions that block the state machine, because log entries take priority."""
 
-from __future__ import annotations
-
 import json
 import logging
 import threading

@@ -4,8 +4,6 @@ Only one connection at a time applies entries: that of the node's apply thread o
 holder of the advisory lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Final
 

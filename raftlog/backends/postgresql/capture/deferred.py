@@ -5,8 +5,6 @@ PostgreSQL does not show whether triggers are pending, but only a write can queu
 repeated until it writes nothing.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -4,8 +4,6 @@ Both are found through the transaction's locks. It keeps the lock on a sequence 
 The same query refuses a transaction that has written to a table whose rows are not captured (rule: replicated tables).
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES_SQL

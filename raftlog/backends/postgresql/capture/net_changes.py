@@ -7,8 +7,6 @@ deferrable one. Rows with equal images are interchangeable.
 Only the committing thread uses a builder.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
 from itertools import compress, count, zip_longest

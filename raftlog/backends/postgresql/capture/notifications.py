@@ -4,8 +4,6 @@ PostgreSQL cannot prepare a transaction that has notified, and would tell only t
 rewritten to one of raftlog.pg_notify() (sql/rewriting.py), which adds it to the captured changes.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.sql.files import load_sql

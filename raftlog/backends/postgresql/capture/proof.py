@@ -1,7 +1,5 @@
 """Runs a large statement and computes the checksum of the rows that it changes, on its origin and on each node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import psycopg

@@ -4,8 +4,6 @@ EXPLAIN lists the tables and functions of a statement, including the ones of col
 rest. These functions run in the connection's thread, inside its transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 

@@ -4,8 +4,6 @@ An entry carries the position of each sequence that its transaction has used (ef
 their sequences there.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.backends.postgresql.gate.gate import OPTIONS

@@ -10,8 +10,6 @@ transaction must not commit.
 Runs in the connection's thread, without a lock.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final
 

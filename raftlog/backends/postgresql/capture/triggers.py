@@ -24,8 +24,6 @@ that the statement may still change, `off` if the statement is replicated as SQL
 empty. During a schema statement the value is `schema`, and a truncated table is then reported without its rows.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import psycopg

@@ -7,8 +7,6 @@ the statement still sees that state, and costs little unless the cursor is read.
 Runs in the connection's thread, inside its transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 

@@ -3,8 +3,6 @@
 Every name is qualified, because rows are applied under the search path of their origin.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftlog.apply.transactions.table_schema import quoted

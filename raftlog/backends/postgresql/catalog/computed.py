@@ -4,8 +4,6 @@ Entries carry only the other columns, and two releases of PostgreSQL may compute
 computed values).
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import psycopg

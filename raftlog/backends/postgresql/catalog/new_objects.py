@@ -3,8 +3,6 @@
 Runs in the connection's thread, inside its transaction.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import psycopg

@@ -4,8 +4,6 @@ After TRUNCATE, or an ALTER TABLE that rewrites the table, an older snapshot fin
 (https://www.postgresql.org/docs/15/mvcc-caveats.html). Whoever copies or hashes a snapshot must check an empty result.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import psycopg

@@ -10,8 +10,6 @@ project's custom settings (such as `app.tenant`), so their names are found in th
 Runs in the connection's thread, without a lock. Rule: observed effects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 

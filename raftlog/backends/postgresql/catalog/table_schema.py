@@ -6,8 +6,6 @@ columns. In a table without a primary key, the whole image identifies the row. A
 not thread-safe.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Collection, Sequence

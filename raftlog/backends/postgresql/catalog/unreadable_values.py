@@ -5,8 +5,6 @@ value, or a regproc or regoper whose name is overloaded. Converting the text bac
 caller's transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ holds. Its connections therefore bypass both (rule: direct connections). They ma
 which has privileges that the project must not have (rule: roles).
 """
 
-from __future__ import annotations
-
 import getpass
 import os
 import re

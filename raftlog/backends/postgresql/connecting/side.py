@@ -1,7 +1,5 @@
 """Opens the separate connections with which raftlog works on a whole database, for example to take a snapshot."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any, Final

@@ -4,8 +4,6 @@ A wrapper may change the text of each statement, or return a proxy that psycopg 
 report each probe as a trace, and export the rows that raftlog's statements contain.
 """
 
-from __future__ import annotations
-
 import inspect
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A psycopg connection that does not wait forever for a server that has gone silent."""
 
-from __future__ import annotations
-
 import selectors
 from collections.abc import Callable, Generator
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """One statement from the application, and the ways to send it through the application's cursor."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final, NamedTuple

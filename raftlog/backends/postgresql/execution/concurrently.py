@@ -4,8 +4,6 @@ If possible, the nodes build or drop the index in the background (schema/concurr
 runs without that keyword, because an entry is applied in one transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from raftlog.backends.postgresql.catalog import settings

@@ -1,7 +1,5 @@
 """Runs the statements inside a transaction that change the database session or access mode, or that run stored code."""
 
-from __future__ import annotations
-
 import psycopg
 
 from raftlog.backends.postgresql.execution import schema_changes

@@ -5,8 +5,6 @@ exceeds the limit, the statement is rolled back and restarted without capture. I
 the SQL, the statement is restarted with capture and without the limit.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Final

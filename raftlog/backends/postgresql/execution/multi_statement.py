@@ -3,8 +3,6 @@
 All results are left on the cursor, as psycopg does. Rule: transaction statements.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Protocol
 

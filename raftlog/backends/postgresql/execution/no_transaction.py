@@ -5,8 +5,6 @@ made read-only (rule: read-only queries). The database session's default_transac
 because that setting belongs to the application.
 """
 
-from __future__ import annotations
-
 from contextlib import AbstractContextManager
 from functools import partial
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """Tells from a query's text which tables it may read (rule: read leases). Any thread may call it."""
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftlog.backends.postgresql.catalog.settings import query

@@ -9,8 +9,6 @@ A statement that changes only temporary objects is not recorded, because those o
 session.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 import msgspec

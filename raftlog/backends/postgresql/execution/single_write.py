@@ -5,8 +5,6 @@ that transactions can be prepared. The message's first query checks these assump
 transaction is rolled back, and the statement takes the usual path.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from functools import partial
 from typing import Final

@@ -3,8 +3,6 @@
 raftlog carries out the first three itself, because a transaction begins on the primary and commits through the log.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Final, NoReturn
 

@@ -1,7 +1,5 @@
 """ANALYZE and VACUUM. They run here as usual, and then in the background on every other host (rule: upkeep)."""
 
-from __future__ import annotations
-
 import re
 from functools import partial
 

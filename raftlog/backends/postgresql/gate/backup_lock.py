@@ -4,8 +4,6 @@ If such a statement waited for the backup's lock on its table instead, pg_dump a
 behind that statement. Safety does not depend on this lock.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.backends.postgresql.gate.gate import LOCK_CLASS

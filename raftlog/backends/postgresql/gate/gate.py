@@ -12,8 +12,6 @@ A transaction that PostgreSQL cannot prepare waits in the server until the node 
 locks end although its entry may still commit, so nothing else may commit until a new epoch has begun.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import suppress

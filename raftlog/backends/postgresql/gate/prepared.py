@@ -1,7 +1,5 @@
 """Ends a prepared transaction, for the connection that has prepared it and for the node (rule: commit)."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import psycopg

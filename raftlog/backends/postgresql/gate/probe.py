@@ -4,8 +4,6 @@ A probe connects as an application does, and commits a transaction that needs wh
 changes no table, and leaves nothing behind if it is interrupted. Any thread may call these functions.
 """
 
-from __future__ import annotations
-
 import re
 import secrets
 from contextlib import closing

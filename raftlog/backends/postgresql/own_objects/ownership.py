@@ -3,8 +3,6 @@
 This runs on the connection that applies the log, outside a transaction.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 import psycopg

@@ -5,8 +5,6 @@ The functions are in the `raftlog` schema, and the tables (`raftlog_…`) in the
 These functions run in the connection's thread. make_tables() holds the advisory lock ADVISORY_KEY.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from hashlib import sha256

@@ -1,7 +1,5 @@
 """Checks that this host can commit on the primary, and tells the leader if it cannot (rule: primary health)."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import suppress
 from typing import Any, Final

@@ -4,8 +4,6 @@ Such a transaction can neither commit nor continue until the node is back, and i
 that. Another thread therefore terminates its session. If it is prepared, the primary's node then has the log abort it.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, Final
 

@@ -1,7 +1,5 @@
 """The requests with which nodes hand over the primary's role, and find out on whose server they can commit."""
 
-from __future__ import annotations
-
 from raftlog.raft.server.node_request import NodeRequest
 
 

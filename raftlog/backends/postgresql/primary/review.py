@@ -5,8 +5,6 @@ If its own fails for a majority and another's works for one, it hands over to th
 primary (supervisor.py). The old leader stays ineligible until a majority can commit on its server again.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 from math import inf

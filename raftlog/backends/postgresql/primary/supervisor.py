@@ -4,8 +4,6 @@ The log says which member is the primary, so this component only decides when to
 the old primary to let its transactions finish. An election therefore ends no transaction unless that host is gone.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import suppress

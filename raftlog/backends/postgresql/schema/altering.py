@@ -8,8 +8,6 @@ captured.
 Runs in the connection's thread, which owns all fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, NamedTuple

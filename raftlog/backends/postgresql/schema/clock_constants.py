@@ -6,8 +6,6 @@ time into its SQL. Each host repeats the statement at another time, and would ge
 Runs in the connection's thread, inside its transaction.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Final

@@ -7,8 +7,6 @@ DROP INDEX CONCURRENTLY is the reverse: an entry gives the index a temporary nam
 other nodes drop theirs in the background, as the primary's node does if the application dies first.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import warnings

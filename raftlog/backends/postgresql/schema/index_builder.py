@@ -4,8 +4,6 @@ The migration repeats its request until every node has finished. If the requests
 index, the node drops it. This also cleans up after a crash, or after a snapshot that contained such an index.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 from collections.abc import Callable

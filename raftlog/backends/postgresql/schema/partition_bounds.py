@@ -7,8 +7,6 @@ that the primary has stored.
 Runs in the connection's thread, inside its transaction. Rule: the origin's rows.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from psycopg.sql import quote

@@ -4,8 +4,6 @@ A member that is down is represented by its last answer, so that a migration can
 then.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Final

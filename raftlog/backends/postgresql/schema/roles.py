@@ -7,8 +7,6 @@ write the object's rows.
 These functions are stateless, and run in the caller's thread.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections.abc import Collection, Iterator, Mapping

@@ -1,7 +1,5 @@
 """The lines of postgresql.conf and pg_hba.conf that let the other hosts use a member's server."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 import socket

@@ -3,8 +3,6 @@
 Any member can become the primary, whose server has a database session for each connection of every host's applications.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

@@ -3,8 +3,6 @@
 A node runs describe_own_server() and try_servers() when survey.py asks it to, and responds with their results.
 """
 
-from __future__ import annotations
-
 import math
 import socket
 from collections.abc import Mapping

@@ -4,8 +4,6 @@ Transactions run on the primary's server, and any member can become the primary.
 describe its own server, and then to connect to the others (inspection.py).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Aborts a transaction on the server, so that an error from raftlog leaves it in the same state as PostgreSQL's."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Final, NoReturn

@@ -6,8 +6,6 @@ Catalog, for as long as the version of its schema stays the same. Databases are 
 The cache needs no lock, because each change is one atomic operation on a dictionary.
 """
 
-from __future__ import annotations
-
 from typing import Final, NamedTuple
 
 from raftlog.backends.postgresql.catalog.table_schema import Catalog

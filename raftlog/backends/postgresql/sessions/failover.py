@@ -4,8 +4,6 @@ The error does not tell: pg_terminate_backend(), a shutdown and the node all sen
 The log may name the new primary only seconds later. The server is therefore asked, over a new connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, Final
 

@@ -6,8 +6,6 @@ table. All of the connection's statements then run in that session.
 Only the connection's thread uses a Router, except for cancel(). The caller must have bypassed the interceptor.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from math import inf
 from typing import Any, Final, NamedTuple

@@ -6,8 +6,6 @@ the primary's. router.py chooses between the two, and makes them look like one c
 A session belongs to its connection's thread.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any, Final

@@ -5,8 +5,6 @@ extensions, such as hstore. psycopg finds an adapter by OID, so one that was reg
 server would not match the results from the primary's.
 """
 
-from __future__ import annotations
-
 from typing import Any, Final, NamedTuple
 
 import psycopg

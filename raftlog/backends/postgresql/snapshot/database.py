@@ -18,8 +18,6 @@ host-specific and are left out. Owners and privileges are kept (privileges.py).
 These functions are stateless. Each runs on the caller's thread and opens its own connection.
 """
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor, wait

@@ -8,8 +8,6 @@ pg_dump omits their triggers too, by which raftlog recognizes a replicated table
 The functions are stateless, and run in the caller's transaction.
 """
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import Collection
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A restore is one transaction, which locks nearly every object that it creates, and each table that it replaces.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Final, NamedTuple
 

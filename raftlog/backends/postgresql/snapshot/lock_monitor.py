@@ -1,7 +1,5 @@
 """Reports in the node's status that the database has nearly outgrown its server's room for locks (lock_limit.py)."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from typing import Any, Final
 

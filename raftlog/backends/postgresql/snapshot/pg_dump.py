@@ -1,7 +1,5 @@
 """Runs pg_dump with the node's connection parameters, without showing their secrets in the list of processes."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import shutil

@@ -6,8 +6,6 @@ that an installation finds on the host must therefore be reset first.
 The functions are stateless, and run in the caller's transaction.
 """
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from typing import Any, Final

@@ -1,7 +1,5 @@
 """A temporary database beside the project's, into which a backup is restored in order to verify it."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Iterator
 from typing import Any

@@ -6,8 +6,6 @@ project's schemas stay visible to functions, because pg_dump clears `search_path
 generated column whose function calls another by an unqualified name.
 """
 
-from __future__ import annotations
-
 import contextlib
 import gzip
 import io

@@ -4,8 +4,6 @@ In a conflict, the snapshot gives way and starts again, because PostgreSQL might
 the application's transaction. The functions run on the caller's thread, and raise psycopg.Error.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final

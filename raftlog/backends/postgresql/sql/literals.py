@@ -1,7 +1,5 @@
 """Writes parameters as SQL literals, for statements that are sent without separate parameters."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

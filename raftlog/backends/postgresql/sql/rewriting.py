@@ -6,8 +6,6 @@ rewrites those in the same way.
 These functions run in the connection's thread. Rule: notifications.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from functools import lru_cache

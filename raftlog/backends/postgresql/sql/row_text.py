@@ -4,8 +4,6 @@ record_out double-quotes a field if necessary, doubles the quotes and backslashe
 PostgreSQL accepts the output of `record()` as input for all types.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 from typing import Final

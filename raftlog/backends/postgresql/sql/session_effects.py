@@ -6,8 +6,6 @@ that is known about a session that was lost before answering. If in doubt, an ef
 Everything here is immutable, so all threads share these objects.
 """
 
-from __future__ import annotations
-
 import enum
 import re
 from collections import defaultdict

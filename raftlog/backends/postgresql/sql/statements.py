@@ -3,8 +3,6 @@
 Descriptions are immutable, so all threads share them.
 """
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 from functools import lru_cache

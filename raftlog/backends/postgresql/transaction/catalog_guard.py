@@ -10,8 +10,6 @@ Counting takes time, so the guard is *idle* while the database has no function t
 Runs in the connection's thread, inside its transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final

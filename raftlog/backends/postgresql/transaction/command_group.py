@@ -1,7 +1,5 @@
 """A command worker's transaction on PostgreSQL, where other transactions run beside it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final

@@ -12,8 +12,6 @@ transaction that has only notified or used sequences has an entry but no marker,
 An exception may interrupt any step, so the fields record how far the commit may have got (interruption.py).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress

@@ -1,7 +1,5 @@
 """What is known about a connection's current transaction. The statements add facts, and the commit reads them."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final

@@ -1,7 +1,5 @@
 """Commits a transaction in a test database, which has no node that could do so when it applies the entry."""
 
-from __future__ import annotations
-
 from psycopg.pq import TransactionStatus
 
 from raftlog.apply.transactions.results import ApplyResult

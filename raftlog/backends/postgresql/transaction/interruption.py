@@ -4,8 +4,6 @@ A signal handler or gevent can raise between any two steps, also while a query i
 enforces a time limit, so nothing here waits for long. What remains undone is left to the primary's node.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress

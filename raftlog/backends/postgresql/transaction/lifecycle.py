@@ -6,8 +6,6 @@ transaction, and commit.py commits the transaction through the log.
 As usual in Django, only one thread uses the connection at a time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import cached_property

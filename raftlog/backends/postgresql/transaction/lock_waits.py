@@ -4,8 +4,6 @@ PostgreSQL's `lock_timeout` cannot do that: it belongs to the function, PL/pgSQL
 error does not name the blocker. A second connection therefore observes a slow statement, and cancels it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple

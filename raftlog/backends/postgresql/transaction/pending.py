@@ -4,8 +4,6 @@ The transaction runs on the primary, but the application listens on this host's 
 held back until the commit, and a rollback to a savepoint must discard the ones that followed that savepoint.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

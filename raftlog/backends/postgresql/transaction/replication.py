@@ -3,8 +3,6 @@
 A connection chooses one of the two classes when it is made. They have no state.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from typing import Any, Protocol

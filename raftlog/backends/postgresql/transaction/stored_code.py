@@ -12,8 +12,6 @@ checks the catalogs after the statement:
 Runs in the connection's thread, inside its transaction.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple

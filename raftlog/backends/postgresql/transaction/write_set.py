@@ -1,7 +1,5 @@
 """Builds the write set of a transaction that is about to commit, from its captured changes and its final state."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple, cast
 

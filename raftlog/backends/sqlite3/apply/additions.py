@@ -1,7 +1,5 @@
 """Evaluates an Addition step on the rows that the database has now (rule: additions)."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -4,8 +4,6 @@ The connection must have isolation_level None. Its `foreign_keys` PRAGMA must be
 enforcement(). The project's triggers are disabled while rows are applied, because the entry includes their changes.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import contextmanager

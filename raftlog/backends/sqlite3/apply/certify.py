@@ -8,8 +8,6 @@ Everything here runs in the connection's thread, inside its transaction.
 Rules: reads before writes, certification.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from typing import Any
 

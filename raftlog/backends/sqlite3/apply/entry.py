@@ -5,8 +5,6 @@ An applier creates a TransactionEntry for each entry, and undoes the changes if 
 A Refused message suggests no fix, because it becomes an apply result from which the origin builds the final error.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial

@@ -3,8 +3,6 @@
 Later entries are certified against the versions (rules: certification, fingerprints).
 """
 
-from __future__ import annotations
-
 import sqlite3
 from typing import NamedTuple
 

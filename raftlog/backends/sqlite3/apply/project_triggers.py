@@ -4,8 +4,6 @@ The parts of triggers that fill virtual tables must still run on every host, so 
 (rule: virtual tables).
 """
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Final
 

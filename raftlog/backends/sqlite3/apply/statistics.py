@@ -1,7 +1,5 @@
 """Reads and replaces the query planner's statistics, which ANALYZE stores in sqlite_stat1 (rule: upkeep)."""
 
-from __future__ import annotations
-
 import sqlite3
 
 TableStatistics = dict[str, list[tuple[str | None, str]]]  # table -> its rows in sqlite_stat1, as (index, statistic)

@@ -1,7 +1,5 @@
 """Reads and rewrites whole tables, to give those that a schema entry has altered the origin's rows."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, closing, nullcontext

@@ -7,8 +7,6 @@ Old row versions are pruned, table by table, after the table's `all_rows` versio
 transaction therefore conflicts needlessly only if, while it runs, others write a whole generation of that table's rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 

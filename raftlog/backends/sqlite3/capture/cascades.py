@@ -7,8 +7,6 @@ only the changes since then have to be searched.
 Capture and RowSink call this with the connection's lock held.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from raftlog.apply.transactions.table_schema import quoted

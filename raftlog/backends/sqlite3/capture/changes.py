@@ -1,7 +1,5 @@
 """The captured changes of a transaction, which move to a temporary file as they grow (rule: fragments)."""
 
-from __future__ import annotations
-
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from itertools import groupby

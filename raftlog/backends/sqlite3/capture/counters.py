@@ -3,8 +3,6 @@
 The table is compared before and after the statement instead. The Writer calls this with the connection's lock held.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections import Counter
 from collections.abc import Iterator

@@ -6,8 +6,6 @@ RETURNING gives a few columns of each row, which is much cheaper than capturing 
 that deletes rows or sets constants has no values to compare, so SQLite sums up the keys without returning any rows.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Sequence
 from typing import Final, NamedTuple

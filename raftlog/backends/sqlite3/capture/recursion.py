@@ -5,8 +5,6 @@ setting. The project's triggers must behave as if it were off. A statement that 
 if none of them can tell the difference, and is refused otherwise.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.backends.sqlite3.schema.table_schema import Schema

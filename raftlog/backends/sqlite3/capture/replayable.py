@@ -4,8 +4,6 @@ EXPLAIN lists all that a statement does, including its defaults, constraints, tr
 are inside the transaction's internal(), and have dropped the capture triggers.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The open savepoints of a transaction, which survive when SQLite's own transaction is restarted."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from typing import NamedTuple

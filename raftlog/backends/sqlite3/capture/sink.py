@@ -1,7 +1,5 @@
 """The SQL functions through which the capture triggers (triggers.py) pass each changed row to Python."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import zip_longest

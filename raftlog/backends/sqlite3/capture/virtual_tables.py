@@ -3,8 +3,6 @@
 The Writer calls this with the connection's lock held.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Mapping
 from typing import Any, Final

@@ -5,8 +5,6 @@ records the tables that a statement reads and writes. The callback is never remo
 application's own authorizer first. Rule: host's write lock.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Mapping
 from typing import Final

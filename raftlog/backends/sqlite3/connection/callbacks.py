@@ -4,8 +4,6 @@ SQLite has one of each for a connection, and would call them for raftlog's own s
 here, and called only for the application's statements. Callers hold the connection's lock.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager

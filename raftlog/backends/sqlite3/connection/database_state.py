@@ -1,7 +1,5 @@
 """Cached facts about the database behind one connection: its cluster, raftlog's tables, and its settings."""
 
-from __future__ import annotations
-
 import sqlite3
 
 from raftlog.backends.sqlite3.connection.authorizer import Authorizer

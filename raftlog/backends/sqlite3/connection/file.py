@@ -5,8 +5,6 @@ therefore open the file with `mode=rw`, which never creates it, and check before
 still refers to the open file. The check costs one os.stat(), about a microsecond. Rule: installed snapshots.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 from collections.abc import Callable

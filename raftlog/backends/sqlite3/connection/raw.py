@@ -4,8 +4,6 @@ Each method of sqlite3.Connection works as on the stock backend or is refused, a
 close(). tests/backends/sqlite3/connection/test_raw.py lists them all, and fails if Python has added one.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import weakref

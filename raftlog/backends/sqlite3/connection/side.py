@@ -6,8 +6,6 @@ connections: by the backend's get_new_connection(), the `init_command` option an
 This connection captures nothing.
 """
 
-from __future__ import annotations
-
 import copy
 import sqlite3
 from pathlib import Path

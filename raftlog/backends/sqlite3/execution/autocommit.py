@@ -4,8 +4,6 @@ raftlog can repeat such a statement without the application's help. The first at
 cluster's write lock, and only later ones take that lock.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from operator import length_hint

@@ -9,8 +9,6 @@ The compiler announces the statement (overrides.py), which then passes through D
 logging and execute wrappers therefore see the statement. If a wrapper changes the SQL, the statement runs as usual.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence

@@ -4,8 +4,6 @@ Statistics are computed here, rolled back, and sent through the log, so that all
 the same entry. The connection's lock is held throughout. Rule: upkeep.
 """
 
-from __future__ import annotations
-
 import logging
 import sqlite3
 from collections.abc import Iterator, Sequence

@@ -6,8 +6,6 @@ which every host runs.
 Rules: order of changes, captured or refused, schema entries, large statements, additions.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext

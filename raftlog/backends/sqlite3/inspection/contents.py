@@ -1,7 +1,5 @@
 """Reads all rows of a SQLite database, and lists the differences between two databases."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing

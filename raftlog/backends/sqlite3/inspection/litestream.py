@@ -4,8 +4,6 @@ Litestream's tables show that Litestream has run on a database, even if it is in
 the next boot. On a host that has no database yet, only the Litestream process shows.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import re

@@ -3,8 +3,6 @@
 Only one thread uses a reader at a time, so there is no lock. In WAL mode, a reader does not block writers.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence

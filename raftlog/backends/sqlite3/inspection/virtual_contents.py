@@ -3,8 +3,6 @@
 The functions are stateless and run in the thread of the caller's connection.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from sqlite3 import sqlite_version_info
 from typing import Any, Final

@@ -10,8 +10,6 @@ any number of transactions, in which case the lock is called the *schema lock*. 
 primary's server instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

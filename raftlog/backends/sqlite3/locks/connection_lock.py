@@ -7,8 +7,6 @@ host's write lock. A thread must therefore hold this lock for anything other tha
 Rules: host's write lock, one lock.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Any

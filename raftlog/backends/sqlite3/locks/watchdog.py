@@ -1,7 +1,5 @@
 """The thread that notices when a host's write lock has been held, or waited for, for too long."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from math import inf

@@ -5,8 +5,6 @@ kernel hands on, and releases when the holder's process exits. The lock file des
 priority over waiting writers. An in-memory database uses an in-process lock instead. Rule: host's write lock.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sqlite3

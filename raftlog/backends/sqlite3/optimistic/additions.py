@@ -5,8 +5,6 @@ each host evaluates at the entry's position (apply/additions.py), and the statem
 statement that is not recognized here keeps its captured rows.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from functools import lru_cache

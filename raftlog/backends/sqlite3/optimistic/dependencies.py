@@ -1,7 +1,5 @@
 """What a transaction depends on, so that it conflicts if another one changes any of it (rule: certification)."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable
 from typing import Any

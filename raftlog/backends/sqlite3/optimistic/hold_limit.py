@@ -1,7 +1,5 @@
 """Tells a transaction when to release its host's write lock (hold_watch.py; rule: one lock)."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from typing import Final

@@ -6,8 +6,6 @@ had to be interrupted, or if the transaction has lost the cluster's write lock. 
 write lock has no limit.
 """
 
-from __future__ import annotations
-
 import weakref
 from collections.abc import Callable
 

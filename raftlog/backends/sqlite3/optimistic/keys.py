@@ -4,8 +4,6 @@ A transaction that holds the cluster's write lock lets SQLite assign its keys. C
 key that way, so the ORM allocates theirs from the leader's sequence instead.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple

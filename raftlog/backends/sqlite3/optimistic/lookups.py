@@ -12,8 +12,6 @@ conflicts anyway. The query must run before the transaction itself changes them,
 Everything here runs in the connection's thread. Rule: reads by condition.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import product

@@ -5,8 +5,6 @@ their entries nor serve fresh reads. An idle or slow transaction (hold_watch.py)
 transaction's changes are redone on the newer state before its next statement.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Final, NamedTuple
 

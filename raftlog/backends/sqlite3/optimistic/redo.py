@@ -1,7 +1,5 @@
 """Redoes the captured changes of a transaction that was paused (pause.py)."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Mapping, Sequence
 from operator import add

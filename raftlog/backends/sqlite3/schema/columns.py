@@ -1,7 +1,5 @@
 """The columns of a table as SQLite describes them, and the affinity of their declared types."""
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Any, Final, NamedTuple
 

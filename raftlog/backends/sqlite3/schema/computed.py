@@ -4,8 +4,6 @@ Entries carry only the other columns, and two releases of a database may compute
 example, SQLite 3.40 rounds 2.675 to 2.68, and later releases round the same number to 2.67. Rule: computed values.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Final
 

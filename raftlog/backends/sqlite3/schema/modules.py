@@ -3,8 +3,6 @@
 The caller blocks while a thread pool queries the members.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final

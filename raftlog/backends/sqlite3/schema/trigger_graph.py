@@ -4,8 +4,6 @@ The result depends only on the schema. A trigger counts as firing whatever its W
 more writes than a statement makes, but never fewer (rule: replace beside triggers).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

@@ -11,8 +11,6 @@ They are filled in two ways (rule: virtual tables):
 VirtualTables and Trigger are immutable. TriggerCopies belongs to the thread of its connection.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 A PRAGMA that is not listed here affects only its own connection, and runs as it does on Django's backend.
 """
 
-from __future__ import annotations
-
 from typing import Final
 
 OFF: Final = ("off", "0", "false", "no")

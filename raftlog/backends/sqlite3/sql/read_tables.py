@@ -3,8 +3,6 @@
 The authorizer knows that too, but only after it has prepared the query, which is too late to wait for a table.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Final
 

@@ -4,8 +4,6 @@ INSERT, UPDATE, DELETE, INTO, SET and ON are reserved words, so no name can be m
 counts only before INTO or as a conflict clause.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 

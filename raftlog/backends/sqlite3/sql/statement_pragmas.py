@@ -3,8 +3,6 @@
 Rule: observed effects.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager

@@ -6,8 +6,6 @@ the authorizer reports are remembered by SQL text. A statement that was never pr
 Rule: certification.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Reads and sets the auto-increment counters, which SQLite keeps in the table sqlite_sequence."""
 
-from __future__ import annotations
-
 import sqlite3
 from typing import Any, Final
 

@@ -3,8 +3,6 @@
 SQLite's own check waits for the commit of the whole batch, which would make an entry's result depend on its neighbours.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterable, Sequence
 from typing import Any, Final

@@ -5,8 +5,6 @@ SQL would not do, because functions can alter tables too. A table's rows are rea
 or if there are few (rule: the origin's rows).
 """
 
-from __future__ import annotations
-
 import sqlite3
 from typing import NamedTuple
 

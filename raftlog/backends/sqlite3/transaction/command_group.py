@@ -1,7 +1,5 @@
 """A command worker's transaction on SQLite. It has the cluster's write lock from the start, so it cannot conflict."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from raftlog.apply.port import GroupPort

@@ -4,8 +4,6 @@ The connection applies its own entries while holding the host's write lock. That
 there is nothing to wait for and no transaction is optimistic.
 """
 
-from __future__ import annotations
-
 from raftlog.apply.transactions.results import APPLIED, ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
 from raftlog.backends.sqlite3.locks.cluster_lock import NoClusterLock

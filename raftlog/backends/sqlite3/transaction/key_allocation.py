@@ -1,7 +1,5 @@
 """Decides whether the rows of an INSERT get their keys from the leader, and asks for them (rule: keys in order)."""
 
-from __future__ import annotations
-
 from typing import Final
 
 from raftlog.backends.sqlite3.transaction.lifecycle import Transaction

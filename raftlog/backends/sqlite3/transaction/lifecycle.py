@@ -15,8 +15,6 @@ transaction.
 Rules: certification, reads before writes, host's write lock, cluster's write lock.
 """
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 Both have the same apply result, which must not change between releases, so the origin makes the distinction.
 """
 
-from __future__ import annotations
-
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, Refused
 from raftlog.apply.transactions.write_set import SOLE_WRITER, Addition, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier

@@ -7,8 +7,6 @@ transaction is rolled back too, once its changes are in a write set.
 Nothing here waits for a lock or for the log. Callers hold the connection's lock.
 """
 
-from __future__ import annotations
-
 import os
 import sqlite3
 

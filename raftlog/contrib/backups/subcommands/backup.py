@@ -36,8 +36,6 @@ exit codes:
   3  skipped because of --if-leader: this host's node is not the leader
 """
 
-from __future__ import annotations
-
 import tempfile
 from contextlib import closing
 from functools import partial

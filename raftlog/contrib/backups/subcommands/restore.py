@@ -30,8 +30,6 @@ examples:
   manage.py raft restore --storage backups --to-index 120345
 """
 
-from __future__ import annotations
-
 import contextlib
 import shlex
 from collections.abc import Iterator

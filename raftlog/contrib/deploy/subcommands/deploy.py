@@ -18,8 +18,6 @@ examples:
   manage.py raft deploy --name shop --compose --image shop:1 --env SECRET_KEY
 """
 
-from __future__ import annotations
-
 import argparse
 import dataclasses
 import importlib.metadata

@@ -25,8 +25,6 @@ exit codes:
   1         no node, no majority, or invalid arguments; the message says which
 """
 
-from __future__ import annotations
-
 import argparse
 import random
 from collections.abc import Callable

@@ -12,8 +12,6 @@ examples:
   manage.py raft locks --release nightly
 """
 
-from __future__ import annotations
-
 from datetime import datetime
 from typing import Any
 

@@ -17,8 +17,6 @@ exit codes:
   1  invalid arguments, or the lock tables are missing
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from django.core.management.base import CommandError, CommandParser

@@ -10,8 +10,6 @@ examples:
   manage.py raft tasks --discard 0b8f6c1e-6f0b-4c53-9d0a-3f1c2a7e5d44
 """
 
-from __future__ import annotations
-
 from typing import Any, Final
 from uuid import UUID
 

@@ -1,7 +1,5 @@
 """Counts a leader's calls, for the metrics and the status. Monitor: held, in every method."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from math import inf
 from typing import Any, Final

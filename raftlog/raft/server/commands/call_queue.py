@@ -7,8 +7,6 @@ as long as the call is due.
 Monitor: held, in every method.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Tells a thread of the leader when its database shows an entry of interest, so that the thread need not poll."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Final
 

@@ -3,8 +3,6 @@
 Monitor: not needed.
 """
 
-from __future__ import annotations
-
 import threading
 from collections import OrderedDict
 from collections.abc import Callable

@@ -6,8 +6,6 @@ start-time fair queueing (Goyal, Vin and Cheng, 1996), except that a call's leng
 Times are in seconds. Monitor: held, in every method.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict, deque
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field

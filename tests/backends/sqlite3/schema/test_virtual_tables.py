@@ -1,7 +1,5 @@
 """Each host keeps its own search indexes. They follow the rows, whichever host wrote them (rule: virtual tables)."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 from contextlib import closing, nullcontext, suppress

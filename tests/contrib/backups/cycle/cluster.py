@@ -1,7 +1,5 @@
 """Nodes with a real BackupSchedule and a real database. Elections and replication are scripted."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from contextlib import closing

@@ -4,8 +4,6 @@ Only one client at a time waits without a limit, because PostgreSQL does not pro
 gets a lock timeout, or is the victim of the deadlock that it closes.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import secrets

@@ -4,8 +4,6 @@ A step of kind "inside" runs only in a transaction. Outside one, a query reads i
 another client's schema change. That is the one permitted difference.
 """
 
-from __future__ import annotations
-
 import itertools
 import random
 from typing import Final

@@ -1,7 +1,5 @@
 """opened() provides run.Engine for SQLite. One cluster serves all programs."""
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager

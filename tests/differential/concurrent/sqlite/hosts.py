@@ -1,7 +1,5 @@
 """raftlog's side: three real nodes in this process, each of which lags as far as it can."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager

@@ -1,7 +1,5 @@
 """Writes the program of a seed. play.py describes the kinds of steps."""
 
-from __future__ import annotations
-
 import random
 from typing import Final
 

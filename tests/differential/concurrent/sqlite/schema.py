@@ -1,7 +1,5 @@
 """The tables of the programs. They are few and small, so that clients often meet."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path

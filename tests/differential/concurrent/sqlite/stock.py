@@ -12,8 +12,6 @@ Python cannot observe SQLite's busy handler. Connections here have none, and a c
 whenever the database is busy, unless its transaction has read. test_concurrent.py checks this against SQLite.
 """
 
-from __future__ import annotations
-
 import re
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence

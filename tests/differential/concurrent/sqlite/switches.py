@@ -1,7 +1,5 @@
 """Switches that each turn off one promise, to prove that the test can fail. raftlog knows nothing of them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager
 from typing import Final

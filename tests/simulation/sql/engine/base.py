@@ -1,7 +1,5 @@
 """ENGINE of a simulated host's alias: the real backend, with the host's write lock in virtual time."""
 
-from __future__ import annotations
-
 from typing import Any, Final
 
 from raftlog.backends.sqlite3 import base
