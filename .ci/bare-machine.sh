@@ -1,7 +1,7 @@
-# The stage bare-machine of .ci/long: README's two commands, each in a fresh clone of HEAD, as a user who is not root, in
+# The part bare-machine of .ci/long: README's two commands, each in a fresh clone of HEAD, as a user who is not root, in
 # a minimal Debian that has only Python.
-((EUID == 0)) || { echo "This stage needs root, for debootstrap and chroot"; exit 1; }
-command -v micromamba >/dev/null || { echo "This stage needs micromamba for Python 3.15: install it"; exit 1; }
+((EUID == 0)) || { echo "This part needs root, for debootstrap and chroot"; exit 1; }
+command -v micromamba >/dev/null || { echo "This part needs micromamba for Python 3.15: install it"; exit 1; }
 root=$scratch/root
 debootstrap --variant=minbase --include=ca-certificates "${DEBIAN_SUITE:-bookworm}" "$root" \
     "${DEBIAN_MIRROR:-https://deb.debian.org/debian}" >"$scratch/debootstrap.log" || { tail "$scratch/debootstrap.log"; exit 1; }

@@ -1,9 +1,9 @@
-# The stage macos of .ci/long: README's two commands in an imitation of macOS (tests/platforms/imitation.py).
+# The part macos of .ci/long: README's two commands in an imitation of macOS (tests/platforms/imitation.py).
 
 # README's `python3` only creates .venv. This one also makes each process of that environment load the imitation.
 cat >"$scratch/macos-python" <<END
 #!/bin/sh -e
-"${pythons[-1]}" "\$@"
+"$python" "\$@"
 if [ -d .venv ]; then
     packages=\$(echo .venv/lib/*/site-packages)
     cp tests/platforms/imitation.py "\$packages"

@@ -1,14 +1,18 @@
-# What .ci/run and .ci/long share. A stage is a function stage_NAME, with underscores for the name's hyphens.
+# What .ci/run and .ci/long share. Each runs parts. A part is a function part_NAME, with underscores for the name's hyphens.
 set -uo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 export CI=true                 # a test that lacks a server or a program fails instead of being skipped, and so does any warning
 unset PYTHONDONTWRITEBYTECODE  # or each of hundreds of processes would compile all modules again
-venv=.ci/.venv                 # the stages' environment, on the oldest Python. README's command makes its own
-records=""                     # the directory in which a stage that has passed leaves a file, if any
-is_resuming=false              # whether to skip the stages that have such a file
+venv=.ci/.venv                 # the parts' environment. README's command makes its own
+records=""                     # the directory in which a part that has passed leaves a file, if any
+is_resuming=false              # whether to skip the parts that have such a file
 
-# Run every stage, also after one has failed, and print their times. Fails if any of them did.
-run_stages() {
+# The program itself, because a shim such as pyenv's may choose another version in another directory.
+python=$(python3 -c 'import sys; print(sys.executable) if sys.version_info >= (3, 15) else sys.exit(1)') ||
+    { echo "python3 is $(python3 --version): put Python 3.15 or newer first on the PATH" >&2; exit 1; }
+
+# Run every part, also after one has failed, and print their times. Fails if any of them did.
+run_parts() {
     local name began code result failed=0 summary=""
     for name in "$@"; do
         if $is_resuming && [ -e "$records/$name" ]; then
@@ -17,7 +21,7 @@ run_stages() {
         fi
         printf '\n=== %s\n' "$name"
         began=$SECONDS
-        (set -e; scratch=$(mktemp -d) servers=(); trap clean_up EXIT; chmod a+rx "$scratch"; "stage_${name//-/_}")
+        (set -e; scratch=$(mktemp -d) servers=(); trap clean_up EXIT; chmod a+rx "$scratch"; "part_${name//-/_}")
         code=$?
         case $code in
             0) result=passed ;;
@@ -26,7 +30,7 @@ run_stages() {
         record_result "$name" "$result"
         summary+=$(printf '\n%-14s %5d s  %s' "$name" $((SECONDS - began)) "$result")
     done
-    printf '\n=== Stages%s\n%-14s %5d s\n' "$summary" total $SECONDS
+    printf '\n=== Parts%s\n%-14s %5d s\n' "$summary" total $SECONDS
     return $failed
 }
 
@@ -35,7 +39,7 @@ clean_commit() {
     [ -n "$(git status --porcelain)" ] || git rev-parse HEAD
 }
 
-record_result() {  # stage, result
+record_result() {  # part, result
     [ -n "$records" ] || return 0
     rm -f "$records/$1"
     if [ "$2" = passed ] && [ "$(clean_commit)" = "$(basename "$records")" ]; then
@@ -91,20 +95,6 @@ check_demo() {
     grep -q '^OK: all databases equal' "$scratch/demo.log"
 }
 
-# Print the program of each supported version of Python that this machine has, oldest first.
-find_pythons() {
-    local program describe='import ensurepip, sys; assert sys.version_info >= (3, 15); print(sys.version_info[1], sys.executable)'
-    for program in python3 $(compgen -c python3. | grep -xE 'python3\.[0-9]+') "${PYENV_ROOT:-$HOME/.pyenv}"/versions/3.*/bin/python3; do
-        "$program" -c "$describe" 2>/dev/null || true
-    done | sort --numeric-sort --stable --unique | cut -d ' ' -f 2-
-}
-
-# Set the array `pythons` to those programs.
-require_python() {
-    mapfile -t pythons < <(find_pythons)
-    ((${#pythons[@]})) || { echo "This machine has no Python 3.15 or newer: install one" >&2; exit 1; }
-}
-
 apt_install() {
     apt-get update -qq && DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "$@" >/dev/null
 }
@@ -112,8 +102,7 @@ apt_install() {
 # Install the development environment, and those of these Debian packages that are missing (see tests/services.py).
 install() {
     if [ ! -x $venv/bin/uv ]; then
-        require_python
-        "${pythons[0]}" -m venv $venv && $venv/bin/pip install -q uv
+        "$python" -m venv $venv && $venv/bin/pip install -q uv
     fi
     $venv/bin/python --version
     $venv/bin/uv pip install -q -p $venv -e . --group dev --constraints .ci/constraints.txt
@@ -130,7 +119,7 @@ as_owner() {  # PostgreSQL refuses to run as root
     if ((EUID)); then "$@"; else (cd / && runuser -u postgres -- "$@"); fi
 }
 
-# Start a server for this stage, and export PGHOST, PGPORT and PGUSER. Its data need not survive a crash, and without
+# Start a server for this part, and export PGHOST, PGPORT and PGUSER. Its data need not survive a crash, and without
 # fsync the tests take less than half the time. The argument is the directory of its programs (default: Debian's).
 start_postgresql() {
     local programs=${1:-$(printf '%s\n' /usr/lib/postgresql/*/bin | sort -V | tail -n 1)} server

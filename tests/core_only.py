@@ -1,6 +1,6 @@
 """Copies the working tree without the optional parts and their tests: `python -m tests.core_only DIRECTORY`.
 
-The stage `core-only` runs README's two commands there. A test that is not in a part's own directory, but needs that
+`.ci/long core-only` runs README's two commands there. A test that is not in a part's own directory, but needs that
 part, has the mark `parts` (tiers.py).
 """
 

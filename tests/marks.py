@@ -10,6 +10,6 @@ LONG_POSTGRESQL = pytest.param("postgresql", marks=[pytest.mark.postgresql, pyte
 
 
 def exhaustive(*variants):
-    """Return these parameters, marked for the stage `variants` of .ci/long. A tuple holds several arguments."""
+    """Return these parameters, marked for `.ci/long variants`. A tuple holds several arguments."""
     arguments = [variant if isinstance(variant, tuple) else (variant,) for variant in variants]
     return [pytest.param(*each, marks=pytest.mark.long("variants")) for each in arguments]

@@ -41,9 +41,6 @@ PACKAGES = {
     "libdevmapper1.02.1": "/lib/*/libdevmapper.so.1.02.1",  # for dockerd
     "debootstrap": "debootstrap",
     "procps": "ps",
-    "binutils-mingw-w64-x86-64": "x86_64-w64-mingw32-ld",
-    "wine": "wine",
-    "wine64": "/usr/lib/wine/wine64",
 }
 PG_HOST = os.environ.get("PGHOST", "127.0.0.1")
 PG_PORT = int(os.environ.get("PGPORT", "5432"))

@@ -1,6 +1,6 @@
 """A pytest plugin that chooses tests by what they need. CONTRIBUTING.md describes the three tiers.
 
-Only marks decide. A test with `@pytest.mark.long("STAGE")` belongs to that stage of `.ci/long`, and otherwise to the
+Only marks decide. A test with `@pytest.mark.long("PART")` belongs to that part of `.ci/long`, and otherwise to the
 second tier if it has a mark of SECOND_TIER. All others are the first tier, and fail if they ask services.py for
 anything. marks.py has marked parameters.
 
@@ -19,19 +19,19 @@ SECOND_TIER = {"postgresql", "processes", "seeds", "slow", "system"}
 _MARKS_WHOLE_FILE = re.compile(
     rf"^pytestmark = (.*\n    )*.*pytest\.mark\.(long|{'|'.join(SECOND_TIER)})\b", re.MULTILINE
 )
-# Whether this tree has the optional parts. The stage core-only deletes them, with the tests that have the mark `parts`.
+# Whether this tree has the optional parts. `.ci/long core-only` deletes them, with the tests marked `parts`.
 HAS_PARTS = (Path(__file__).parents[1] / "raftlog/contrib/backups").is_dir()
 _FILE_NEEDS_PARTS = re.compile(r"^pytestmark = .*pytest\.mark\.parts\b", re.MULTILINE)
-STAGES = (
+LONG_PARTS = (
     "benchmarks",
     "browser",
     "clusters",
-    "containers",
+    "containers",  # in no stage, because it needs cgroup v1: see README.md
     "deployment",
+    "distribution",
     "endurance",
     "integration",
     "planted-bugs",
-    "release",
     "scenarios",
     "setups",
     "storages",
@@ -41,7 +41,6 @@ STAGES = (
     "usual-project",
     "variants",
     "versions",
-    "windows",
 )
 
 
@@ -49,17 +48,17 @@ def pytest_addoption(parser):
     parser.addoption(
         "--tier",
         action="append",
-        choices=("1", "2", *STAGES, "all"),
-        help="1, 2, a stage of .ci/long, or all; may be repeated (default: 1, but all with -m or for a named file)",
+        choices=("1", "2", *LONG_PARTS, "all"),
+        help="1, 2, a part of .ci/long, or all; may be repeated (default: 1, but all with -m or for a named file)",
     )
 
 
 def tier_of(item):
     if marker := item.get_closest_marker("long"):
-        (stage,) = marker.args
-        if stage not in STAGES:
-            raise pytest.UsageError(f"{item.nodeid}: there is no stage {stage!r}; choose from {', '.join(STAGES)}")
-        return stage
+        (part,) = marker.args
+        if part not in LONG_PARTS:
+            raise pytest.UsageError(f"{item.nodeid}: there is no part {part!r}; choose from {', '.join(LONG_PARTS)}")
+        return part
     return "2" if any(marker.name in SECOND_TIER for marker in item.iter_markers()) else "1"
 
 

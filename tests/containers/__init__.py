@@ -1,1 +1,1 @@
-"""Follows docs/howto/containers.md in real Docker Compose and Kubernetes: the stage `containers` of .ci/long."""
+"""Follows docs/howto/containers.md in real Docker Compose and Kubernetes. tests/README.md has the commands."""

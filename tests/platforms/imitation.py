@@ -1,6 +1,6 @@
 """Makes a Python process on Linux lack what macOS or Windows lacks. This proves nothing about their kernels.
 
-The stage `macos` of .ci/long copies this file into an environment, where a .pth file calls imitate_macos() at the
+`.ci/long macos` copies this file into an environment, where a .pth file calls imitate_macos() at the
 start of each process. The file therefore imports only the standard library.
 """
 

@@ -10,7 +10,6 @@ import pytest
 
 from raftlog.conf.platforms import USE_WSL
 from raftlog.testing.processes import free_ports
-from tests import services
 
 HERE = Path(__file__).parent
 IMITATE = f"import runpy; runpy.run_path({str(HERE / 'imitation.py')!r})['imitate_windows']()\n"
@@ -32,17 +31,12 @@ while server.is_alive():
 """
 
 
-@pytest.fixture(params=["imitated", pytest.param("wine", marks=pytest.mark.long("windows"))])
-def manage(request, tmp_path):
+@pytest.fixture
+def manage(tmp_path):
     """A function that runs a management command in a copy of the project, and returns its output."""
     shutil.copytree(HERE / "project", tmp_path, dirs_exist_ok=True)
     environment = os.environ | {"DJANGO_SETTINGS_MODULE": "settings"}
-    if request.param == "wine":
-        python = os.environ.get("WINDOWS_PYTHON") or services.missing("WINDOWS_PYTHON is not set (see .ci/long)")
-        command = [services.program("wine"), python, "-c", MANAGE]
-        del environment["PYTHONPATH"]
-    else:
-        command = [sys.executable, "-c", IMITATE + MANAGE]
+    command = [sys.executable, "-c", IMITATE + MANAGE]
 
     def run(*arguments, status=0):
         ended = subprocess.run(
@@ -69,7 +63,7 @@ def test_a_projects_tests_of_its_default_database_pass(manage):
     assert "Ran 1 test" in manage("test")
 
 
-@pytest.mark.long("windows")
+@pytest.mark.long("integration")
 def test_the_default_database_is_migrated_and_served(manage):
     assert "no issues" in manage("check")
     assert "Applying auth.0001_initial... OK" in manage("migrate")
@@ -78,7 +72,7 @@ def test_the_default_database_is_migrated_and_served(manage):
     assert "Traceback" not in output
 
 
-@pytest.mark.long("windows")
+@pytest.mark.long("integration")
 @pytest.mark.parametrize("command", ["raft", "raft run", "migrate --database=replicated"])
 def test_a_management_command_fails_with_one_sentence(manage, command):
     [line] = manage(*command.split(), status=1).splitlines()

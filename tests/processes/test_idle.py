@@ -1,6 +1,6 @@
 """Each long-lived connection of raftlog's still works after a minute without use.
 
-A new release of a dependency can bring a timeout of its own, so the stage `versions` runs this with the newest ones.
+A new release of a dependency can bring a timeout of its own, so `.ci/long versions` runs this with the newest ones.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""The files that `.ci/long release` has built into dist/, which a user gets from the package index."""
+"""The files that `.ci/long distribution` has built into dist/, which a user gets from the package index."""
 
 import os
 import re
@@ -17,7 +17,7 @@ from tests.marks import VENDORS
 from tests.processes.tutorial import DATABASE_PREFIX, NODES, ROOT, Tutorial, tutorial_followed
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.long("release")
+pytestmark = pytest.mark.long("distribution")
 
 NAME = f"raftlog-{raftlog.__version__}"
 SETTINGS = """
@@ -57,7 +57,7 @@ def run(*command, cwd):
 def built(name):
     path = ROOT / "dist" / name
     if not path.exists():
-        services.missing(f"there is no dist/{name}: run .ci/long release")
+        services.missing(f"there is no dist/{name}: run .ci/long distribution")
     return path
 
 

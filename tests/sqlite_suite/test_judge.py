@@ -1,4 +1,4 @@
-"""The parts of the stage that decide what is run and what may differ."""
+"""The parts of the run that decide what is run and what may differ."""
 
 from pathlib import Path
 

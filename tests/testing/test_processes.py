@@ -5,6 +5,7 @@ import signal
 import socket
 import subprocess
 import sys
+import tempfile
 import textwrap
 from pathlib import Path
 
@@ -127,6 +128,40 @@ def test_free_ports_are_distinct_not_in_use_and_outside_the_ephemeral_range(monk
     assert len(set(found)) == 5
     assert taken not in found
     assert PORTS.stop <= 32_768
+
+
+def test_no_port_is_given_to_two_processes_although_none_listens(tmp_path):
+    program = "from raftlog.testing.processes import free_ports\nfor _ in range(50): print(*free_ports(3))"
+    command, environment = [sys.executable, "-c", program], os.environ | {"TMPDIR": str(tmp_path)}
+    takers = [subprocess.Popen(command, env=environment, stdout=subprocess.PIPE) for _ in range(4)]
+    ports = [port for taker in takers for port in taker.communicate()[0].split()]
+    assert len(set(ports)) == len(ports) == 600
+
+
+def test_asking_for_more_ports_than_the_range_has_fails(monkeypatch):
+    monkeypatch.setattr(processes, "PORTS", PORTS[:3])
+    with pytest.raises(OSError, match="of 4 free ports in 20000 to 20002"):
+        free_ports(4)
+
+
+@pytest.mark.parametrize("plant", [os.symlink, os.link, lambda target, path: os.mkfifo(path)])
+def test_the_counter_of_ports_is_not_written_through_a_link_or_into_a_pipe(tmp_path, monkeypatch, plant):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    (target := tmp_path / "target").touch()
+    plant(target, tmp_path / f"raftlog-ports-{os.geteuid()}")
+    with pytest.raises(OSError, match="remove it, or set TMPDIR"):
+        free_ports(1)
+    assert target.read_bytes() == b""
+
+
+def test_a_counter_of_ports_that_belongs_to_another_user_is_refused(tmp_path, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    user = os.geteuid() + 1
+    (counter := tmp_path / f"raftlog-ports-{user}").touch()
+    monkeypatch.setattr(os, "geteuid", lambda: user)
+    with pytest.raises(PermissionError, match=f"file of user {user}"):
+        free_ports(1)
+    assert counter.read_bytes() == b""
 
 
 def test_the_leader_is_the_one_of_the_newest_term():

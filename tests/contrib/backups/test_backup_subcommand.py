@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from django.core.management import CommandError, call_command
+from pyrage.x25519 import Identity
 
 from raftlog.conf import load_settings
 from raftlog.contrib.backups.archive import Piece, save_piece
@@ -249,8 +250,6 @@ def test_a_drill_writes_no_backup_while_its_database_still_has_the_id_of_product
 
 
 def test_a_backup_does_not_fill_the_disk_of_the_log(applied, tmp_path, settings, monkeypatch):
-    from pyrage.x25519 import Identity  # the other tests also run on free-threaded Python, which lacks pyrage
-
     location = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": tmp_path / "store"}}
     settings.STORAGES = {"backups": location}
     settings.RAFTLOG = {"DATA_DIR": tmp_path / "raft", "BACKUP_ENCRYPTION_KEYS": [str(Identity.generate())]}
