@@ -9,7 +9,7 @@ All of them can be imported before the app registry is ready.
 import importlib
 from typing import TYPE_CHECKING
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 __all__ = [
     "Actor",

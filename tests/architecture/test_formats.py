@@ -7,16 +7,43 @@ import subprocess
 
 import msgspec
 import pytest
+from msgspec import inspect
 
 from raftlog.raft.consensus.entries import KINDS
 from raftlog.raft.server.node_request import NodeRequest
-from tests.formats import CURRENT, RELEASES, RENEW, REQUESTS, advice, names, requests, samples
+from tests.formats import (
+    CURRENT,
+    CURRENT_MESSAGES,
+    LAST_RELEASE_MESSAGES,
+    RELEASES,
+    RENEW,
+    SENT,
+    advice,
+    messages,
+    names,
+    requests,
+    samples,
+)
 from tests.formats.overwriting import refuse_to_overwrite
 
 
+def read_fixtures(path):
+    assert path.exists(), f"version {path.parent.name} has no fixtures yet: run `python -m tests.formats`"
+    return json.loads(path.read_text())
+
+
 def stored_in(release):
-    assert release.exists(), f"version {release.name} has no fixtures yet: run `python -m tests.formats`"
-    return json.loads((release / "formats.json").read_text())
+    """Up to 0.2.0, formats.json has the messages too, which are left out here."""
+    stored = read_fixtures(release / "formats.json")
+    types = {name: each for name, each in stored["types"].items() if names.current_name(name) not in messages.TYPES}
+    return stored | {"types": types}
+
+
+def misread_types(fixtures):
+    types = samples.types()
+    missing = [name for name in fixtures if names.current_name(name) not in types]
+    assert not missing, names.advice_for_missing(missing)
+    return {name: samples.misreading(types[names.current_name(name)], each) for name, each in fixtures.items()}
 
 
 def test_every_kind_of_entry_has_a_sample():
@@ -43,10 +70,8 @@ def test_every_type_has_a_fixture_that_is_what_this_code_writes():
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
 @pytest.mark.parts
 def test_stored_bytes_are_read_as_they_were_written(release):
-    stored, types = stored_in(release), samples.types()
-    missing = [name for name in stored["types"] if names.current_name(name) not in types]
-    assert not missing, names.advice_for_missing(missing)
-    found = {name: samples.misreading(types[names.current_name(name)], each) for name, each in stored["types"].items()}
+    stored = stored_in(release)
+    found = misread_types(stored["types"])
     for name, each in stored["entries"].items():
         read = samples.described(bytes.fromhex(each["bytes"]))
         found[name] = "" if samples.contains(read, each["value"]) else f"{each['value']} is read as {read}"
@@ -55,26 +80,39 @@ def test_stored_bytes_are_read_as_they_were_written(release):
 
 
 @pytest.mark.parts
-def test_every_request_has_a_fixture_that_is_what_this_code_sends():
-    stored, now = json.loads(REQUESTS[CURRENT.name].read_text()), requests.fixtures()
+def test_no_stored_type_contains_one_that_counts_as_only_sent():
+    contained = set()
+    for name, kind in samples.types().items():
+        if name not in messages.TYPES:
+            samples.sample(inspect.type_info(kind), "", contained)
+    wrong = sorted(messages.TYPES & {kind.__name__ for kind in contained})
+    assert not wrong, f"remove {wrong} from TYPES in tests/formats/messages.py, or add the type that contains them"
+
+
+@pytest.mark.parametrize(
+    ("file_name", "make_fixtures"), [("types.json", samples.message_fixtures), ("requests.json", requests.fixtures)]
+)
+@pytest.mark.parts
+def test_every_message_has_a_fixture_that_is_what_this_code_sends(file_name, make_fixtures):
+    stored, now = read_fixtures(CURRENT_MESSAGES / file_name), make_fixtures()
     differing = sorted(name for name in now.keys() | stored.keys() if now.get(name) != stored.get(name))
-    assert not differing, f"these requests have no fixture, or have changed: {differing}. {advice(CURRENT)}"
+    assert not differing, f"these messages have no fixture, or have changed: {differing}. {advice(CURRENT_MESSAGES)}"
 
 
-@pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
+def test_only_the_messages_of_this_version_and_of_the_last_release_are_kept():
+    assert set(SENT.iterdir()) == {LAST_RELEASE_MESSAGES, CURRENT_MESSAGES}
+
+
+@pytest.mark.parametrize("release", [LAST_RELEASE_MESSAGES, CURRENT_MESSAGES], ids=lambda path: path.name)
 @pytest.mark.parts
-def test_stored_requests_and_answers_are_read_as_they_were_written(release):
-    stored, kinds = json.loads(REQUESTS[release.name].read_text()), requests.by_wire_name()
-    found = {name: requests.misreading(kinds.get(name), each) for name, each in stored.items()}
-    assert not {name: text for name, text in found.items() if text}, advice(release)
-
-
-@pytest.mark.parts
-def test_a_request_of_the_first_release_is_understood_under_the_name_that_it_was_sent_with():
+def test_messages_are_read_as_they_were_sent(release):
+    found = misread_types(messages.without_removed_fields(read_fixtures(release / "types.json")))
     kinds = requests.by_wire_name()
-    for name, each in json.loads(REQUESTS["0.1.0"].read_text()).items():
-        arguments = msgspec.msgpack.decode(bytes.fromhex(each["arguments"]["bytes"]))
-        assert msgspec.convert(arguments, kinds[name]).wire_name == name
+    for name, each in messages.without_removed_fields(read_fixtures(release / "requests.json")).items():
+        found[name] = requests.misreading(kinds.get(name), each)
+    assert not {name: text for name, text in found.items() if text}, (
+        f"{advice(release)}. To remove a field that is sent by name, see REMOVED_FIELDS in tests/formats/messages.py"
+    )
 
 
 @pytest.mark.parametrize(
@@ -89,7 +127,7 @@ def test_a_request_of_the_first_release_is_understood_under_the_name_that_it_was
     ],
 )
 @pytest.mark.parts
-def test_the_other_forms_of_the_first_release_s_answers_are_read(name, answer):
+def test_the_other_forms_of_the_last_release_s_answers_are_read(name, answer):
     read = msgspec.msgpack.decode(msgspec.msgpack.encode(answer), type=requests.by_wire_name()[name].answer_type())
     assert samples.contains(msgspec.to_builtins(read, builtin_types=[bytes]), answer)
 

@@ -1,7 +1,8 @@
-"""Stored bytes of everything that raftlog sends or keeps, which all later code must read (rule: stored formats).
+"""Stored bytes of everything that raftlog keeps or sends (rule: stored formats).
 
-`stored` has a directory for each version. `python -m tests.formats` writes that of `raftlog.__version__`, which never
-changes once the version is released.
+`stored` has a directory for each version, which all later code must read. `sent` has the messages of this version and
+of the last release, because only those two run together. `python -m tests.formats` writes the fixtures of
+`raftlog.__version__`, which never change once the version is released.
 """
 
 from datetime import UTC, datetime, timedelta
@@ -13,9 +14,10 @@ ROOT = Path(__file__).parents[2]
 STORED = Path(__file__).parent / "stored"
 CURRENT = STORED / raftlog.__version__
 RELEASES = sorted({CURRENT, *STORED.glob("*/")})
-# The fixtures of 0.1.0 were released without its requests, so those are kept beside them.
-REQUESTS = {release.name: release / "requests.json" for release in RELEASES} | {"0.1.0": STORED / "0.1.0-requests.json"}
-# The files of a build from before 0.1.0. They must open, but its messages need not, because all its nodes stop first.
+SENT = Path(__file__).parent / "sent"
+CURRENT_MESSAGES = SENT / raftlog.__version__
+LAST_RELEASE_MESSAGES = SENT / "0.2.0"
+# The files of a build from before 0.1.0.
 PRERELEASE = Path(__file__).parent / "prerelease" / "8f8d0482"
 RENEW = "python -m tests.formats --replace"
 
@@ -27,7 +29,7 @@ READ_AT = WRITTEN_AT + timedelta(hours=2)
 
 def advice(release: Path) -> str:
     """What to do about a fixture that this code does not read as it was written."""
-    if release == CURRENT:
+    if release.name == raftlog.__version__:
         return (
             f"If the change is intended, renew the fixtures with `{RENEW}`. If {release.name} has been released, raise "
             "raftlog.__version__ first (see CONTRIBUTING.md)"

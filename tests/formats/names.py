@@ -30,5 +30,5 @@ def current_name(stored_name: str) -> str:
 def advice_for_missing(stored_names: list[str]) -> str:
     return (
         f"no class has the name of these fixtures: {stored_names}. If you have renamed one, add "
-        '"OldName": "NewName" to RENAMED in tests/formats/names.py. A released type cannot be removed'
+        '"OldName": "NewName" to RENAMED in tests/formats/names.py. A stored type cannot be removed'
     )

@@ -1,4 +1,4 @@
-"""The two builds of raftlog: the last release, which comes from git, and the working tree."""
+"""The builds of raftlog: the releases, which come from git, and the working tree."""
 
 import os
 import subprocess
@@ -8,7 +8,8 @@ from pathlib import Path
 from tests import services
 
 ROOT = Path(__file__).parents[2]
-RELEASED_COMMIT = "8ca889ed"  # 0.1.0
+RELEASED_COMMIT = "a9864672"  # 0.2.0
+EARLIER_COMMITS = {"format 0": "8f8d0482", "format 1": "8ca889ed"}  # these are upgraded with all nodes stopped
 
 
 @dataclass(frozen=True)
@@ -24,13 +25,13 @@ class Build:
 WORKING_TREE = Build("new", ROOT)
 
 
-def extract_release(directory, *other_paths):
+def extract_release(directory, *other_paths, commit=RELEASED_COMMIT):
     """Write the released package and these other files of the release into `directory`, and return its build."""
-    command = [services.program("git"), "-C", ROOT, "archive", RELEASED_COMMIT, "raftlog", *other_paths]
+    command = [services.program("git"), "-C", ROOT, "archive", commit, "raftlog", *other_paths]
     archive = subprocess.run(command, capture_output=True, check=False)
     if archive.returncode:
         services.missing(
-            f"the released commit {RELEASED_COMMIT} is missing: use a clone with its whole history\n"
+            f"the released commit {commit} is missing: use a clone with its whole history\n"
             + archive.stderr.decode(errors="replace")
         )
     subprocess.run([services.program("tar"), "-x", "-C", directory], input=archive.stdout, check=True)

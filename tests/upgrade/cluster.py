@@ -77,10 +77,6 @@ def parse_result(output):
     return json.loads(output[start.start() :])
 
 
-def hosts_that_cannot_encrypt(report):
-    return [condition["node_id"] for condition in report["conditions"] if condition["name"] == "cannot_encrypt"]
-
-
 class MixedCluster(ProcessCluster):
     """The hosts a, b and c, at first with the build `old`. On PostgreSQL, each has a server of its own."""
 
@@ -158,9 +154,7 @@ class MixedCluster(ProcessCluster):
         """Wait until this host's status has every running node up, and no unexpected problem."""
 
         def is_healthy(report):
-            if any(self[name].build != self.old for name in hosts_that_cannot_encrypt(report) if name in self.nodes):
-                return False
-            conditions = {condition["name"] for condition in report["conditions"]} - {"cannot_encrypt"}
+            conditions = {condition["name"] for condition in report["conditions"]}
             return (
                 report["can_write"] and report["voters_up"] == len(self.running) and conditions <= HARMLESS_CONDITIONS
             )

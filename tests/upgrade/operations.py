@@ -3,7 +3,6 @@
 import re
 from functools import partial
 
-from tests.upgrade.cluster import parse_result
 from tests.upgrade.results import differing_fields
 
 ATTEMPTS = 8  # for two results to agree on a field that comes and goes, such as a member's lag
@@ -31,35 +30,15 @@ def assert_builds_agree(cluster, get_result, what):
 def inspect_with_both_builds(cluster, *arguments):
     """Run a subcommand of each build on an upgraded host, and return the old build's result, once both agree."""
     host = cluster.host_with(cluster.new)
-
-    def get_result(build):
-        result = host.raft(*arguments, build=build)
-        if "conditions" in result:  # 0.1.0 does not know this condition
-            result["conditions"] = [each for each in result["conditions"] if each["name"] != "cannot_encrypt"]
-        return result
-
-    return assert_builds_agree(cluster, get_result, " ".join(arguments))
+    return assert_builds_agree(cluster, lambda build: host.raft(*arguments, build=build), " ".join(arguments))
 
 
 def check_replicas(cluster, host, build):
     """Return the result of a `raft check-replicas` that has found all running nodes identical."""
-
-    def compare():
-        result = parse_result(host.run("raft", "check-replicas", "--json", build=build).stdout)
-        has_old_node = any(each.build is cluster.old for each in cluster.running)
-        return None if has_old_node and _is_false_difference(result) else result
-
-    result = cluster.wait_until(compare, "the nodes' computed values are identical")
+    result = host.raft("check-replicas", build=build)
     assert result["exit_code"] == 0, result
     assert result["identical"] == [each.node_id for each in cluster.running]
     return result
-
-
-def _is_false_difference(result):
-    """If nodes are compared at different entries, 0.1.0 can mistake the writes in between for other computed values."""
-    causes = {difference["cause"] for difference in result["differences"]}
-    indexes = {node["index"] for node in result["nodes"].values()}
-    return causes == {"computed by each host"} and len(indexes) > 1
 
 
 def inspect_cluster(cluster, leader):

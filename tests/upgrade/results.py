@@ -4,6 +4,8 @@ Most fields of an answer have a default. A build that misses a renamed field the
 empty value where the other build shows a real one.
 """
 
+from tests.formats.messages import REMOVED_FIELDS
+
 
 def fields_of(value, path=""):
     """Return {path: whether it has a value} for everything in a JSON value.
@@ -30,4 +32,7 @@ def _label(item):
 def differing_fields(old, new):
     """Return the paths that the new result has lost, or that have a value in only one result. It may add fields."""
     new_fields = fields_of(new)
-    return {path for path, has_value in fields_of(old).items() if new_fields.get(path) != has_value}
+    expected = {
+        path: has_value for path, has_value in fields_of(old).items() if REMOVED_FIELDS.isdisjoint(path.split("/"))
+    }
+    return {path for path, has_value in expected.items() if new_fields.get(path) != has_value}

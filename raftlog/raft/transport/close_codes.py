@@ -41,11 +41,17 @@ REASONS: Final = {
     INTERNAL_ERROR: "internal error",
 }
 
+_WAYS_TO_UPGRADE: Final = (
+    "upgrade the hosts one at a time through each release (0.1.0 to 0.2.0 first), or stop all nodes and install the "
+    "same release on every host"
+)
+
 # The refused side adds this advice to the reason, because a close frame has no room for it.
 HINTS: Final = {
     WRONG_CLUSTER: "if that cluster was recovered or restored without this node, move this node's data directory and "
     "database aside (raft recover --rejoin), start it, and add it to that cluster with raft add (a temporary learner "
     "joins by itself)",
+    WRONG_VERSION: f"these releases of raftlog cannot run together, so {_WAYS_TO_UPGRADE}",
 }
 
 # Advice for the log of the refusing side (refusals.py).
@@ -54,7 +60,7 @@ REMEDIES: Final = {
     BAD_FRAME: _SAME_VERSION,
     WRONG_SECRET: "Give all hosts the same SECRET_KEY or RAFTLOG['SECRET_KEYS']",
     WRONG_CLUSTER: "Compare RAFTLOG['CLUSTER'] on both hosts, and see `manage.py raft status`",
-    WRONG_VERSION: _SAME_VERSION,
+    WRONG_VERSION: f"If that host belongs to this cluster, {_WAYS_TO_UPGRADE}",
     UNKNOWN_NODE: "Add that node with `manage.py raft add`, or else stop it. A temporary learner joins again by itself",
     WRONG_NODE: "Check RAFTLOG['NODE_ID'] and RAFTLOG['MEMBERS'] on both hosts",
     BAD_TAG: "If this recurs, look for a proxy or network device that modifies the traffic",

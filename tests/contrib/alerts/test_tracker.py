@@ -137,11 +137,10 @@ def test_an_outdated_observation_does_not_end_a_drain(inbox):
 
 
 def test_an_upgrade_is_not_mailed(inbox):
-    old, new = {"database": "SQLite 3.40"}, {"database": "SQLite 3.50", "unencrypted_peers": ["c"]}
+    old, new = {"database": "SQLite 3.40"}, {"database": "SQLite 3.50"}
     assert inbox.after(1800, a=new, b=new, c=old) == []
     [mail] = inbox.after(3600, a=new, b=new, c=old)
     assert "different database releases" in mail.body
-    assert "encrypt" not in mail.body
 
 
 @pytest.mark.parametrize("code", ["diverged", "apply_fails", "may_differ", "job_failed"])

@@ -5,7 +5,7 @@ import pytest
 from raftlog.apply.transactions.write_set import row_hash
 from raftlog.operations.divergence import differences
 from raftlog.operations.divergence.differences import row_difference, row_differences
-from raftlog.operations.divergence.row_requests import SumRows, reading
+from raftlog.operations.divergence.row_requests import reading
 from raftlog.operations.divergence.table_sums import remainders
 from raftlog.operations.inspection.secrets import hide
 
@@ -84,8 +84,3 @@ def test_a_key_is_hidden_if_its_column_has_a_secret_name(two):
     for here, there in ((a, b), (b, a)):
         [found] = row_differences(here.read_rows, there.read_rows, "invite")
         assert found.key == [7, hide("sesame")]
-
-
-@pytest.mark.parametrize(("digest", "name"), [(b"", "fingerprint_sum"), (b"id", "digest_sum")])
-def test_a_request_about_a_digest_is_sent_under_the_name_that_every_release_answers(digest, name):
-    assert SumRows("t", None, None, digest=digest).wire_name == name

@@ -332,17 +332,6 @@ def test_the_reference_lists_the_conditions_with_which_a_voter_is_up():
     assert names[1] == {name for name, condition in ALL_CONDITIONS.items() if condition.is_up} - names[2]
 
 
-def test_a_peer_that_cannot_encrypt_is_named_once_and_is_still_up():
-    well = {node_id: status(node_id, role="leader" if node_id == "b" else "follower") for node_id in ADDRESSES}
-    assert report_of(settings(), **well).conditions == []
-    well["a"]["unencrypted_peers"] = ["c"]
-    well["b"]["unencrypted_peers"] = ["c", "learner"]
-    report = report_of(settings(), **well)
-    named = [(each.name, each.node_id) for each in report.conditions]
-    assert named == [("cannot_encrypt", "c"), ("cannot_encrypt", "learner")]
-    assert (report.voters_up, report.exit_code) == (3, 0)
-
-
 def test_a_single_voter_without_a_node_process_has_no_condition():
     report = report_of(conf.load_settings({"NODE_ID": "a"}))
     assert report.conditions == []

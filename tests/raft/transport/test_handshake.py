@@ -108,7 +108,7 @@ def test_a_side_without_a_common_version_is_refused(monkeypatch: pytest.MonkeyPa
     client, _ = sides(identity("a"), identity("b"))
     monkeypatch.undo()
     _, server = sides(identity("a"), identity("b"))
-    with pytest.raises(HandshakeRefused, match="version 3 to 4 offered, here 1 to 2") as caught:
+    with pytest.raises(HandshakeRefused, match="version 3 to 4 offered, here 2 to 2") as caught:
         server.receive(client.hello())
     assert caught.value.code == WRONG_VERSION
 
