@@ -22,6 +22,7 @@ DIFFERENT = (
     Difference('"foreign key mismatch"', "^INSERT", r"'message': \['foreign key mismatch - [^]]*, None\]"),
     Difference("`INSERT … SELECT *`", r"^INSERT .* SELECT \*", r"columns but \d+ values were supplied', None\]"),
     Difference("`sqlite_stat1` has no rows for them", "^SELECT .* sqlite_stat1", "raftlog_"),
+    Difference("`sqlite_stat4` stays empty", "^SELECT .* sqlite_stat4", r"^raftlog, stock: \{'rows': \[\[\], "),
     Difference("`sqlite_temp_master` raftlog's triggers", "^SELECT .* sqlite_temp_(master|schema)", "raftlog_"),
     Difference("the shadow tables", "", "may not be (modified|dropped|altered)', None|reserved for internal use"),
     Difference("A statement that inserts no row", "", r"^raftlog, stock: \{'sqlite_sequence': [^:]*', 0\)[^:]*$"),

@@ -12,6 +12,7 @@ COMMENT = re.compile(r"(?m)^\s*(--|#).*$")
 # Tcl's variables, values that differ between any two runs, and statements about the storage or the query plan.
 LEFT_OUT = re.compile(
     r"\$|\brandom(blob)?\s*\(|'now'|\bcurrent_(time|date)|^(EXPLAIN|VACUUM)\b|\brootpage\b"
+    r"|MATCH '\*reads'"  # the number of pages that FTS5 has read on this connection
     r"|^PRAGMA\s+(?!(main\.)?(foreign_key|defer_foreign_keys|legacy_alter_table|recursive_triggers|integrity_check"
     r"|table_x?info|index_))",
     re.IGNORECASE,
