@@ -55,6 +55,8 @@ DIFFERS: dict[str, str] = {
     ),
     "backends.base.test_creation.TestDbCreationTests.test_serialize_deprecation": "the warning names who has called "
     "create_test_db(): here this suite's wrapper around it",
+    "migrations.test_loader.LoaderTests.test_loading_order_does_not_create_circular_dependency": "it reads the "
+    "database in a new process without raftlog in INSTALLED_APPS, which has no node to confirm that the read is fresh",
     "serializers.test_deserialization.TestDeserializer.test_crafted_xml_performance": "it measures time: a loaded "
     "machine decides, not the backend",
 }
@@ -69,7 +71,9 @@ def main() -> int:
     apps = options.apps.split(",") if options.apps else PROCESS_APPS if options.log == "processes" else APPS
     with tempfile.TemporaryDirectory(prefix="django_suite") as directory:
         source = options.source or fetch(f"django=={django.get_version()}", Path(directory))
-        return finish(compare_all([suite(app, source) for app in apps], options, Path(directory), DIFFERS))
+        report = compare_all([suite(app, source) for app in apps], options, Path(directory), DIFFERS)
+    # Django's tests all pass on its own backend. One that fails on both was broken by the harness, and checks nothing.
+    return finish(report) or int(bool(report["failing_identically"]))
 
 
 def suite(app: str, source: Path) -> Suite:

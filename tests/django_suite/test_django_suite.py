@@ -35,6 +35,7 @@ def suite(module, *arguments):
 
 def assert_identical(report, code):
     assert report["differences"] == []
+    assert report["failing_identically"] == {}
     assert report["unequal"] == []
     assert report["equal"]
     assert report["passed"]

@@ -5,10 +5,13 @@ rolled back. The flush goes through the log like any other write.
 """
 
 import functools
+from contextlib import ExitStack
 from typing import Any
+from unittest.mock import patch
 
 from django import test as django_test
-from django.db import connections
+from django.apps import apps
+from django.db import connections, transaction
 from django.db.backends.base.creation import BaseDatabaseCreation
 from django.test import testcases
 
@@ -18,6 +21,7 @@ from suite_child.inline import InlineCopies
 
 # The copies of each test database of our engine, by alias.
 COPIES: dict[str, Any] = {}
+TRANSACTION_CONTROL = ("BEGIN", "COMMIT", "ROLLBACK")
 
 
 def commit_for_real() -> None:
@@ -33,7 +37,13 @@ def commit_for_real() -> None:
 
     def fixture_setup(cls):
         base._fixture_setup.__func__(cls)
-        cls.setUpTestData()
+        with ExitStack() as stack:
+            if cls.available_apps is not None:  # Django restricts the apps only after it has made the data
+                apps.unset_available_apps()
+                stack.callback(apps.set_available_apps, cls.available_apps)
+            for alias in cls._databases_names():  # the rows may refer to each other in a cycle
+                stack.enter_context(transaction.atomic(alias))
+            cls.setUpTestData()
 
     flush = base._fixture_teardown
 
@@ -48,6 +58,35 @@ def commit_for_real() -> None:
     case._fixture_teardown = base._fixture_teardown = fixture_teardown
     case._should_reload_connections = lambda self: False
     assert django_test.TestCase is case
+
+
+def count_queries_as_in_a_transaction() -> None:
+    """In a TestCase, keep `atomic(savepoint=False)` out of the log of queries.
+
+    Such a block sends nothing inside a transaction, so the numbers in assertNumQueries() lack its BEGIN and COMMIT.
+    """
+    run = testcases.TestCase.run
+
+    def unlogged(method):
+        @functools.wraps(method)
+        def wrapper(self, *args):
+            log = transaction.get_connection(self.using).queries_log
+            before = len(log)
+            try:
+                return method(self, *args)
+            finally:
+                if not self.savepoint:
+                    added = [log.pop() for _ in range(len(log) - before)]
+                    log.extend(query for query in reversed(added) if query["sql"] not in TRANSACTION_CONTROL)
+
+        return wrapper
+
+    def run_test(self, result=None):
+        atomic = transaction.Atomic
+        with patch.multiple(atomic, __enter__=unlogged(atomic.__enter__), __exit__=unlogged(atomic.__exit__)):
+            return run(self, result)
+
+    testcases.TestCase.run = run_test
 
 
 def give_copies() -> None:
@@ -84,5 +123,6 @@ def kind_of_copies(alias: str) -> type:
 
 def prepare() -> None:
     commit_for_real()
+    count_queries_as_in_a_transaction()
     if environment.ENGINE == "raftlog":
         give_copies()
