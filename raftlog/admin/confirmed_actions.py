@@ -5,6 +5,7 @@ from typing import Any, ClassVar, Final
 
 from django.contrib import admin
 from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
+from django.contrib.admin.options import ActionLocation
 from django.db import connections, transaction
 from django.db.models import QuerySet
 from django.http import HttpRequest, HttpResponse
@@ -41,10 +42,9 @@ class ConfirmedActionsAdmin(ReadOnlyAdmin):
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
         return super().get_queryset(request).using(load_settings().database)
 
-    def get_actions(self, request: HttpRequest, action_location: Any = None) -> Any:
+    def get_actions(self, request: HttpRequest, action_location: ActionLocation = ActionLocation.CHANGE_LIST) -> Any:
         """Leave out the site's global actions, because an export would show the values that the pages hide."""
-        location = {} if action_location is None else {"action_location": action_location}  # Django 5.2 has none
-        actions = super().get_actions(request, **location)
+        actions = super().get_actions(request, action_location=action_location)
         return {name: action for name, action in actions.items() if name in (self.actions or ())}
 
     def has_cancel_permission(self, request: HttpRequest) -> bool:

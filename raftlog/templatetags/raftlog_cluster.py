@@ -3,7 +3,6 @@
 import re
 from typing import Any
 
-import django
 from django import template
 from django.apps import apps
 from django.utils.html import escape
@@ -47,11 +46,5 @@ def with_code(text: Any) -> SafeString:
 
 @register.inclusion_tag("admin/raftlog/_breadcrumbs.html")
 def breadcrumbs(title: str, parent: str = "", parent_view: str = "") -> dict[str, Any]:
-    """Render a page's breadcrumbs. The admin has no template for them, and styles only its own version's markup."""
-    return {
-        "is_list": django.VERSION >= (6, 1),
-        "app": apps.get_app_config("raftlog"),
-        "parent": parent,
-        "parent_view": parent_view,
-        "title": title,
-    }
+    """Render a page's breadcrumbs. The admin has no template for them."""
+    return {"app": apps.get_app_config("raftlog"), "parent": parent, "parent_view": parent_view, "title": title}

@@ -3,7 +3,6 @@
 import datetime
 import uuid
 
-import django
 import pytest
 from django.contrib.auth.models import User
 from django.db import models
@@ -135,8 +134,7 @@ def test_a_search_that_runs_out_of_time_says_where_to_continue(bank, monkeypatch
 
 def test_the_page_of_a_call_has_its_arguments_result_and_rows(bank):
     markup = bank.markup("3/")
-    breadcrumbs = "Log Entry 3" if django.VERSION >= (6, 1) else "Log › Entry 3"  # 6.1 adds the separator with CSS
-    for text in ("Actor ada", "Request ID request-1", "Arguments name 'Émile'", "Result 300", breadcrumbs):
+    for text in ("Actor ada", "Request ID request-1", "Arguments name 'Émile'", "Result 300", "Log Entry 3"):
         assert text in text_of(markup)
     assert bank.rows("3/") == ["Added Account 300 Name Émile All changes"]
     for url in (

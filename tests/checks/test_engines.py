@@ -8,7 +8,6 @@ from django.db import connections
 from django.test import override_settings
 
 from raftlog import checks
-from raftlog.backends.sqlite3 import db_config
 from raftlog.commands.registry import registry
 
 OURS = "raftlog.backends.sqlite3"
@@ -66,7 +65,7 @@ def test_an_option_that_raftlog_cannot_use_is_reported(options, given, expected)
 
 
 def test_an_old_sqlite_is_an_error(options, monkeypatch):
-    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 34, 1))
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 36, 0))
     assert ids(checks.check_options(None)) == ["E017"]
 
 
@@ -136,12 +135,10 @@ def test_what_the_database_holds_is_named(make_database, monkeypatch):
         raw.cursor.execute("CREATE TRIGGER now AFTER INSERT ON pair BEGIN INSERT INTO words VALUES (random()); END")
     [message] = run_checks()
     assert (message.id, "'now' of pair fills words, and uses random" in message.msg) == ("raftlog.E019", True)
+    assert checks.check_schema(None, databases=None) == []
     with raw.internal():
         raw.cursor.execute("DROP TRIGGER now")
-    monkeypatch.setattr(db_config, "why_no_virtual_tables", lambda: "needs SQLite 3.37")
-    [message] = run_checks()
-    assert (message.id, "virtual table words, which needs SQLite" in message.msg) == ("raftlog.E019", True)
-    assert checks.check_schema(None, databases=None) == []
+    assert run_checks() == []
 
 
 def test_rows_that_no_log_holds_are_named_before_a_migration_meets_them(options, monkeypatch, tmp_path):

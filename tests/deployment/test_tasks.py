@@ -27,10 +27,7 @@ import os, time
 from pathlib import Path
 from raftlog.contrib.tasks import repeatable
 
-try:
-    from django.tasks import task
-except ImportError:
-    from django_tasks import task
+from django.tasks import task
 
 PROJECT = Path(__file__).parents[1]
 

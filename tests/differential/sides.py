@@ -42,7 +42,7 @@ class Side:
     def run(self, step: Step) -> list[Any]:
         """Run the step, and return its notes. An exception becomes a note, too."""
         notes = self._notes = []
-        # The generator tries operations on clones of the stock side's state. In Django 5.2, a clone shares the model
+        # The generator tries operations on clones of the stock side's state. A clone shares the model
         # classes, whose cached reverse relations may then name a model that exists only in the clone.
         self.state.apps.clear_cache()
         alias = self.aliases[step.host]

@@ -6,21 +6,18 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.sqlite3.features import DatabaseFeatures
 
 from raftlog.apply.administration import administration_of
 from raftlog.backends.sqlite3.sql import pragmas
 from raftlog.utils.lazy import LazyModule
 
 if TYPE_CHECKING:
-    from raftlog.backends.sqlite3 import db_config
     from raftlog.backends.sqlite3.schema import table_schema, virtual_tables
 else:  # few databases have a trigger or a virtual table
-    db_config = LazyModule("raftlog.backends.sqlite3.db_config")
     table_schema = LazyModule("raftlog.backends.sqlite3.schema.table_schema")
     virtual_tables = LazyModule("raftlog.backends.sqlite3.schema.virtual_tables")
 
-# The backend needs RETURNING, DROP COLUMN, and generated columns in table_xinfo.
-OLDEST_SQLITE: Final = (3, 35, 0)
 PRAGMA_SETTING: Final = re.compile(r"""\bPRAGMA\s+(?:\w+\.)?(\w+)\s*[=(]\s*['"]?([\w-]+)""", re.IGNORECASE)
 # A single migration may switch these, but init_command would also switch them for the node's connection.
 CONNECTION_DEFAULTS: Final = {"foreign_keys": pragmas.ON, "legacy_alter_table": pragmas.OFF}
@@ -40,9 +37,10 @@ def find_in_options(connection: BaseDatabaseWrapper) -> Iterator[CheckFailure]:
         if pragmas.refusal(name, value) or changes_default:
             message = f"DATABASES[{alias!r}]['OPTIONS']['init_command'] sets PRAGMA {name} to {value}."
             yield CheckFailure("E016", message, "Remove that statement, because replication depends on this setting.")
-    if sqlite3.sqlite_version_info < OLDEST_SQLITE:
-        needed = ".".join(map(str, OLDEST_SQLITE))
-        message = f"This Python uses SQLite {sqlite3.sqlite_version}, but raftlog requires {needed} or newer."
+    oldest = DatabaseFeatures.minimum_database_version
+    if oldest and sqlite3.sqlite_version_info < oldest:
+        needed = ".".join(map(str, oldest))
+        message = f"This Python uses SQLite {sqlite3.sqlite_version}, but Django requires {needed} or newer."
         yield CheckFailure("E017", message, "Use a Python that is linked to a newer SQLite.")
 
 
@@ -52,14 +50,9 @@ def find_in_schema(connection: BaseDatabaseWrapper) -> Iterator[CheckFailure]:
     # A replicated connection would load the whole engine, for every management command.
     with administration_of(connection).querying() as query:
         found = query(
-            "SELECT type, name FROM main.sqlite_master"
-            " WHERE type = 'trigger' OR sql LIKE 'CREATE VIRTUAL TABLE%' ORDER BY 1, 2"
+            "SELECT 1 FROM main.sqlite_master WHERE type = 'trigger' OR sql LIKE 'CREATE VIRTUAL TABLE%' LIMIT 1"
         )
         refused = virtual_tables.read_virtual_tables(query).refused if found else {}
-    for kind, name in found:
-        if kind == "table" and (reason := db_config.why_no_virtual_tables()):
-            message = f"DATABASES[{alias!r}] has the virtual table {name}, which {reason}."
-            yield CheckFailure("E019", message, "Alternatively, drop it and do its work in the application.")
     for reason in refused.values():
         yield CheckFailure(
             "E019", f"In DATABASES[{alias!r}], {reason}. It cannot be replicated.", table_schema.FILL_OTHERWISE

@@ -4,9 +4,6 @@ Each function runs in the thread of the connection that is passed to it.
 """
 
 import sqlite3
-from typing import Final
-
-_REPORTS_SHADOW_TABLES: Final = (3, 37)  # the first SQLite version that reports a virtual table's shadow tables
 
 
 def switch_triggers(connection: sqlite3.Connection, *, on: bool) -> None:
@@ -19,20 +16,12 @@ def switch_triggers(connection: sqlite3.Connection, *, on: bool) -> None:
 
 def guard_shadow_tables(connection: sqlite3.Connection) -> None:
     """Allow only a virtual table itself to write to the shadow tables that store its content."""
-    if not why_no_virtual_tables():
-        _configure(connection, sqlite3.SQLITE_DBCONFIG_DEFENSIVE, on=True)
+    _configure(connection, sqlite3.SQLITE_DBCONFIG_DEFENSIVE, on=True)
 
 
 def has_open_transaction(connection: sqlite3.Connection) -> bool:
     """Return whether SQLite itself has a transaction. raftlog's `in_transaction` describes the application's."""
     return bool(sqlite3.Connection.in_transaction.__get__(connection))
-
-
-def why_no_virtual_tables() -> str:
-    """Return the reason why virtual tables are unsupported here, or "" if they are supported."""
-    if sqlite3.sqlite_version_info < _REPORTS_SHADOW_TABLES:
-        return f"needs SQLite {'.'.join(map(str, _REPORTS_SHADOW_TABLES))} or newer; this is {sqlite3.sqlite_version}"
-    return ""
 
 
 def _configure(connection: sqlite3.Connection, option: int, *, on: bool) -> None:

@@ -1,7 +1,4 @@
-"""The `@repeatable` decorator, and how the policy that it declares is found again from a task's row.
-
-The decorator marks the function and not the Task, so it is the same for `django.tasks` and for django-tasks.
-"""
+"""The `@repeatable` decorator, and how the policy that it declares is found again from a task's row."""
 
 import inspect
 from collections.abc import Callable

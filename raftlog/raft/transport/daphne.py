@@ -77,6 +77,8 @@ class DaphneServer(PromptServer):
             endpoints=["this class listens by itself"],
             signal_handlers=False,
             websocket_timeout=-1,  # by default, Daphne closes even a busy WebSocket after a day
+            websocket_max_message_size=MAX_WEBSOCKET_BYTES,
+            websocket_max_frame_size=MAX_WEBSOCKET_BYTES,
             ready_callable=self._listen,
             server_name="raftlog",
         )
@@ -106,9 +108,6 @@ class DaphneServer(PromptServer):
             # Answer an oversized frame with close code 1009 and a reason instead of dropping the connection.
             failByDrop=False,
             closeHandshakeTimeout=CLOSE_TIMEOUT,
-            # Daphne only accepts these two as arguments from version 4.2.
-            maxMessagePayloadSize=MAX_WEBSOCKET_BYTES,
-            maxFramePayloadSize=MAX_WEBSOCKET_BYTES,
         )
         factory: Any = _HttpFactory(self)
         if self._tls is not None:

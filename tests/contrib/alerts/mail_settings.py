@@ -2,9 +2,7 @@
 
 import os
 
-import django
-
 from benchmarks.site.settings import *  # noqa: F403
 
-ADMINS = ["operator@example.com"] if django.VERSION >= (6,) else [("Operator", "operator@example.com")]
+ADMINS = ["operator@example.com"]
 EMAIL_HOST, EMAIL_PORT = "127.0.0.1", int(os.environ["TEST_MAIL_PORT"])

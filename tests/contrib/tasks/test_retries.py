@@ -11,10 +11,7 @@ SETTINGS = "\nTASKS = {'default': {'BACKEND': 'django_tasks_db.DatabaseBackend'}
 JOBS = """
 import time
 from raftlog.contrib.tasks import repeatable
-try:
-    from django.tasks import task
-except ImportError:
-    from django_tasks import task
+from django.tasks import task
 
 @task
 def unmarked():

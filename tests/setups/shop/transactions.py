@@ -12,8 +12,6 @@ from django.db.transaction import TransactionManagementError
 
 from tests.setups.shop.models import Account, Note
 
-savepoint_create = getattr(transaction, "savepoint_create", None) or transaction.savepoint  # renamed in Django 6.1
-
 
 def add(account, amount):
     Account.objects.filter(pk=account).update(balance=F("balance") + amount)
@@ -48,10 +46,10 @@ def duplicate(account):
 
 
 def savepoints(account, using=None):
-    kept = savepoint_create(using)
+    kept = transaction.savepoint_create(using)
     add(account, 1)
     transaction.savepoint_commit(kept, using)
-    discarded = savepoint_create(using)
+    discarded = transaction.savepoint_create(using)
     add(account, 100)
     transaction.savepoint_rollback(discarded, using)
 

@@ -59,7 +59,9 @@ class WatchedConnection(psycopg.Connection[Any]):
 
     def has_input(self) -> bool:
         """Return whether the server has sent something that has not been read, without a round trip."""
-        return self._is_ready(waiting.Wait.R)
+        with selectors.DefaultSelector() as selector:
+            selector.register(self.pgconn.socket, selectors.EVENT_READ)
+            return bool(selector.select(0))
 
     def _also_reading(self, gen: Generator[Any, Any, Any]) -> Generator[Any, Any, Any]:
         """Wrap one of psycopg's generators, to also read from the socket while waiting to write.
@@ -89,7 +91,7 @@ class WatchedConnection(psycopg.Connection[Any]):
             except StopIteration as end:
                 return end.value
             ready = yield wanted
-            if clock.monotonic() > due and not self._is_ready(wanted):
+            if clock.monotonic() > due and not ready:
                 try:
                     watch()
                 except Exception:
@@ -109,12 +111,6 @@ class WatchedConnection(psycopg.Connection[Any]):
             except StopIteration as end:
                 return end.value
             ready = yield wanted
-            if (now := clock.monotonic()) >= checked_at + LOCK_CHECK_INTERVAL and not self._is_ready(wanted):
+            if (now := clock.monotonic()) >= checked_at + LOCK_CHECK_INTERVAL and not ready:
                 check(now - checked_at)
                 checked_at = now
-
-    def _is_ready(self, wanted: waiting.Wait) -> bool:
-        """Ask the socket itself, because psycopg before 3.2.11 also reports it as ready when a wait has timed out."""
-        with selectors.DefaultSelector() as selector:
-            selector.register(self.pgconn.socket, wanted)
-            return bool(selector.select(0))

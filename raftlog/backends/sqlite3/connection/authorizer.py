@@ -11,7 +11,6 @@ from typing import Final
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES, OWN_TRIGGER_PREFIX
 from raftlog.backends.sqlite3.connection.callbacks import Callbacks
-from raftlog.backends.sqlite3.db_config import why_no_virtual_tables
 from raftlog.backends.sqlite3.locks.connection_lock import ConnectionLock
 from raftlog.backends.sqlite3.schema.virtual_tables import NO_VIRTUAL_TABLES, VirtualTables
 from raftlog.backends.sqlite3.sql import pragmas
@@ -175,16 +174,14 @@ class Authorizer:
             return ""
         if info is None or not self._is_schema(info) or not self._may_write:
             return "schema statements must go through Django's cursor"
-        return self._schema_refusal(action, first, second, info)
+        self._note_schema_change(action, second, info)
+        return ""
 
-    def _schema_refusal(self, action: int, first: str, second: str | None, info: StatementInfo) -> str:
+    def _note_schema_change(self, action: int, second: str | None, info: StatementInfo) -> None:
         if action == sqlite3.SQLITE_CREATE_VTABLE:
             self.modules.add(str(second))
-            reason = why_no_virtual_tables()
-            return f"virtual table {first} {reason}" if reason else ""
-        if action == sqlite3.SQLITE_CREATE_TRIGGER:
+        elif action == sqlite3.SQLITE_CREATE_TRIGGER:
             info.makes_trigger = True
-        return ""
 
     def _is_schema(self, info: StatementInfo) -> bool:
         """Return whether this is a schema statement. This includes a SELECT whose functions write."""

@@ -85,13 +85,12 @@ def test_additions_on_hosts_that_have_not_seen_each_others_do_not_conflict(
     assert [each.sold for each in tallies(host).order_by("pk")] == sold
 
 
-def test_save_commutes_unless_django_asks_for_the_new_value(cluster):
+def test_save_does_not_commute_because_django_asks_for_the_new_value(cluster):
     for tally in [tallies(host).get(pk=1) for host in cluster.hosts]:
         tally.sold = F("sold") + 1
         tally.save(update_fields=["sold"])
-    is_returned = isinstance(tally.sold, int)  # since Django 6.0
-    assert is_addition(cluster) != is_returned
-    assert (tally if is_returned else tallies(cluster.hosts[1]).get(pk=1)).sold == 2
+    assert not is_addition(cluster)
+    assert tally.sold == 2
 
 
 def test_reading_another_row_does_not_conflict_and_the_feed_names_the_changed_columns(cluster):

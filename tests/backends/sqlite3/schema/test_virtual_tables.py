@@ -10,7 +10,6 @@ from django.db import IntegrityError, OperationalError, transaction
 
 from raftlog.apply.metadata.tables import ensure_tables
 from raftlog.backends.sqlite3 import snapshot as snapshots
-from raftlog.backends.sqlite3.connection import authorizer
 from raftlog.backends.sqlite3.inspection.virtual_contents import read_virtual_table
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.client.effects import Effects
@@ -420,13 +419,6 @@ def replicated(indexed):
         with host.connection.applying():
             ensure_tables(host.name)
     return indexed
-
-
-def test_a_sqlite_that_cannot_follow_is_told_before_the_table_is_made(cluster, monkeypatch):
-    monkeypatch.setattr(authorizer, "why_no_virtual_tables", lambda: "needs SQLite 3.37 or newer")
-    with pytest.raises(NotReplicable, match=r"virtual table outside needs SQLite 3\.37"):
-        cluster.hosts[0].script(OUTSIDE[0])
-    cluster.assert_equal()
 
 
 def test_a_digest_names_an_index_that_somebody_has_edited(replicated):

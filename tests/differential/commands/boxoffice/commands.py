@@ -16,7 +16,6 @@ from tests.differential.commands.boxoffice.models import Event, Ticket
 
 group.GROUP_TIME = 2.0  # so that calls share a transaction on a busy machine too
 PAUSED = Path(settings.JOURNAL).with_name("paused")
-savepoint_create = getattr(transaction, "savepoint_create", None) or transaction.savepoint  # before Django 6.1
 
 
 class Refused(Exception):
@@ -172,7 +171,7 @@ class Steps:
 
     def savepoint(self, ending, steps):
         """Run the steps after a savepoint, and end with "commit" or "rollback". An error is always rolled back."""
-        savepoint = savepoint_create(self.using)
+        savepoint = transaction.savepoint_create(self.using)
         error = self.catch("bare", steps)
         if error:
             transaction.set_rollback(False, self.using)
