@@ -38,7 +38,7 @@ print(json.dumps({"package": sys.modules["raftlog"].__file__, "decoded": decoded
 
 
 def test_the_last_release_decodes_every_message_that_it_knows(tmp_path):
-    extract_release(tmp_path, "tests")
+    extract_release(tmp_path, "tests", "demo_site", "benchmarks")
     environment = os.environ | {"PYTHONPATH": str(tmp_path), "DJANGO_SETTINGS_MODULE": "tests.settings"}
     command = [sys.executable, "-c", DECODE, CURRENT_MESSAGES]
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
