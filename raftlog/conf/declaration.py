@@ -1,6 +1,7 @@
 """Declares each key of the RAFTLOG setting, with its default and limits."""
 
 import sys
+from annotationlib import type_repr
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any
@@ -136,7 +137,7 @@ class Settings:
         return choose_socket_path(self.data_dir.absolute())
 
 
-KEY_TYPES = {each.name.upper(): str(each.type) for each in fields(Settings) if each.name != "is_temporary"}
+KEY_TYPES = {each.name.upper(): type_repr(each.type) for each in fields(Settings) if each.name != "is_temporary"}
 KNOWN_KEYS = frozenset(KEY_TYPES)
 
 DEFAULT_NODE_ID = "node1"
