@@ -16,8 +16,7 @@ from django.db.migrations.state import StateApps
 from raftlog.backends import former_models
 from raftlog.client import data_migrations
 from raftlog.client.beside_default.relations import WITHOUT_QUERY, keys_between, may_cross
-from raftlog.client.propose import limits
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.conf.locations import is_installed
 from raftlog.models import ReplicatedModel
 from raftlog.operations.moving.guard import refuse_unmoved
@@ -73,14 +72,14 @@ class ReplicatedRouter:
         wanted = self._belongs(app_label, model_name or hints.get("model_name"), hints.get("replicated"))
         if wanted is None:
             return None
-        in_alias = db == load_settings().database
+        in_alias = db == current_settings().database
         if wanted and not in_alias and model_name is None and "replicated" not in hints:
             self._refuse_skipped_copy(db, app_label)
         return in_alias if wanted else (False if in_alias else None)
 
     def _route(self, model: type[models.Model], hints: dict[str, Any], ask_routers: Callable[..., str]) -> str | None:
         if self.is_replicated(model):
-            alias = limits().alias  # cached, because each query asks, and again for each join
+            alias = current_settings().database
             if not hints.get(WITHOUT_QUERY):
                 refuse_unmoved(model, alias)
             return alias
@@ -96,7 +95,7 @@ class ReplicatedRouter:
         if belongs is not None:
             return belongs
         running = data_migrations.running.get()  # both databases have the table
-        return running is not None and running.alias == load_settings().database
+        return running is not None and running.alias == current_settings().database
 
     def _refuse_skipped_copy(self, db: str, app_label: str) -> None:
         """An app looks wholly replicated once its last local model is deleted, but RunPython may need those rows."""
@@ -128,8 +127,8 @@ class ReplicatedRouter:
             label = f"{app_label}.{model_name.lower()}"
             had_table = former.had_table(label)
             if had_table is not None:
-                return had_table == (former.alias == load_settings().database)
-            if former.alias == load_settings().database != DEFAULT_DB_ALIAS and former.has_rows_in_default(label):
+                return had_table == (former.alias == current_settings().database)
+            if former.alias == current_settings().database != DEFAULT_DB_ALIAS and former.has_rows_in_default(label):
                 return False
             witnesses = former.closest_models(label, witnesses)
         if not witnesses and is_installed(app.path):  # you cannot add hints to a package's migrations

@@ -150,7 +150,7 @@ def _default(parameter: griffe.Parameter, function: griffe.Function) -> str:
     if not isinstance(parameter.default, griffe.ExprName):
         return str(parameter.default)
     value = pkgutil.resolve_name(f"{function.module.path}:{parameter.default}")
-    return "..." if type(value) is object else repr(value)
+    return "..." if isinstance(value, sentinel) else repr(value)
 
 
 def _section(section: griffe.DocstringSection) -> str:

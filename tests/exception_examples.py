@@ -2,7 +2,7 @@
 
 import inspect
 
-_VALUES = {"int": 7, "float": 1.5}  # by annotation. Any other parameter gets its own name
+_VALUES = {int: 7, float: 1.5}  # by annotation. Any other parameter gets its own name
 
 
 def example_of(kind: type[Exception]) -> Exception:

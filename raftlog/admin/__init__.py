@@ -4,12 +4,17 @@ The pages query this host's node and the other nodes directly, so they work in a
 any node that does not respond. JavaScript is only needed for live updates (live.py).
 """
 
-from typing import TYPE_CHECKING
-
 from django.apps import apps
 
-if TYPE_CHECKING:
-    from django.contrib.admin import AdminSite
+# These need the admin app, which a project with only the standalone dashboard lacks.
+lazy from django.contrib import admin
+lazy from django.contrib.admin import AdminSite
+
+lazy from raftlog.admin.scheduled import ScheduledCallAdmin
+lazy from raftlog.admin.schedules import ScheduleAdmin
+lazy from raftlog.admin.site import ClusterAdmin
+lazy from raftlog.apply.metadata.tables import Schedule, ScheduledCall
+lazy from raftlog.models import Cluster
 
 __all__ = ["register"]
 
@@ -19,18 +24,10 @@ def register(site: AdminSite) -> None:
 
     The default site has them already, so calling this for it changes nothing.
     """
-    from raftlog.admin.scheduled import ScheduledCallAdmin
-    from raftlog.admin.schedules import ScheduleAdmin
-    from raftlog.admin.site import ClusterAdmin
-    from raftlog.apply.metadata.tables import Schedule, ScheduledCall
-    from raftlog.models import Cluster
-
     for model, model_admin in [(Cluster, ClusterAdmin), (Schedule, ScheduleAdmin), (ScheduledCall, ScheduledCallAdmin)]:
         if not site.is_registered(model):
             site.register(model, model_admin)
 
 
 if apps.is_installed("django.contrib.admin"):  # otherwise only the standalone dashboard is available (links.py)
-    from django.contrib import admin
-
     register(admin.site)

@@ -9,7 +9,7 @@ from django.utils.translation import gettext_lazy, ngettext
 from raftlog.admin.elections import moment
 from raftlog.admin.pages import TIMEOUT, render
 from raftlog.client.waits import WaitEvent
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.operations.status.activity import ClusterActivity, collect_activity
 from raftlog.operations.status.without_node import runs_without_node
 
@@ -28,7 +28,7 @@ WAITS_FOR: Final[dict[WaitEvent | None, Any]] = {
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
-    settings = load_settings()
+    settings = current_settings()
     if runs_without_node(settings):
         text = _("This host is the only member, so no request waits for another host.")
         return render(request, "activity", context | {"summary": text})

@@ -19,7 +19,7 @@ from raftlog.commands.arguments import signature_of
 from raftlog.commands.function import CommandFunction
 from raftlog.commands.registry import registry
 from raftlog.commands.values import codec, named
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.inspection.entries import FAILED, SUCCEEDED, shorten, time_of
 from raftlog.operations.inspection.secrets import without_secrets
@@ -35,7 +35,7 @@ _MODULE_PREFIX: Final = re.compile(r"\b(?:[a-z_]\w*\.)+")
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
-    settings = load_settings()
+    settings = current_settings()
     counts: Counter[tuple[str, str]] = Counter()
     try:
         counts, context["period"] = count_calls(settings)

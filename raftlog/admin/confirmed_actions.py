@@ -15,7 +15,10 @@ from django.utils import formats, timezone
 
 from raftlog.admin.base import ReadOnlyAdmin
 from raftlog.commands.context import EPOCH
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
+
+# Every process imports the admin, but few show these pages.
+lazy from raftlog.commands.scheduling.schedule_table import operator_transaction
 
 CONFIRMED_ROWS: Final = 20  # that the confirmation page names
 
@@ -40,7 +43,7 @@ class ConfirmedActionsAdmin(ReadOnlyAdmin):
         return patterns
 
     def get_queryset(self, request: HttpRequest) -> QuerySet[Any]:
-        return super().get_queryset(request).using(load_settings().database)
+        return super().get_queryset(request).using(current_settings().database)
 
     def get_actions(self, request: HttpRequest, action_location: ActionLocation = ActionLocation.CHANGE_LIST) -> Any:
         """Leave out the site's global actions, because an export would show the values that the pages hide."""
@@ -55,9 +58,6 @@ class ConfirmedActionsAdmin(ReadOnlyAdmin):
         return self.has_view_permission(request) and admin.ModelAdmin.has_change_permission(self, request)
 
     def log_each(self, request: HttpRequest, queryset: QuerySet[Any], text: str) -> None:
-        # Imported late, because every process imports the admin and few show these pages.
-        from raftlog.commands.scheduling.schedule_table import operator_transaction
-
         with operator_transaction(queryset.db):  # on SQLite, the history needs the lock that the running call holds
             for row in queryset.only("command")[:CONFIRMED_ROWS]:
                 self.log_change(request, row, text)

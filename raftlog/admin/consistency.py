@@ -11,7 +11,7 @@ from raftlog.admin.comparisons import latest_comparison, members_of, start_compa
 from raftlog.admin.pages import may, node_not_responding, refuse_unless, render, report_of_cluster
 from raftlog.admin.row_access import RowAccess
 from raftlog.admin.visible_rows import visible_differences
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.divergence.cluster_digest import IDENTICAL, difference_lines, sentence
@@ -26,7 +26,7 @@ DIVERGENCES: Final = ("diverged", "all_diverged", WarningCode.MAY_DIFFER, Warnin
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
-    is_only_member = runs_without_node(load_settings())
+    is_only_member = runs_without_node(current_settings())
     if request.method == "POST":
         refuse_unless(request, "run_digest")
         try:
@@ -106,7 +106,7 @@ def why_outdated(comparison: RowComparison, report: ClusterReport) -> str:
 def hashes(report: ClusterReport) -> dict[str, Any]:
     """The last entry at which each peer had the same running hash as this host's node."""
     try:
-        status = fetch_status(load_settings())
+        status = fetch_status(current_settings())
     except (RaftlogError, OSError) as error:
         return {"problem": node_not_responding(error)}
     fingerprint = status.fingerprint

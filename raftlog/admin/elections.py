@@ -9,7 +9,7 @@ from django.utils.translation import gettext as _
 from msgspec.structs import asdict
 
 from raftlog.admin.pages import TIMEOUT, render, report_of_cluster
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.operations.ask import in_parallel, send
 from raftlog.operations.inspection.requests import (
     ELECTION_CAUSES,
@@ -68,7 +68,7 @@ class SharedAnswer:
         The nodes are queried again after SHARED seconds, when the leader changes, and when a node goes up or down.
         """
         there = tuple(row.node_id for row in report.members if row.reachable)
-        question = (load_settings().data_dir, report.term, report.leader_id, there)
+        question = (current_settings().data_dir, report.term, report.leader_id, there)
         with self._lock:
             if question != self._question or clock.monotonic() >= self._until:
                 self._answer = _ask_all(report)
@@ -80,7 +80,7 @@ _shared = SharedAnswer()
 
 
 def _ask_all(report: ClusterReport) -> list[dict[str, Any]]:
-    settings = load_settings()
+    settings = current_settings()
     targets = {row.node_id: row.address for row in report.members if row.reachable}
 
     def asked(node_id: str) -> list[ElectionEvent]:

@@ -24,7 +24,7 @@ from raftlog.admin import tickets
 from raftlog.admin.pages import TIMEOUT, node_not_responding, path_of, report_of_cluster, rights_of
 from raftlog.admin.tabs import module_of
 from raftlog.admin.tickets import Ticket
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.node.live import LIVE_PATH, group, layer
 from raftlog.operations.ask import send
@@ -82,7 +82,7 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
         while True:
             await until_node_is_expected()
             try:
-                samples = await asyncio.to_thread(send, load_settings(), WatchReports(), timeout=2.0)
+                samples = await asyncio.to_thread(send, current_settings(), WatchReports(), timeout=2.0)
                 if is_first:
                     await self._send_json(samples=msgspec.to_builtins(samples))
                     is_first = False
@@ -91,7 +91,7 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
             await asyncio.sleep(WATCH_INTERVAL)
 
     async def _follow(self) -> None:
-        settings = load_settings()
+        settings = current_settings()
         while True:
             await until_node_is_expected()
             try:
@@ -130,7 +130,7 @@ class LiveConsumer(AsyncConsumer):  # type: ignore[misc]
 
 async def until_node_is_expected() -> None:
     """Wait while this host is the only member and has no node. Nothing sends reports then, so the page polls."""
-    while await asyncio.to_thread(runs_without_node, load_settings()):
+    while await asyncio.to_thread(runs_without_node, current_settings()):
         await asyncio.sleep(WATCH_INTERVAL)
 
 
@@ -152,7 +152,7 @@ def poll(request: HttpRequest, page: str) -> JsonResponse:
     if report.runs_in_clients:  # only a node takes samples
         return JsonResponse(message)
     try:
-        message["samples"] = msgspec.to_builtins(send(load_settings(), ListSamples(since), timeout=TIMEOUT))
+        message["samples"] = msgspec.to_builtins(send(current_settings(), ListSamples(since), timeout=TIMEOUT))
     except (RaftlogError, OSError) as error:
         message["off"] = node_not_responding(error)
     return JsonResponse(message)

@@ -33,7 +33,7 @@ from raftlog.admin.pages import render
 from raftlog.admin.permissions import visibility_for
 from raftlog.admin.row_access import RowAccess
 from raftlog.commands.registry import registry
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.inspection.entries import Visibility
 
@@ -42,7 +42,7 @@ SEARCH_TIME: Final = 0.3  # seconds after which a page shows what it has found. 
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
-    settings, access, form = load_settings(), RowAccess(request), FilterForm(request.GET)
+    settings, access, form = current_settings(), RowAccess(request), FilterForm(request.GET)
     visible = visibility_for(access)
     context |= {"form": form, "entries": [], "problem": ""}
     items: list[dict[str, Any]] = []

@@ -28,7 +28,7 @@ from raftlog.admin.row_access import RowAccess
 from raftlog.admin.stored_values import key_of
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.apply.transactions.results import ApplyResult, ApplyStatus, decode_apply_result
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import send
 from raftlog.operations.inspection.entries import SUCCEEDED, Visibility, change_line
@@ -45,7 +45,7 @@ MAX_VALUE: Final = 2_000  # characters of an argument or a result
 
 
 def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpResponseBase:
-    settings, access = load_settings(), RowAccess(request)
+    settings, access = current_settings(), RowAccess(request)
     visible = visibility_for(access)
     context["title"] = _("Entry %(index)s") % {"index": f"{index:,}"}
     try:

@@ -4,7 +4,7 @@ from typing import Any, Final
 
 from raftlog.admin.pages import TIMEOUT, node_not_responding
 from raftlog.commands.context import datetime_of
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import send
 from raftlog.operations.membership.requests import ListPastChanges
@@ -14,7 +14,7 @@ SHOWN: Final = 50
 
 def history_context() -> dict[str, Any]:
     try:
-        past = send(load_settings(), ListPastChanges(SHOWN), timeout=TIMEOUT)
+        past = send(current_settings(), ListPastChanges(SHOWN), timeout=TIMEOUT)
     except (RaftlogError, OSError) as error:
         return {"history_error": node_not_responding(error)}
     return {

@@ -6,7 +6,7 @@ made the change, so the page asks the leader whether the cluster already is as t
 
 from typing import Any, Final
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.membership.members import Cluster, poll
 from raftlog.operations.status.report import NodeStatus
@@ -18,7 +18,7 @@ def has_taken_effect(action: str, data: dict[str, Any]) -> bool:
     """Return False if no leader can tell."""
 
     def why_not() -> str:
-        leader = Cluster(load_settings(), leader_timeout=TIMEOUT).status
+        leader = Cluster(current_settings(), leader_timeout=TIMEOUT).status
         return "" if shows_effect(leader, action, data) else "not yet"
 
     try:

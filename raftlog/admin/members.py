@@ -19,7 +19,7 @@ from raftlog.admin.member_history import history_context
 from raftlog.admin.member_repeats import has_taken_effect
 from raftlog.admin.member_tolerance import tolerance_of
 from raftlog.admin.pages import may, refuse_unless, render, report_of_cluster
-from raftlog.conf import addresses, load_settings
+from raftlog.conf import addresses, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import ConfigurationChangeRefused
 from raftlog.models import Cluster as ClusterModel
@@ -94,7 +94,7 @@ class MembershipChange:
     def __init__(self, action: str, data: dict[str, Any], user: str) -> None:
         self.action = action
         self.node_id = str(data.get("node_id", ""))
-        self.cluster = Cluster(load_settings(), leader_timeout=LEADER_TIMEOUT, asked_by=f"{user} in the admin")
+        self.cluster = Cluster(current_settings(), leader_timeout=LEADER_TIMEOUT, asked_by=f"{user} in the admin")
         self.before = self.cluster.configuration
         self._names = names_in(data)
         self.title = title_of(action, data)
@@ -258,8 +258,8 @@ def begin_and_record(request: HttpRequest, change: MembershipChange) -> None:
 def record(request: HttpRequest, change: MembershipChange, message: str) -> Any:
     """Write a row into the admin's history. The row is durable when this returns."""
     # Imported here, because the standalone dashboard uses this module in projects without these apps.
-    from django.contrib.admin.models import CHANGE, LogEntry
-    from django.contrib.contenttypes.models import ContentType
+    from django.contrib.admin.models import CHANGE, LogEntry  # noqa: PLC0415
+    from django.contrib.contenttypes.models import ContentType  # noqa: PLC0415
 
     if not request.user.is_authenticated:
         raise PermissionDenied("the admin history requires a user: log in first")

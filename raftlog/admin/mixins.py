@@ -1,4 +1,4 @@
-"""Mixins for a project's own ModelAdmin classes. Every process imports these, so the pages are imported late."""
+"""Mixins for a project's own ModelAdmin classes."""
 
 from typing import Any
 from urllib.parse import urlencode
@@ -8,6 +8,14 @@ from django.db.models import Model
 from django.http import HttpRequest
 from django.template.response import TemplateResponse
 from django.urls import reverse
+
+from raftlog.conf import current_settings
+
+# Every process imports the admin, but few show these pages.
+lazy from raftlog.admin.pages import may
+lazy from raftlog.admin.row_access import RowAccess
+lazy from raftlog.models import Cluster
+lazy from raftlog.operations.inspection.secrets import has_secret_name
 
 __all__ = ["LogLinkMixin"]
 
@@ -46,18 +54,12 @@ class LogLinkMixin:
 
 
 def _may_see_entries(request: HttpRequest, site: Any, obj: Model) -> bool:
-    from raftlog.admin.pages import may
-    from raftlog.admin.row_access import RowAccess
-    from raftlog.conf import load_settings
-    from raftlog.models import Cluster
-    from raftlog.operations.inspection.secrets import has_secret_name
-
     meta = obj._meta
     return bool(
         site.is_registered(Cluster)
         and site.get_model_admin(Cluster).has_view_permission(request)
         and may(request, "view_log")
-        and router.db_for_write(type(obj), instance=obj) == load_settings().database
+        and router.db_for_write(type(obj), instance=obj) == current_settings().database
         and RowAccess(request).shows(type(obj), obj.pk)
         and not has_secret_name(meta.db_table, meta.pk.column or "")  # the Log hides such a key, and finds nothing
     )

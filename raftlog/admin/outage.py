@@ -11,7 +11,7 @@ from django.template.loader import render_to_string
 from django.urls import NoReverseMatch, reverse
 
 from raftlog.admin.pages import may, report_of_cluster
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.membership.majority import has_majority
@@ -30,7 +30,7 @@ def lacks_majority(request: HttpRequest) -> bool:
 
 def _node_lacks_majority() -> bool:
     try:
-        status = fetch_status(load_settings(), timeout=TIMEOUT)
+        status = fetch_status(current_settings(), timeout=TIMEOUT)
     except RaftlogError, OSError:
         return False
     voters = [node_id for node_id, member in status.members.items() if member.voter]

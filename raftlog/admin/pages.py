@@ -9,7 +9,7 @@ from django.template.response import TemplateResponse
 from django.utils.translation import gettext as _
 
 from raftlog.admin.tenants import is_for_tenant
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.status.collect import collect
 from raftlog.operations.status.report import ClusterReport
@@ -59,5 +59,5 @@ def render(request: HttpRequest, template: str, context: dict[str, Any], status:
 
 def report_of_cluster(settings: Settings | None = None) -> ClusterReport:
     """Return the `raft status` report. Blocks while the nodes are queried."""
-    settings = settings or load_settings()
+    settings = settings or current_settings()
     return collect(settings, lambda target: fetch_status(settings, target, timeout=TIMEOUT), TIMEOUT)

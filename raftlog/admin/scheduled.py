@@ -1,6 +1,6 @@
 """The "Scheduled calls" pages: the waiting and failed calls, which a member of the staff can run or cancel."""
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from django.contrib import admin, messages
@@ -17,16 +17,12 @@ from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.commands.registry import registry
 from raftlog.commands.scheduling.scheduled_states import ORDERING, in_state, state_of
 from raftlog.utils import clock
-from raftlog.utils.lazy import LazyModule
 
-if TYPE_CHECKING:
-    from raftlog.commands.scheduling import schedule, schedule_table
-    from raftlog.commands.values import codec, named
-else:  # every process imports the admin, but few show these pages
-    schedule = LazyModule("raftlog.commands.scheduling.schedule")
-    schedule_table = LazyModule("raftlog.commands.scheduling.schedule_table")
-    codec = LazyModule("raftlog.commands.values.codec")
-    named = LazyModule("raftlog.commands.values.named")
+# Every process imports the admin, but few show these pages.
+lazy from raftlog.admin.log_values import readable
+lazy from raftlog.commands.scheduling import schedule, schedule_table
+lazy from raftlog.commands.values import codec, named
+lazy from raftlog.operations.inspection.secrets import failure_without_secrets, without_secrets
 
 LISTED_CHARACTERS: Final = 100  # of a call's arguments, in the list
 STATE_NAMES: Final = {
@@ -36,7 +32,7 @@ STATE_NAMES: Final = {
     "failed": _("Failed"),
 }
 
-Calls = QuerySet[ScheduledCall]
+type Calls = QuerySet[ScheduledCall]
 
 
 class StateFilter(admin.SimpleListFilter):
@@ -145,8 +141,6 @@ class ScheduledCallAdmin(ConfirmedActionsAdmin):
 
     @admin.display(description=_("traceback"))
     def traceback(self, call: ScheduledCall) -> str:
-        from raftlog.operations.inspection.secrets import failure_without_secrets  # late, as in _shown()
-
         failure, body = read_failure(bytes(call.failure)), _body_of(call)
         arguments = named.plain(body.arguments) if body else {}
         message, traceback = failure_without_secrets(
@@ -196,10 +190,6 @@ def _arguments_of(call: ScheduledCall) -> list[str]:
 
 
 def _shown(call: ScheduledCall, values: dict[str, Any]) -> list[str]:
-    # Imported late, because every process imports the admin and few show these pages.
-    from raftlog.admin.log_values import readable
-    from raftlog.operations.inspection.secrets import without_secrets
-
     return [f"{name}={readable(value)!r}" for name, value in without_secrets(call.command, values).items()]
 
 

@@ -1,6 +1,6 @@
 """The "Schedules" page: each periodic command with its last outcome and its next time."""
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.contrib import admin, messages
 from django.db.models import QuerySet
@@ -12,13 +12,9 @@ from django.utils.translation import ngettext
 from raftlog.admin.confirmed_actions import ConfirmedActionsAdmin, formatted_time
 from raftlog.apply.metadata.tables import Schedule
 from raftlog.utils import clock
-from raftlog.utils.lazy import LazyModule
 
-if TYPE_CHECKING:
-    from raftlog.commands.scheduling import periodic, schedule
-else:  # every process imports the admin, but few show this page
-    periodic = LazyModule("raftlog.commands.scheduling.periodic")
-    schedule = LazyModule("raftlog.commands.scheduling.schedule")
+# Every process imports the admin, but few show these pages.
+lazy from raftlog.commands.scheduling import periodic, schedule
 
 NO_NEXT_TIME: Final = {
     "paused": _("Paused by %(user)s at %(paused_at)s"),

@@ -11,13 +11,13 @@ from raftlog.admin.pages import render
 from raftlog.admin.permissions import may_view
 from raftlog.apply.metadata.sessions import SESSION_TTL, read_sessions
 from raftlog.apply.metadata.tables import AppliedIndex, has_tables
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 
 SHOWN: Final = 100
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
-    alias = load_settings().database
+    alias = current_settings().database
     context["has_tables"] = has_tables(connections[alias])
     if context["has_tables"]:
         context |= found(alias) | {"app_tables": app_tables(request, alias)}

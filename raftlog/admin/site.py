@@ -14,14 +14,18 @@ from raftlog.admin.idle_sessions import without_extending_session
 from raftlog.admin.tabs import PAGES, Page, module_of
 from raftlog.utils.staleness import local_reads
 
+# Every process imports the admin, but few show these pages.
+lazy from raftlog.admin.live import issue_ticket, poll
+lazy from raftlog.admin.pages import may, refuse_unless
+lazy from raftlog.client.reads import catch_up_if_possible
+lazy from raftlog.node.live import LIVE_PATH
+
 
 def despite_outage(view: Callable[..., HttpResponseBase]) -> Callable[..., HttpResponseBase]:
     """Let a view find the Django session and the permissions without a leader, when these pages are needed most."""
 
     @wraps(view)
     def wrapper(request: HttpRequest, **parameters: Any) -> HttpResponseBase:
-        from raftlog.client.reads import catch_up_if_possible
-
         catch_up_if_possible()
         with local_reads():
             response = view(request, **parameters)
@@ -54,20 +58,12 @@ class ClusterAdmin(ReadOnlyAdmin):
 
     def show(self, page: Page, request: HttpRequest, module: str = "", **parameters: Any) -> HttpResponseBase:
         """Show a page, or the `module` of a page that has its tab and its permission."""
-        # Imported late, because every process imports the admin and few show these pages.
-        from raftlog.admin.pages import may, refuse_unless
-        from raftlog.node.live import LIVE_PATH
-
         refuse_unless(request, "view_cluster")
         if page.permission:
             refuse_unless(request, page.permission)
         if page.live and request.method == "GET" and "since" in request.GET:
-            from raftlog.admin.live import poll
-
             return poll(request, page.name)
         if page.live and request.method == "GET" and "ticket" in request.GET:
-            from raftlog.admin.live import issue_ticket
-
             return issue_ticket(request, page.name)
         request.current_app = self.admin_site.name
         tabs = [tab for tab in PAGES if not tab.permission or may(request, tab.permission)]

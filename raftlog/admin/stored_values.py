@@ -12,7 +12,7 @@ from django.db.models import Model
 from django.utils import timezone
 
 from raftlog.apply.metadata.table_names import models_by_table
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.operations.inspection.secrets import is_hidden
 
 ROW_OPERATIONS: Final = ("insert", "update", "add", "delete")
@@ -88,5 +88,5 @@ def python_value(field: Any, stored: Any) -> Any:
         return datetime.timedelta(microseconds=stored)
     value = field.to_python(stored)
     if isinstance(value, datetime.datetime) and django_settings.USE_TZ and timezone.is_naive(value):
-        return timezone.make_aware(value, connections[load_settings().database].timezone)
+        return timezone.make_aware(value, connections[current_settings().database].timezone)
     return value

@@ -16,7 +16,7 @@ from raftlog.parts import PARTS
 # Django's `vendor` -> the engine's package. They are imported on first use, because their drivers are optional.
 _PACKAGES: Final = {"sqlite": "raftlog.backends.sqlite3"} | {part.vendor: part.package for part in PARTS if part.vendor}
 
-Query = Callable[[str], list[Any]]  # runs SQL, and returns its rows
+type Query = Callable[[str], list[Any]]  # runs SQL, and returns its rows
 
 
 class Administration(ABC):

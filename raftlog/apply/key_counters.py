@@ -12,7 +12,7 @@ from typing import Any
 from raftlog.apply.administration import engine_module
 from raftlog.apply.transactions.write_set import WriteSet
 
-Counters = dict[str, int]  # a counter's name -> the last key that it has issued
+type Counters = dict[str, int]  # a counter's name -> the last key that it has issued
 
 
 class KeyCounters(ABC):

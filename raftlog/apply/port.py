@@ -9,17 +9,17 @@ This module has no models, because backends are imported before Django's apps ar
 import contextlib
 from collections.abc import Callable
 from contextlib import AbstractContextManager
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from django.core.exceptions import ImproperlyConfigured
 
-if TYPE_CHECKING:  # every process loads the ports, but not what passes through them
-    from raftlog.apply.modes import Mode
-    from raftlog.apply.transactions.applier import AdmitGroup, BaseApplier
-    from raftlog.apply.transactions.fingerprint import Unhashed
-    from raftlog.apply.transactions.report import ApplyReport
-    from raftlog.apply.transactions.write_set import CallGroup, UpkeepStatement, WriteSet
-    from raftlog.raft.server.problems import Problem
+# Every process loads the ports, but not what passes through them.
+lazy from raftlog.apply.modes import Mode
+lazy from raftlog.apply.transactions.applier import AdmitGroup, BaseApplier
+lazy from raftlog.apply.transactions.fingerprint import Unhashed
+lazy from raftlog.apply.transactions.report import ApplyReport
+lazy from raftlog.apply.transactions.write_set import CallGroup, UpkeepStatement, WriteSet
+lazy from raftlog.raft.server.problems import Problem
 
 
 class LocalTransaction(Protocol):

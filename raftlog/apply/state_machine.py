@@ -37,7 +37,7 @@ from raftlog.apply.metadata.tables import ensure_tables, read_diverged, write_di
 from raftlog.apply.modes import Mode, RetryBatch
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions.write_set import UpkeepStatement
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions.apply import ApplyStopped, DatabaseReplaced, UnknownEntry
 from raftlog.raft.consensus.entries import TRANSACTION, EntryBatch
 from raftlog.raft.server.ports import ApplyProgress, Outcome
@@ -111,7 +111,7 @@ class DatabaseStateMachine:
         self._committing: BatchEffects | None = None
         # How many of the next batches begin in Mode.GUARDED. Changes: apply(), first_mode().
         self._guarded_left = 0
-        self.feed = FeedWriter(load_settings().change_feed_entries)
+        self.feed = FeedWriter(current_settings().change_feed_entries)
         # The database's log position as of the last commit. Changes: _finish(), _start_over().
         self._applied, diverged = self._load()
         # Shared with the thread that compares nodes.

@@ -1,6 +1,6 @@
 """The cursor of a request whose user has not been loaded yet (middleware/actor.py)."""
 
-from typing import Any
+from typing import Any, override
 
 from django.db.backends.utils import CursorWrapper
 
@@ -11,10 +11,12 @@ from raftlog.sql.writes import may_write
 class UserLoadingCursor(CursorWrapper):
     """Wraps Django's cursor, and loads the user before a statement that writes, as the view itself could have done."""
 
+    @override
     def execute(self, sql: Any, params: Any = None) -> Any:
         self._load_user_for(sql)
         return self.cursor.execute(sql, params)
 
+    @override
     def executemany(self, sql: Any, param_list: Any) -> Any:
         self._load_user_for(sql)
         return self.cursor.executemany(sql, param_list)

@@ -4,7 +4,7 @@ import contextlib
 import weakref
 from collections.abc import Iterator
 from functools import cache, partial
-from typing import Any
+from typing import Any, override
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS
@@ -16,14 +16,16 @@ from raftlog.backends.derived import combined
 from raftlog.backends.transaction import BaseTransaction, State
 from raftlog.client.actor import needs_user
 from raftlog.client.in_command import in_command
-from raftlog.client.propose import limits
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.conf.aliases import is_second_alias
 from raftlog.conf.declaration import MIB
 from raftlog.conf.platforms import require_unix
 from raftlog.exceptions.database import NotReplicable, ReadNotConfirmed
 from raftlog.utils import forks, staleness
 from raftlog.utils.upstream import require
+
+# Only a project with a stock `default` database loads this package.
+lazy from raftlog.client.beside_default.writes import guard_writes, refuse_unseen_write
 
 require(BaseDatabaseWrapper, "_prepare_cursor", "close_if_health_check_failed", "close_if_unusable_or_obsolete")
 
@@ -44,10 +46,9 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
         super().__init__(*args, **kwargs)
         self._is_beside_default = self.alias not in (DEFAULT_DB_ALIAS, NO_DB_ALIAS)
         if self._is_beside_default:
-            from raftlog.client.beside_default.writes import guard_writes  # only such a project loads the package
-
             self.execute_wrappers.append(guard_writes)
 
+    @override
     def __init_subclass__(cls) -> None:
         """If a subclass replaces a class such as `ops_class`, combine its class with raftlog's (derived.py)."""
         super().__init_subclass__()
@@ -61,6 +62,7 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
         """The transaction of the open raw connection."""
         raise NotImplementedError
 
+    @override
     def connect(self) -> None:
         require_unix()
         forks.notice()
@@ -77,27 +79,29 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
                 "replicated. Its get_connection_params() and get_new_connection() must call super()."
             )
         if self._is_beside_default:
-            from raftlog.client.beside_default.writes import refuse_unseen_write
-
             self.local_transaction.before_send = partial(refuse_unseen_write, weakref.proxy(self))
         self._begin_work()
 
     # Connecting must not wait for a leader. The receivers of connection_created are the project's, so they do.
 
+    @override
     def get_new_connection(self, conn_params: dict[str, Any]) -> Any:
         with staleness.local_reads():
             return super().get_new_connection(conn_params)
 
+    @override
     def init_connection_state(self) -> None:
         with staleness.local_reads():
             super().init_connection_state()
 
+    @override
     def close_if_unusable_or_obsolete(self) -> None:
         """Django calls this around each request, and task runners around each task (rule: fresh reads)."""
         with staleness.local_reads():  # it may probe the connection
             super().close_if_unusable_or_obsolete()
         self._begin_work()
 
+    @override
     def close_if_health_check_failed(self) -> None:
         if self.health_check_enabled and not self.health_check_done:  # this runs before every query
             with staleness.local_reads():
@@ -108,28 +112,33 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
         if hasattr(self.connection, "interceptor"):
             self.local_transaction.starts_work = True
 
+    @override
     def may_have_snapshot(self) -> bool:
         return self.connection is not None and self.local_transaction.state not in (State.IDLE, State.BEGUN)
 
+    @override
     def has_conflicted(self) -> bool:
         return self.connection is not None and self.local_transaction.has_conflicted()
 
+    @override
     def ensure_connection(self) -> None:
         forks.notice()
         # The second alias would miss the command's changes, and wait for its locks.
-        if in_command.get() and is_second_alias(self.alias, limits().alias):
-            raise NotReplicable(f"a command cannot use the second alias {self.alias!r}: use {limits().alias!r}")
+        if in_command.get() and is_second_alias(self.alias, replicated := current_settings().database):
+            raise NotReplicable(f"a command cannot use the second alias {self.alias!r}: use {replicated!r}")
         super().ensure_connection()
 
     def _prepare_cursor(self, cursor: Any) -> Any:
         prepared = super()._prepare_cursor(cursor)  # type: ignore[misc]
         return UserLoadingCursor(prepared, self) if needs_user() else prepared
 
+    @override
     def close(self) -> None:
         forks.notice()
         super().close()
 
     @contextlib.contextmanager
+    @override
     def applying(self) -> Iterator[TransactionPort]:
         port = self.open_apply_port()
         try:
@@ -138,6 +147,7 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
             with self.wrap_database_errors:
                 port.leave()
 
+    @override
     def apply_port(self) -> TransactionPort:
         return self.open_apply_port()
 
@@ -150,6 +160,6 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
 def max_transaction_bytes() -> int:
     """Read the limit once per process, because loading the settings takes as long as opening a connection."""
     try:
-        return load_settings().max_transaction_bytes
+        return current_settings().max_transaction_bytes
     except ImproperlyConfigured:  # the system checks report the error
         return 8192 * MIB

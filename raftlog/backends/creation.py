@@ -9,16 +9,16 @@ import secrets
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any
+from typing import Any, override
 
 from django.conf import settings
 from django.db.backends.base.creation import BaseDatabaseCreation
 from django.utils.module_loading import import_string
 
 from raftlog.client.node_log import log_replaced
-from raftlog.client.propose import limits, proposing_to, refuse_node, set_proposer_factory
+from raftlog.client.propose import proposing_to, refuse_node, set_proposer_factory
 from raftlog.client.transaction_log import InlineLog
-from raftlog.conf import absorb_environment
+from raftlog.conf import absorb_environment, current_settings, forget_settings
 from raftlog.conf.platforms import require_unix
 
 # The settings that would let a test reach the real cluster.
@@ -34,18 +34,22 @@ def is_test_database(alias: str) -> bool:
 class InlineTestDatabases(BaseDatabaseCreation):
     """A mixin for the stock DatabaseCreation of either vendor."""
 
+    @override
     def create_test_db(self, *args: Any, **kwargs: Any) -> str:
         self.isolate()
         return super().create_test_db(*args, **kwargs)
 
+    @override
     def set_as_test_mirror(self, primary_settings_dict: Any) -> None:
         self.isolate()
         super().set_as_test_mirror(primary_settings_dict)
 
+    @override
     def setup_worker_connection(self, _worker_id: int) -> None:
         self.isolate()  # a spawned worker inherits nothing
         super().setup_worker_connection(_worker_id)
 
+    @override
     def destroy_test_db(
         self, old_database_name: str | None = None, verbosity: int = 1, keepdb: bool = False, suffix: str | None = None
     ) -> None:
@@ -63,7 +67,7 @@ class InlineTestDatabases(BaseDatabaseCreation):
         stack = ExitStack()
         _isolated[alias] = stack
         stack.enter_context(log_replaced(alias, InlineLog()))
-        if alias != limits().alias:
+        if alias != current_settings().database:
             return
         # This stays in effect after the test database is gone, for example when a lock is released at exit.
         set_proposer_factory(refuse_node)
@@ -76,3 +80,4 @@ class InlineTestDatabases(BaseDatabaseCreation):
             "ADDRESS": "ws://127.0.0.1:1",  # nothing listens on this port
             "DATA_DIR": Path(tempfile.gettempdir(), f"raftlog-test-{secrets.token_hex(8)}"),
         }
+        forget_settings()

@@ -25,11 +25,12 @@ from django.db.migrations import (
 )
 from django.db.migrations.operations.base import Operation
 from django.db.models import Field, Model
+lazy from django.db.migrations.loader import MigrationLoader  # only `migrate` needs it
 
 from raftlog.django_internals.testing import is_testing
 
 # Two models' labels in lower case, such as "shop.item".
-Link = tuple[str, str]
+type Link = tuple[str, str]
 
 
 class FormerModels:
@@ -83,8 +84,6 @@ class FormerModels:
 
     @cached_property
     def _operations(self) -> list[tuple[str, Operation]]:
-        from django.db.migrations.loader import MigrationLoader  # only `migrate` needs it
-
         migrations = sorted(MigrationLoader(None).disk_migrations.items())
         return [(app, each) for (app, _), migration in migrations for each in _with_parts(migration.operations)]
 

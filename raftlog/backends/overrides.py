@@ -2,7 +2,7 @@
 
 import sys
 from functools import cache
-from typing import Any
+from typing import Any, override
 
 from django.db import DEFAULT_DB_ALIAS
 from django.db.backends.base.client import BaseDatabaseClient
@@ -13,12 +13,13 @@ from django.db.models.sql.compiler import SQLCompiler
 from django.db.transaction import TransactionManagementError
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES
-from raftlog.client.propose import limits
+from raftlog.conf import current_settings
 
 
 class OwnTablesHidden(BaseDatabaseIntrospection):
     """Hides raftlog's own tables from Django's introspection."""
 
+    @override
     def get_table_list(self, cursor: Any) -> list[Any]:
         return [table for table in super().get_table_list(cursor) if table.name not in OWN_TABLES]
 
@@ -26,6 +27,7 @@ class OwnTablesHidden(BaseDatabaseIntrospection):
 class ReadOnlyShell(BaseDatabaseClient):
     """Says why `dbshell` is read-only, which each backend arranges. Its writes would reach only this host."""
 
+    @override
     def runshell(self, parameters: Any) -> None:
         sys.stderr.write(
             "This shell is read-only, because its writes would not be replicated. To write, use a migration, or run "
@@ -40,6 +42,7 @@ class LocksNeedTransaction(BaseDatabaseOperations):
     A plain atomic() then opens on `default`, so the query would lock nothing, and Django ignores that on SQLite.
     """
 
+    @override
     def compiler(self, compiler_name: str) -> Any:
         found: Any = super().compiler(compiler_name)
         return _with_lock_check(found) if compiler_name == "SQLCompiler" else found
@@ -51,8 +54,13 @@ def _with_lock_check(compiler: type) -> type:
 
 
 class _LockCheckingCompiler(SQLCompiler):
+    @override
     def as_sql(self, *args: Any, **kwargs: Any) -> Any:
-        if self.query.select_for_update and limits().alias != DEFAULT_DB_ALIAS and self.connection.get_autocommit():
+        if (
+            self.query.select_for_update
+            and current_settings().database != DEFAULT_DB_ALIAS
+            and self.connection.get_autocommit()
+        ):
             alias = self.connection.alias
             raise TransactionManagementError(
                 f"select_for_update cannot be used outside of a transaction on {alias!r}, and a plain atomic() opens "
@@ -67,6 +75,7 @@ class LockingSchemaEditor(BaseDatabaseSchemaEditor):
 
     connection: Any
 
+    @override
     def __enter__(self) -> Any:
         if not self.collect_sql:
             self.connection.ensure_connection()
@@ -77,6 +86,7 @@ class LockingSchemaEditor(BaseDatabaseSchemaEditor):
             self._unlock_schema()
             raise
 
+    @override
     def __exit__(self, *exc_info: Any) -> None:
         try:
             super().__exit__(*exc_info)

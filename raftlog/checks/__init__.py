@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import nullcontext
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 import django
 from django.apps import apps
@@ -36,21 +36,14 @@ from raftlog.operations.recovery.local_state import IN_PROCESS_CACHES, local_med
 from raftlog.parts import ExtensionPoint
 from raftlog.raft.transport.certificates import HOW_TO_MAKE
 from raftlog.snapshots.published import why_path_is_published
-from raftlog.utils.lazy import LazyModule
 from raftlog.utils.staleness import local_reads
 
-if TYPE_CHECKING:
-    from raftlog.backends.sqlite3 import checks as sqlite_checks
-    from raftlog.checks import migrations as migration_checks
-    from raftlog.checks import relations as relation_checks
-    from raftlog.operations.moving import guard as move_guard
-    from raftlog.snapshots import unreplicated
-else:  # every process registers the checks, but a web server runs none
-    sqlite_checks = LazyModule("raftlog.backends.sqlite3.checks")
-    migration_checks = LazyModule("raftlog.checks.migrations")
-    relation_checks = LazyModule("raftlog.checks.relations")
-    move_guard = LazyModule("raftlog.operations.moving.guard")
-    unreplicated = LazyModule("raftlog.snapshots.unreplicated")
+# Every process registers the checks, but a web server runs none.
+lazy from raftlog.backends.sqlite3 import checks as sqlite_checks
+lazy from raftlog.checks import migrations as migration_checks
+lazy from raftlog.checks import relations as relation_checks
+lazy from raftlog.operations.moving import guard as move_guard
+lazy from raftlog.snapshots import unreplicated
 
 TAG: Final = "raftlog"
 NEWEST_DJANGO: Final = (6, 1)  # the newest feature release that the tests have passed on
@@ -74,8 +67,8 @@ LATE_DEPENDENCIES: Final = {
 }
 
 # A check's implementation. The function is only called with valid raftlog settings.
-Finder = Callable[[Settings], Iterator[CheckMessage]]
-Check = Callable[..., list[CheckMessage]]
+type Finder = Callable[[Settings], Iterator[CheckMessage]]
+type Check = Callable[..., list[CheckMessage]]
 
 
 class ChecksModule(Protocol):
@@ -106,7 +99,7 @@ def check(
     def declare(find: Finder) -> Check:
         def run(app_configs: Any = None, databases: Any = None, **kwargs: Any) -> list[CheckMessage]:
             try:
-                settings = conf.load_settings()
+                settings = conf.load_settings()  # noqa: TID251
             except conf.SettingsError:
                 return []  # check_settings() reports the problem
             alias = settings.database

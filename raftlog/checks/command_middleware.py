@@ -2,7 +2,7 @@
 
 import sys
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage
@@ -11,13 +11,9 @@ from django.core.exceptions import ImproperlyConfigured
 from raftlog.checks import check, error
 from raftlog.commands.registry import registry
 from raftlog.conf import Settings
-from raftlog.utils.lazy import LazyModule
 
-if TYPE_CHECKING:
-    from raftlog.commands.middleware import base, loading
-else:  # every process registers the checks, but a web server runs none
-    base = LazyModule("raftlog.commands.middleware.base")
-    loading = LazyModule("raftlog.commands.middleware.loading")
+# Every process registers the checks, but a web server runs none.
+lazy from raftlog.commands.middleware import base, loading
 
 # Not all of these have to be in INSTALLED_APPS, but a project that uses one has imported it with its models or backend.
 _TENANT_PACKAGES: Final = ("django_tenants", "tenant_schemas", "django_pgschemas", "django_multitenant")

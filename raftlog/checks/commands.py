@@ -3,7 +3,7 @@
 import contextlib
 from collections import Counter
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 from django.core.checks import CheckMessage, Tags
@@ -15,15 +15,10 @@ from raftlog.checks import check, error, warning
 from raftlog.commands.registry import idempotent_result_types, registry
 from raftlog.conf import Settings
 from raftlog.exceptions import CommandNotSupported
-from raftlog.utils.lazy import LazyModule
 
-if TYPE_CHECKING:
-    from raftlog.commands.middleware import wrapping
-    from raftlog.commands.values import codec, named
-else:  # every process registers the checks, but few find a waiting call
-    wrapping = LazyModule("raftlog.commands.middleware.wrapping")
-    codec = LazyModule("raftlog.commands.values.codec")
-    named = LazyModule("raftlog.commands.values.named")
+# Every process registers the checks, but few find a waiting call.
+lazy from raftlog.commands.middleware import wrapping
+lazy from raftlog.commands.values import codec, named
 
 PAGE_ROWS: Final = 200  # each may take MAX_COMMAND_BYTES
 

@@ -33,8 +33,8 @@ _STOP_FIRST: Final = (
 )
 
 # Id, message and hint of a system check (raftlog.checks).
-Found = tuple[str, str, str]
-OldModels = dict[tuple[str, str], ModelState]
+type Found = tuple[str, str, str]
+type OldModels = dict[tuple[str, str], ModelState]
 
 
 def find_breaking(alias: str) -> list[Found]:

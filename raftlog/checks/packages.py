@@ -10,6 +10,7 @@ from django.apps import apps
 from django.conf import settings as django_settings
 from django.core.checks import CheckMessage
 from django.db import connections, router
+lazy from django.db.migrations.loader import MigrationLoader
 
 from raftlog.backends import ENGINES
 from raftlog.checks import check, error, warning
@@ -64,8 +65,6 @@ def check_view_migrations(settings: Settings) -> Iterator[CheckMessage]:
     """E023: django-db-views writes the ENGINE into each migration, and skips the operation under any other."""
     if not apps.is_installed("django_db_views"):
         return
-    from django.db.migrations.loader import MigrationLoader
-
     engine = connections.settings[settings.database]["ENGINE"]
     stock = getattr(django_settings, "RAFTLOG_WRAPPED_ENGINE", "")
     stock = stock or next((name for name, ours in ENGINES.items() if ours == engine), "")

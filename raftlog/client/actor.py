@@ -71,11 +71,8 @@ def activate(new: Actor | None) -> None:
 
 @contextmanager
 def acting_as(new: Actor | LazyActor) -> Iterator[None]:
-    token = _current.set(new)
-    try:
+    with _current.set(new):
         yield
-    finally:
-        _current.reset(token)
 
 
 @block

@@ -16,7 +16,7 @@ from django.db.backends.base.schema import BaseDatabaseSchemaEditor
 from django.db.migrations import Migration, RunPython, SeparateDatabaseAndState
 from django.db.migrations.operations.base import Operation
 
-from raftlog.conf import is_beside_default, load_settings
+from raftlog.conf import current_settings, is_beside_default
 from raftlog.conf.aliases import is_second_alias
 from raftlog.django_internals.handlers import wrapping_queries
 from raftlog.django_internals.migrations import call_before, renames_content_type, wrap_operation
@@ -49,7 +49,7 @@ def refuse_write_to(alias: str) -> None:
 
 
 def _is_replicated(alias: str) -> bool:
-    replicated = load_settings().database
+    replicated = current_settings().database
     return alias == replicated or is_second_alias(alias, replicated)
 
 
@@ -78,15 +78,11 @@ def _run(
     editor: BaseDatabaseSchemaEditor,
     *states: Any,
 ) -> None:
-    token = running.set(DataMigration(migration, hints, editor.connection.alias))
-    try:
-        with ExitStack() as stack:
-            for connection in connections.all() if is_beside_default() else ():
-                if connection is not editor.connection:
-                    stack.enter_context(wrapping_queries(connection, _guard_writes, is_outermost=True))
-            method(app_label, editor, *states)
-    finally:
-        running.reset(token)
+    with running.set(DataMigration(migration, hints, editor.connection.alias)), ExitStack() as stack:
+        for connection in connections.all() if is_beside_default() else ():
+            if connection is not editor.connection:
+                stack.enter_context(wrapping_queries(connection, _guard_writes, is_outermost=True))
+        method(app_label, editor, *states)
 
 
 def _guard_writes(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:

@@ -10,14 +10,14 @@ import enum
 import math
 from collections.abc import Callable, Iterable, Mapping
 
-from raftlog.client.propose import limits
 from raftlog.client.transaction_log import TransactionLog
+from raftlog.conf import current_settings
 from raftlog.raft.server.lease_page import ReadLease
 from raftlog.raft.server.table_marks import EVERYTHING
 from raftlog.utils import staleness
 
 # Returns the marks of the tables that a statement may read. It is called only if some tables are marked.
-ReadTables = Callable[[ReadLease], int]
+type ReadTables = Callable[[ReadLease], int]
 
 
 class Freshness(enum.Enum):
@@ -42,7 +42,7 @@ def marks_of_names(names: Iterable[str], marks_by_name: Mapping[str, int]) -> in
 
 def allowed_staleness() -> float:
     """Return the seconds by which the next statement may be behind."""
-    return staleness.allowed(limits().max_staleness)
+    return staleness.allowed(current_settings().max_staleness)
 
 
 def check(log: TransactionLog, read_tables: ReadTables = all_tables) -> Freshness:

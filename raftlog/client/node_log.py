@@ -15,7 +15,7 @@ from raftlog.client.session import ClientSession
 from raftlog.client.transaction_log import InlineLog, TransactionLog
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.client.write_lock import ClusterWriteLocks, HeldWriteLock
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.conf.aliases import is_second_alias
 from raftlog.exceptions import NotProposed, RaftlogError
 from raftlog.exceptions.base import NotInLog
@@ -66,7 +66,7 @@ class NodeLog:
     is_inline = False
 
     def __init__(self) -> None:
-        self._timeout = (settings := load_settings()).proposal_timeout
+        self._timeout = (settings := current_settings()).proposal_timeout
         self.node_id = settings.node_id
         self._data_dir = settings.data_dir.absolute()
         self._write_locks = ClusterWriteLocks()
@@ -247,11 +247,11 @@ def log_for(alias: str) -> TransactionLog:
 
     A second alias for the replicated database shares the same log.
     """
-    if is_second_alias(alias, replicated := propose.limits().alias):
+    if is_second_alias(alias, replicated := current_settings().database):
         alias = replicated
     log = _logs.get(alias)
     if log is None:
-        log = _logs.setdefault(alias, NodeLog() if load_settings().database == alias else InlineLog())
+        log = _logs.setdefault(alias, NodeLog() if current_settings().database == alias else InlineLog())
     return log
 
 

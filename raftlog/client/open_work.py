@@ -13,7 +13,7 @@ from pathlib import Path
 
 from django.core.exceptions import ImproperlyConfigured
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.raft.log.markers import OPEN_WORK
 from raftlog.utils.blocks import block
 
@@ -55,7 +55,7 @@ class OpenWork:
 @functools.cache
 def own_data_dir() -> Path:
     """Raises ImproperlyConfigured."""
-    return load_settings().data_dir.absolute()
+    return current_settings().data_dir.absolute()
 
 
 def is_locked(descriptor: int) -> bool:

@@ -9,10 +9,7 @@ import functools
 import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Final, NamedTuple, NoReturn, Protocol
-
-from django.core.signals import setting_changed
-from django.dispatch import receiver
+from typing import Any, Final, NoReturn, Protocol
 
 from raftlog.apply.failures import SESSION_EXPIRED
 from raftlog.apply.metadata.sessions import SESSION_TTL
@@ -21,7 +18,7 @@ from raftlog.client.answer import PendingAnswer
 from raftlog.client.refusals import refusal_of
 from raftlog.client.session import ANSWER_GRACE, ClientSession, Pending
 from raftlog.client.waits import Wait, WaitEvent
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.django_internals.testing import is_testing
 from raftlog.exceptions import OutcomeUnknown, SessionExpired
 from raftlog.exceptions.base import NotInLog
@@ -56,34 +53,6 @@ class InlineProposer(Proposer, Protocol):
 
     def logged_calls(self) -> list[tuple[tuple[int, int], int, CallRecord]]:
         """Return the position, log time and record of each call, for history(). Raises HistoryUnavailable."""
-
-
-class Limits(NamedTuple):
-    """The settings that a proposal or a read needs."""
-
-    alias: str
-    timeout: float
-    max_command_bytes: int
-    max_staleness: float
-    idempotency_key_lifetime: float
-
-
-@functools.cache
-def limits() -> Limits:
-    settings = load_settings()
-    return Limits(
-        settings.database,
-        settings.proposal_timeout,
-        settings.max_command_bytes,
-        settings.max_staleness,
-        settings.idempotency_key_lifetime,
-    )
-
-
-@receiver(setting_changed)
-def _forget_limits(*, setting: str, **kwargs: Any) -> None:
-    if setting == "RAFTLOG":
-        limits.cache_clear()
 
 
 # This process's session and its connection to the node
@@ -224,7 +193,7 @@ def missing_space(space: RequiredSpace) -> str:
     A fast writer can fill a small disk with entries that compaction is about to remove, so a failed check is repeated.
     The caller waits for the repetition, and not the node, whose threads must stay free to report the full disk.
     """
-    deadline = clock.monotonic() + min(SPACE_TIMEOUT, limits().timeout)
+    deadline = clock.monotonic() + min(SPACE_TIMEOUT, current_settings().proposal_timeout)
     with Wait(WaitEvent.NODE):
         while True:
             is_last = clock.monotonic() >= deadline  # before the check, whose answer may be old when it arrives

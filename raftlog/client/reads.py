@@ -25,6 +25,7 @@ from raftlog.client.in_command import in_command
 from raftlog.client.node_log import log_for
 from raftlog.client.read_rounds import current_rounds, not_confirmed
 from raftlog.client.waits import Wait, WaitEvent
+from raftlog.conf import current_settings
 from raftlog.conf.aliases import non_atomic_decorator
 from raftlog.exceptions import InsideTransaction
 from raftlog.exceptions.database import ReadNotConfirmed
@@ -93,7 +94,7 @@ def _fetch_open_results(alias: str) -> None:
 @forks.using_node
 def catch_up_if_possible() -> None:
     """Wait briefly for this host to be up to date, before local reads that must also work during an outage."""
-    if not log_for(propose.limits().alias).is_inline:
+    if not log_for(current_settings().database).is_inline:
         with contextlib.suppress(ReadNotConfirmed):
             current_rounds().confirm(0.0, STALENESS_TIMEOUT)
 
@@ -134,7 +135,7 @@ class Barrier(contextlib.ContextDecorator):
 
     @forks.using_node
     def _wait(self) -> None:
-        alias = propose.limits().alias
+        alias = current_settings().database
         refuse_inside_transaction(alias, self._name)
         if log_for(alias).is_inline:
             return
@@ -151,7 +152,7 @@ class Barrier(contextlib.ContextDecorator):
         """Like _wait(), but without blocking the thread that all synchronous code shares while the leader answers."""
         if self._seconds == math.inf:
             return
-        alias = propose.limits().alias
+        alias = current_settings().database
         await sync_to_async(refuse_inside_transaction)(alias, self._name)
         if log_for(alias).is_inline:
             return
@@ -220,7 +221,7 @@ def linearizable[Function: Callable[..., Any]](
         ReadNotConfirmed: No node or leader confirmed the read in time, or this host's database has diverged.
         InsideTransaction: Used in a transaction that has already run a query, or inside a command.
     """
-    barrier = Barrier("linearizable()", propose.limits().timeout if timeout is None else timeout)
+    barrier = Barrier("linearizable()", current_settings().proposal_timeout if timeout is None else timeout)
     return barrier if function is None else barrier(function)
 
 

@@ -1,7 +1,7 @@
 """TransactionLog is the interface through which a database backend commits transactions to the log."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from raftlog.apply.transactions.results import ApplyResult
 from raftlog.apply.transactions.write_set import WriteSet
@@ -10,9 +10,7 @@ from raftlog.raft.coordinator.messages import AllocatedKeys, KeyRequest
 from raftlog.raft.log.access import make_database
 from raftlog.raft.server.lease_page import ReadLease
 from raftlog.utils import clock
-
-if TYPE_CHECKING:
-    from raftlog.apply.transactions.applier import BaseApplier
+lazy from raftlog.apply.transactions.applier import BaseApplier
 
 
 class TransactionLog(Protocol):

@@ -165,11 +165,9 @@ class Wait:
 @contextmanager
 def timed() -> Iterator[dict[WaitEvent, float]]:
     """Yield a dictionary to which the waits inside this block add their seconds."""
-    token = _totals.set(seconds := {})  # type: ignore[var-annotated]
-    try:
+    seconds: dict[WaitEvent, float] = {}
+    with _totals.set(seconds):
         yield seconds
-    finally:
-        _totals.reset(token)
 
 
 def count_conflict(tables: Iterable[str] = ()) -> None:

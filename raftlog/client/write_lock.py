@@ -37,11 +37,8 @@ _is_for_commands: ContextVar[bool] = ContextVar("raftlog_claims_for_commands", d
 @contextmanager
 def claiming_for_commands() -> Iterator[None]:
     """Identify the claims in this block as the command worker's (rule: fair queue)."""
-    token = _is_for_commands.set(True)
-    try:
+    with _is_for_commands.set(True):
         yield
-    finally:
-        _is_for_commands.reset(token)
 
 
 def despite_restart[Result](ask: Callable[[], Result], timeout: float) -> Result:

@@ -8,7 +8,6 @@ from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
 
-from raftlog.client.propose import limits
 from raftlog.commands import propose as proposing
 from raftlog.commands.context import CommandContext
 from raftlog.commands.function import DEFAULT_TIME_LIMIT, CommandFunction, Function
@@ -16,6 +15,7 @@ from raftlog.commands.options import SCHEDULE_OPTIONS, CommandToPropose, Command
 from raftlog.commands.other_databases import direct_call
 from raftlog.commands.registry import registry
 from raftlog.commands.scheduling import schedule as scheduling
+from raftlog.conf import current_settings
 
 
 class Command[**P, R](CommandFunction):
@@ -28,7 +28,7 @@ class Command[**P, R](CommandFunction):
     """
 
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
-        with direct_call(limits().alias):
+        with direct_call(current_settings().database):
             return cast("R", self.function(*args, **kwargs))
 
     def propose(self, /, *args: P.args, **kwargs: P.kwargs) -> R:
@@ -157,7 +157,7 @@ class ContextCommand[**P, R](Command[P, R]):
     """A command that is declared with `takes_context=True`. A direct call passes the context first."""
 
     def __call__(self, context: CommandContext, /, *args: P.args, **kwargs: P.kwargs) -> R:  # type: ignore[override]
-        with direct_call(limits().alias):
+        with direct_call(current_settings().database):
             return cast("R", self.function(context, *args, **kwargs))
 
 

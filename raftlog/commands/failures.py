@@ -20,7 +20,7 @@ from raftlog.apply.failures import MAX_TEXT, Failure, describe_failure, read_fai
 from raftlog.commands.transient import is_transient
 from raftlog.commands.values.exception_state import encode_state, rebuild
 from raftlog.commands.values.incidental import message_to_store
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions import CommandFailed, CommandNotSupported, CommandTimedOut, IdempotencyKeyReused
 from raftlog.exceptions.commands import CommandBlocked, CommandCrashed, NotMigrated
 from raftlog.utils.log_fields import log_fields
@@ -174,5 +174,5 @@ def _exception_for(failure: Failure) -> Exception:
     if kind is None:
         return _STOPPED.get(failure.name, CommandFailed)(failure.name, failure.text, failure.traceback)
     if kind is NotMigrated:  # the advice depends on the caller's settings, and so is not part of the result
-        return NotMigrated(f"{failure.text}; run `{migrate_command(load_settings().database)}`")
+        return NotMigrated(f"{failure.text}; run `{migrate_command(current_settings().database)}`")
     return kind(failure.text)

@@ -24,7 +24,7 @@ _SPLIT = "split it into smaller commands, or raise RAFTLOG['MAX_COMMAND_BYTES'] 
 DEFAULT_TIME_LIMIT: Final = 3.0
 MAX_TIME_LIMIT: Final = 3_600.0
 
-Function = Callable[..., Any]
+type Function = Callable[..., Any]
 
 
 class CommandFunction:

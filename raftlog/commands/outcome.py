@@ -19,6 +19,7 @@ from raftlog.client.rejections import REJECTED_EVERYWHERE, conflict, rejected_on
 from raftlog.commands.middleware.capturing import key_namespace
 from raftlog.commands.propose import value_of
 from raftlog.commands.results import decode_result
+from raftlog.conf import current_settings
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown, RaftlogError, SessionExpired
 from raftlog.exceptions.database import (
     DatabaseLocked,
@@ -30,6 +31,10 @@ from raftlog.exceptions.database import (
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import NOT_PROPOSED, Outcome
 from raftlog.utils import clock, forks, staleness
+
+# These import models, and `raftlog` exports outcome() before the apps are ready.
+lazy from raftlog.apply.metadata.tables import IdempotencyKey
+lazy from raftlog.commands.idempotency.idempotency_table import row_id
 
 POLL_INTERVAL: Final = 0.05  # seconds between database queries
 CATCH_UP_TIMEOUT: Final = 1.0  # seconds for a leader to confirm that this host is not missing a session
@@ -77,7 +82,7 @@ def outcome(
         except (OperationalError, InterfaceError) as error:
             if isinstance(error, RaftlogError) and not isinstance(error, _UNREADABLE):
                 raise
-            if not (connection := connections[propose.limits().alias]).in_atomic_block:
+            if not (connection := connections[current_settings().database]).in_atomic_block:
                 connection.close()
             if clock.monotonic() >= deadline:
                 raise OutcomeUnknown(f"this host's database cannot be read: {error}", proposal_id) from error
@@ -121,7 +126,7 @@ def _outcome(proposal_id: str) -> Any:
 
 
 def _rejection(apply_result: ApplyResult, proposal_id: str) -> Exception:
-    has_primary = connections[propose.limits().alias].vendor == "postgresql"
+    has_primary = connections[current_settings().database].vendor == "postgresql"
     if has_primary and apply_result.kind not in REJECTED_EVERYWHERE:
         return rejected_only_here(apply_result, proposal_id)
     return conflict(apply_result)
@@ -133,7 +138,7 @@ def _stored(proposal_id: str, session_id: bytes, sequence: int, *, has_caught_up
     inline = propose.inline_proposer()
     if inline is not None:
         return inline.find(key)
-    connection = connections[propose.limits().alias]
+    connection = connections[current_settings().database]
     with read_sessions(connection) as sessions:
         if found := sessions.outcome(key):
             return found
@@ -165,11 +170,7 @@ def _catch_up(alias: str) -> None:
 
 def _recorded(key: str, scope: str) -> Any:
     """Return the result recorded under an idempotency key. Raises OutcomeUnknown."""
-    # Imported here because models need the app registry.
-    from raftlog.apply.metadata.tables import IdempotencyKey
-    from raftlog.commands.idempotency.idempotency_table import row_id
-
-    rows = IdempotencyKey.objects.using(propose.limits().alias).filter(pk=row_id(scope, key, key_namespace()))
+    rows = IdempotencyKey.objects.using(current_settings().database).filter(pk=row_id(scope, key, key_namespace()))
     found = rows.values_list("result", flat=True).first()
     if not found:  # the result is empty while the caller's own transaction has only claimed the key
         raise OutcomeUnknown(f"this host has not yet applied anything with key {key!r}. Retry with the same key", "")

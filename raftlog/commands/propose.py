@@ -15,7 +15,7 @@ from raftlog.apply.port import BackendPort
 from raftlog.client import data_migrations, effects
 from raftlog.client.actor import needs_user
 from raftlog.client.in_command import in_command
-from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, inline_proposer, limits
+from raftlog.client.propose import MAX_TIMEOUT, EntryProposal, inline_proposer
 from raftlog.client.refusals import proposal_failure, refusal_of
 from raftlog.client.waits import Wait, WaitEvent
 from raftlog.commands import overload
@@ -26,6 +26,7 @@ from raftlog.commands.middleware.capturing import Captured, capture
 from raftlog.commands.middleware.loading import has_project_middleware
 from raftlog.commands.results import decode_result
 from raftlog.commands.running.hooks import in_hook
+from raftlog.conf import current_settings
 from raftlog.conf.aliases import non_atomic_decorator
 from raftlog.django_internals.threads import calling_event_loop
 from raftlog.exceptions import InsideTransaction, OutcomeUnknown, Overloaded
@@ -91,7 +92,7 @@ def _check_and_capture(command: CommandFunction) -> Captured:
 
     In the event loop, no transaction would seem to be open, and django-tenants would report the public schema.
     """
-    refuse_inside_transaction(limits().alias, command.name, alternative=_CALL_DIRECTLY)
+    refuse_inside_transaction(current_settings().database, command.name, alternative=_CALL_DIRECTLY)
     return capture(command.middleware)
 
 
@@ -142,14 +143,15 @@ def _entry(
     key: IdempotencyName | None = None,
 ) -> EntryProposal:
     """Validate and encode the call. If this raises, nothing was proposed."""
-    body = command.encode(given, limits().max_command_bytes, key, captured)
+    body = command.encode(given, current_settings().max_command_bytes, key, captured)
     return EntryProposal(body, _timeout_of(command, timeout), waits_for_progress=timeout is None)
 
 
 def _timeout_of(command: CommandFunction, given: float | None) -> float:
     """Return the seconds for which a call may wait. Raises ValueError."""
     if given is None:
-        return min(effects.timeout(limits().timeout) + max(command.time_limit - DEFAULT_TIME_LIMIT, 0), MAX_TIMEOUT)
+        usual = effects.timeout(current_settings().proposal_timeout)
+        return min(usual + max(command.time_limit - DEFAULT_TIME_LIMIT, 0), MAX_TIMEOUT)
     if not 0 < given <= MAX_TIMEOUT:
         raise ValueError(f"timeout is {given!r}; it must be above 0 and at most {MAX_TIMEOUT} seconds")
     return given

@@ -7,14 +7,12 @@ checks, even in a project without commands, so loading it imports nothing else o
 import threading
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING
 
 from django.apps import apps
 
-if TYPE_CHECKING:
-    from raftlog.commands.cron import Cron
-    from raftlog.commands.function import CommandFunction
-    from raftlog.commands.values.value_type import ValueType
+lazy from raftlog.commands.cron import Cron
+lazy from raftlog.commands.function import CommandFunction
+lazy from raftlog.commands.values.value_type import ValueType
 
 
 class Registry:
@@ -67,8 +65,6 @@ class Registry:
     @contextmanager
     def only_schedules(self, commands: Iterable[CommandFunction]) -> Iterator[None]:
         """Hide all other schedules from every thread, for a test. Raises ValueError unless each has a valid one."""
-        from raftlog.commands.function import CommandFunction
-
         commands = list(commands)
         for command in commands:
             if not isinstance(command, CommandFunction) or command.parse_schedule() is None:

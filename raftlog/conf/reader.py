@@ -162,8 +162,8 @@ class Reader:
         if not text:
             return
         try:
-            from psycopg import ProgrammingError
-            from psycopg.conninfo import conninfo_to_dict
+            from psycopg import ProgrammingError  # noqa: PLC0415
+            from psycopg.conninfo import conninfo_to_dict  # noqa: PLC0415
         except ImportError:  # only PostgreSQL uses the key
             return
         key = "PUBLISHED_CONNECTION"

@@ -18,7 +18,7 @@ require(ModelAdmin, "changeform_view")
 require(Query, "select_related")
 require(RelatedOnlyFieldListFilter, "field_choices", "field_admin_ordering", "field_path")
 
-AreApart = Callable[[type[Model], type[Model]], bool]
+type AreApart = Callable[[type[Model], type[Model]], bool]
 
 
 def avoid_joins(are_apart: AreApart) -> None:

@@ -16,7 +16,7 @@ require(LazyObject, "_wrapped")
 def _require_user_cache() -> None:
     """This cannot be done on import, because Django's middleware imports models."""
     if apps.is_installed("django.contrib.auth"):
-        from django.contrib.auth import middleware
+        from django.contrib.auth import middleware  # noqa: PLC0415
 
         require(middleware, "_acached_user")
 

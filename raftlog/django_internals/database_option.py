@@ -19,7 +19,7 @@ class Invocation(NamedTuple):
     run_on: Callable[[str], Any]  # runs the command with this alias, and returns its output
 
 
-Handler = Callable[[Invocation], Any]
+type Handler = Callable[[Invocation], Any]
 
 
 class _Unnamed(str):

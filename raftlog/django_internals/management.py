@@ -9,6 +9,7 @@ from typing import Any, TextIO
 
 from django.core.management.base import BaseCommand, OutputWrapper
 from django.db.migrations.loader import MigrationLoader
+lazy from django.core.management.commands import runserver
 
 from raftlog.utils.upstream import require, require_use
 
@@ -16,7 +17,7 @@ require(BaseCommand, "check", "check_migrations", "execute")
 require(MigrationLoader, "check_consistent_history")
 require(OutputWrapper, "_out")
 
-MakeBlock = Callable[[], AbstractContextManager[Any]]
+type MakeBlock = Callable[[], AbstractContextManager[Any]]
 
 
 def raw_stream(stream: Any) -> TextIO:
@@ -71,8 +72,6 @@ def call_before_serving(function: Callable[[], None]) -> None:
     staticfiles, Daphne and others replace that command, but each of them checks the migrations in that process.
     """
     if sys.argv[1:2] == ["runserver"]:  # no other command needs this import
-        from django.core.management.commands import runserver
-
         require_use(runserver, "check_migrations")  # the module, because some projects replace its class
     check_migrations = BaseCommand.check_migrations
 

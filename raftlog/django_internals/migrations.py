@@ -15,7 +15,7 @@ require(Migration, "apply", "unapply")
 require(RunPython, "database_forwards", "database_backwards")
 require(BaseDatabaseSchemaEditor, "deferred_sql")
 
-AfterMigration = Callable[[Migration, BaseDatabaseSchemaEditor], None]
+type AfterMigration = Callable[[Migration, BaseDatabaseSchemaEditor], None]
 
 
 def call_after(migration: Migration, *, applied: AfterMigration, unapplied: AfterMigration) -> None:

@@ -1,6 +1,7 @@
 """Reads and writes rows without model instances, and inspects querysets."""
 
 from collections.abc import Iterator, Sequence
+from itertools import batched
 from typing import Any
 
 from django.db import connections
@@ -24,9 +25,9 @@ def stream_rows(values: QuerySet[Any, Any], chunk_size: int) -> Iterator[Sequenc
 def insert_raw(table: QuerySet[Any], objects: list[Any], fields: list[Field[Any, Any]]) -> None:
     """Insert the objects' attributes as they are. Unlike bulk_create(), this skips `auto_now` and any parent tables."""
     size = max(1, connections[table.db].ops.bulk_batch_size(fields, objects))
-    for start in range(0, len(objects), size):
+    for batch in batched(objects, size):
         query = InsertQuery(table.model)
-        query.insert_values(fields, objects[start : start + size], raw=True)
+        query.insert_values(fields, list(batch), raw=True)
         query.get_compiler(table.db).execute_sql()
 
 

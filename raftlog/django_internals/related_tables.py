@@ -27,7 +27,7 @@ require(schema, "_related_non_m2m_objects")
 require(RenameModel, "allow_migrate_model")
 
 # Whether a model's table is in another database than the one with this alias.
-IsElsewhere = Callable[[type[Model], str], bool]
+type IsElsewhere = Callable[[type[Model], str], bool]
 
 # While AlterField runs, the alias of its database.
 _altered_alias: Final[ContextVar[str | None]] = ContextVar("raftlog_altered_alias", default=None)
@@ -97,8 +97,7 @@ def _split_alter_field(is_elsewhere: IsElsewhere) -> None:
     def forwards_within_database(operation: Any, app_label: str, editor: Any, from_state: Any, to_state: Any) -> None:
         alias = editor.connection.alias
         old_model, new_model = (each.apps.get_model(app_label, operation.model_name) for each in (from_state, to_state))
-        token = _altered_alias.set(alias)
-        try:
+        with _altered_alias.set(alias):
             with _skipping_tables_elsewhere(editor, is_elsewhere, "_remake_table"):
                 forwards(operation, app_label, editor, from_state, to_state)
             if is_elsewhere(new_model, alias) and new_model._meta.can_migrate(alias):
@@ -106,8 +105,6 @@ def _split_alter_field(is_elsewhere: IsElsewhere) -> None:
                 for old, new in referring_within_database(old_field, new_field):
                     if is_elsewhere(new.model, alias):  # the editor follows the keys within this database
                         _change_type(editor, old.field, new.field)
-        finally:
-            _altered_alias.reset(token)
 
     schema._related_non_m2m_objects = referring_within_database  # type: ignore[attr-defined]
     AlterField.database_forwards = forwards_within_database  # type: ignore[method-assign,assignment]

@@ -5,6 +5,9 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
+lazy from unittest import mock
+
+lazy from django.test import TransactionTestCase, utils
 
 from raftlog.utils.upstream import require
 
@@ -16,8 +19,6 @@ def is_testing() -> bool:
 
 @functools.cache
 def _test_state() -> Any:
-    from django.test import utils  # this waits if another thread is still importing the module
-
     require(utils, "_TestState", "saved_data")
     return utils._TestState
 
@@ -28,10 +29,6 @@ def calling_after_each_test(function: Callable[[], None]) -> Iterator[None]:
 
     Django sends no signal at the end of a test, but its runner and pytest-django both call _post_teardown().
     """
-    from unittest import mock
-
-    from django.test import TransactionTestCase
-
     require(TransactionTestCase, "_post_teardown")
     post_teardown = TransactionTestCase._post_teardown  # type: ignore[attr-defined]
 

@@ -1,15 +1,13 @@
 """Confirmation prompts for destructive subcommands, answered interactively or by options (rule: unreplicated rows)."""
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.core.management.base import CommandError, CommandParser
 
 from raftlog.conf import Settings
 from raftlog.management.output import Output, for_terminal
 from raftlog.operations.ask import is_listening
-
-if TYPE_CHECKING:
-    from raftlog.operations.recovery.losses import Loss
+lazy from raftlog.operations.recovery.losses import Loss
 
 ALL: Final = "all"  # the value of --move-aside that confirms any number
 

@@ -20,7 +20,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.wrapped import STOP_SIGNALS, Inherited, WrappedCommand, wrapping
 from raftlog.node.node import Node
 from raftlog.node.run import FAILED
@@ -33,9 +33,9 @@ FIRST_REPORT: Final = 3.0  # seconds until the output says why the program has n
 REPORT_INTERVAL: Final = 15.0
 READY: Final = b"r"
 
-Say = Callable[[str], None]
+type Say = Callable[[str], None]
 # Runs the node and returns its exit code. It calls its argument once the node listens.
-RunNode = Callable[[Callable[[Node], None]], int]
+type RunNode = Callable[[Callable[[Node], None]], int]
 
 
 def run_with_program(run_node: RunNode, command: Sequence[str], say: Say) -> int:
@@ -154,7 +154,7 @@ class _Parent:
     def _run_program(self, command: Sequence[str]) -> int:
         self._say(f"the node is ready; starting {command[0]}")
         node_failure = 0
-        orphan_timeout = max(KILL_TIMEOUT, load_settings().shutdown_timeout)
+        orphan_timeout = max(KILL_TIMEOUT, current_settings().shutdown_timeout)
         with closing(WrappedCommand(self._inherited)) as program:
             supervisor = program.start(command, os.environ, grace=KILL_TIMEOUT, orphan_timeout=orphan_timeout)
             self._supervisor_pid = supervisor.pid

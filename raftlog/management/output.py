@@ -38,7 +38,7 @@ NEW_STEP_INTERVAL: Final = 2.0
 SAME_STEP_INTERVAL: Final = 10.0
 
 # The columns that are shown beside a progress bar.
-Counts = tuple[Callable[[], ProgressColumn], ...]
+type Counts = tuple[Callable[[], ProgressColumn], ...]
 BYTES: Final[Counts] = (DownloadColumn, TimeRemainingColumn)
 ITEMS: Final[Counts] = (MofNCompleteColumn,)
 PERCENT: Final[Counts] = (TaskProgressColumn, TimeElapsedColumn)

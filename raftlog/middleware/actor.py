@@ -11,6 +11,7 @@ from types import SimpleNamespace
 from typing import Any, Final
 
 from django.http import HttpRequest, HttpResponse
+lazy from django.contrib.auth import get_user  # a project may have no users
 
 from raftlog.apply.transactions.write_set import MAX_REQUEST_ID, MAX_USER
 from raftlog.client.actor import Actor, acting_as
@@ -57,8 +58,6 @@ class RequestActor:
         return can_load and self._known_user() is None
 
     def load_user(self) -> None:
-        from django.contrib.auth import get_user  # a project without users need not install the app
-
         self._is_loading = True
         try:
             stand_in: Any = SimpleNamespace(session=SessionCopy(self._request.session.items()))

@@ -7,7 +7,7 @@ idempotent (RFC 9110, 9.2.2). The logged warning quotes the error, which tells t
 import json
 import logging
 import sys
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from asgiref.sync import sync_to_async
 from django.apps import apps
@@ -31,13 +31,8 @@ from raftlog.client.retry import awrites_watched, writes_watched
 from raftlog.middleware.base import Middleware
 from raftlog.middleware.event_streams import end_when_drained
 from raftlog.operations.status.probe_paths import PING
-from raftlog.utils.lazy import LazyModule
 from raftlog.utils.log_fields import log_fields
-
-if TYPE_CHECKING:
-    from raftlog.admin import outage as admin_outage
-else:  # a project may have no admin
-    admin_outage = LazyModule("raftlog.admin.outage")
+lazy from raftlog.admin import outage as admin_outage  # a project may have no admin
 
 logger = logging.getLogger("raftlog.middleware")
 

@@ -12,7 +12,7 @@ import logging
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 from django.db.utils import Error as DjangoDatabaseError
@@ -51,9 +51,9 @@ from raftlog.raft.transport.client_requests import CheckSpace
 from raftlog.utils import clock, forks, log_queues
 from raftlog.utils.log_fields import log_fields
 
-if TYPE_CHECKING:
-    from raftlog.node.node import Node
-    from raftlog.raft.consensus.raft import Raft
+# Most processes are only clients of `raft run`.
+lazy from raftlog.node.node import Node
+lazy from raftlog.raft.consensus.raft import Raft
 
 logger = logging.getLogger("raftlog.node")
 
@@ -70,7 +70,7 @@ HOW_TO_START = (
     "`manage.py raft run --temporary -- PROGRAM`"
 )
 
-Done = Callable[[list[Outcome]], None]
+type Done = Callable[[list[Outcome]], None]
 
 
 class OtherProcessIsNode(NodeUnavailable):
@@ -414,8 +414,6 @@ class HostProposer(Proposer):
 
     def _become(self) -> Node | None:
         """Start the node, or return None if `raft run` took over the queue, the queue expired, or a fork is pending."""
-        from raftlog.node.node import Node  # most processes are only clients of `raft run`
-
         node = Node(self.settings, runs_scheduled_calls=self.runs_scheduled_calls)
         return node if node.start_or_wait(self._keep_waiting, self._refuse_several_voters) else None
 

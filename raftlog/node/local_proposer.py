@@ -6,7 +6,7 @@ import threading
 from raftlog.client.this_process import current_node
 from raftlog.client.waits import ReportWaits, reporter
 from raftlog.commands.running.hooks import hook_threads
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings, forget_settings
 from raftlog.node.host_proposer import HostProposer
 from raftlog.raft.server.ports import Proposer
 from raftlog.utils import forks
@@ -38,7 +38,8 @@ def local_proposer() -> Proposer:
         return service
     with _guard:
         if _host is None:
-            _host = HostProposer(load_settings())
+            forget_settings()  # `raft run --temporary` may have chosen this host's identity since the process started
+            _host = HostProposer(current_settings())
             _host.may_become_node = _may_become_node
             reporter.has_node, reporter.send = _host.has_raft_run, _host.report_waits
             if reporter.current:  # the process's first wait has begun before the reporter knew of a node

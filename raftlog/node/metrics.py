@@ -27,9 +27,9 @@ from raftlog.raft.server.measures import BUCKETS
 from raftlog.raft.server.snapshot_status import PullStatus, SnapshotStatus
 from raftlog.snapshots.tally import OUTCOMES
 
-Data = Mapping[str, Any]
+type Data = Mapping[str, Any]
 # "connections" and "frames": reason -> how many.
-Refused = Mapping[str, Mapping[str, int]]
+type Refused = Mapping[str, Mapping[str, int]]
 
 
 class MetricsModule(Protocol):

@@ -6,7 +6,7 @@ from django.core.management.color import color_style
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from raftlog.backends.creation import is_test_database
-from raftlog.conf import SettingsError, load_settings
+from raftlog.conf import SettingsError, current_settings
 from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
 
 
@@ -23,7 +23,7 @@ def before_serving() -> None:
 def _replicated_alias() -> str | None:
     """Return None in a test, and if the settings are wrong, which a system check reports."""
     try:
-        alias = load_settings().database
+        alias = current_settings().database
     except SettingsError:
         return None
     return alias if alias in connections.settings and not is_test_database(alias) else None

@@ -19,9 +19,9 @@ from django.db import Error, connections
 from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.client.node_log import log_for
-from raftlog.client.propose import limits
 from raftlog.commands.registry import registry
 from raftlog.commands.scheduling import periodic, schedule_table
+from raftlog.conf import current_settings
 from raftlog.django_internals.handlers import stop_logging_queries
 from raftlog.exceptions import RaftlogError
 from raftlog.node.host_proposer import IDLE_TIME, HostProposer
@@ -41,7 +41,7 @@ POLL_INTERVAL: Final = 1.0  # seconds between two queries at most, because other
 
 def require_node() -> None:
     """Say if this host has other members but no node, and let queries fail at once instead of waiting for one."""
-    host = None if log_for(limits().alias).is_inline else local_proposer()
+    host = None if log_for(current_settings().database).is_inline else local_proposer()
     if not isinstance(host, HostProposer):
         return
     host.waits_for_raft_run = False
@@ -56,7 +56,7 @@ def require_node() -> None:
 
 def run_scheduled_calls() -> None:
     """Run calls when they are due, until this process exits. Does nothing for the database of `testserver`."""
-    if log_for(limits().alias).is_inline:
+    if log_for(current_settings().database).is_inline:
         return
     host = local_proposer()
     if not isinstance(host, HostProposer) or host.runs_scheduled_calls:
@@ -77,7 +77,8 @@ def _poll(host: HostProposer, exiting: threading.Event) -> None:
         try:
             pause = min((_next_time(host) - clock.wall_microseconds()) / 1e6, POLL_INTERVAL)
             if pause <= 0 and not exiting.is_set():
-                host.cluster_time(limits().timeout)  # any request starts the node, or keeps it running
+                # Any request starts the node, or keeps it running.
+                host.cluster_time(current_settings().proposal_timeout)
                 pause = IDLE_TIME / 3
             has_warned = False
         except (Error, RaftlogError) as error:

@@ -38,7 +38,7 @@ def become_temporary(bind: tuple[str, int] | None) -> conf.Settings:
         DatabaseNotAdopted: The database has rows that are in no log.
         TransportError: There is no route to any member.
     """
-    settings = conf.load_settings(identity=_UNKNOWN)
+    settings = conf.load_settings(identity=_UNKNOWN)  # noqa: TID251
     _refuse_unsuitable(settings)
     _refuse_permanent_member(settings)  # before the lock, whose error would advise to stop that member
     address = _choose_address(settings, bind)
@@ -54,7 +54,8 @@ def become_temporary(bind: tuple[str, int] | None) -> conf.Settings:
         filesystem.sync_directory(str(directory))
     finally:
         lock.release()
-    settings = conf.load_settings()
+    conf.forget_settings()
+    settings = conf.current_settings()
     if settings.uses_tls and settings.tls_certificate is None:
         make_own_certificates(settings)
     return settings

@@ -10,8 +10,8 @@ OK: Final = "ok"
 FAILED: Final = "failed"
 WARNING: Final = "warning"
 
-Row = tuple[str, str, str]  # what was checked, one of the three results above, and the detail
-MissingLines = dict[str, dict[str, list[str]]]  # member -> configuration file of its database server -> lines
+type Row = tuple[str, str, str]  # what was checked, one of the three results above, and the detail
+type MissingLines = dict[str, dict[str, list[str]]]  # member -> configuration file of its database server -> lines
 
 
 @dataclass

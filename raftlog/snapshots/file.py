@@ -95,7 +95,7 @@ def read_position(connection: Any, name: str, no_table: type[Exception]) -> Posi
 
 
 # Describes the copy made by a vendor module: the row count of each table, and the database version.
-Contents = tuple[dict[str, int], str]
+type Contents = tuple[dict[str, int], str]
 
 _file_system: Final = RealFileSystem()
 

@@ -26,7 +26,7 @@ logger = logging.getLogger("raftlog.snapshots")
 
 
 # make.install_into(), bound to one state machine.
-Install = Callable[[Path, Progress], SnapshotHeader]
+type Install = Callable[[Path, Progress], SnapshotHeader]
 
 
 class OfferedSnapshot:

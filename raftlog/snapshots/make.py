@@ -14,7 +14,7 @@ import raftlog
 from raftlog.apply import features
 from raftlog.apply.metadata.applied import SCHEMA_VERSION
 from raftlog.apply.state_machine import DatabaseStateMachine
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions.storage import SnapshotError
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.log.access import create_private
@@ -39,7 +39,7 @@ logger = logging.getLogger("raftlog.snapshots")
 
 # Maps the (index, term) of the last applied entry to the base of a log that continues from that entry. Called
 # before each attempt to copy the database. If the function raises, no snapshot is created.
-Describe = Callable[[int, int], LogBase]
+type Describe = Callable[[int, int], LogBase]
 
 
 def make_snapshot(
@@ -77,7 +77,7 @@ def make_snapshot(
             size = file.seek(0, 2)
             header = SnapshotHeader(
                 vendor=connections[alias].vendor,
-                cluster=load_settings().cluster,
+                cluster=current_settings().cluster,
                 cluster_id=position.cluster_id,
                 base=base,
                 tables_version=position.tables_version,
@@ -89,7 +89,7 @@ def make_snapshot(
                 digest=digest_content(file, size, lambda done, total: on_progress(total + done, 2 * total)),
                 created_at=created_at,
             )
-            seal(file, header, signing_keys(load_settings().secret_keys)[0])
+            seal(file, header, signing_keys(current_settings().secret_keys)[0])
         rename_durably(part, target)
     except BaseException:
         with contextlib.suppress(OSError):

@@ -11,7 +11,7 @@ from raftlog.exceptions.storage import SnapshotError
 RESERVE: Final = 64 << 20
 
 
-Need = tuple[Path, int]  # a file or directory, which need not exist yet, and the bytes that will be written to it
+type Need = tuple[Path, int]  # a file or directory, which need not exist yet, and the bytes that will be written to it
 
 
 def _existing_directory(path: Path) -> Path:

@@ -18,6 +18,7 @@ from raftlog.conf import Settings
 from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.exceptions.storage import StorageError
 from raftlog.snapshots.progress import Progress, ignore_progress
+lazy from raftlog.raft.log.storage import open_for_reading  # every system check runs this module, but few fail
 
 _POSITION: Final = "SELECT cluster_id, applied_index, applied_term, diverged FROM {}.raftlog_appliedindex"
 
@@ -92,8 +93,6 @@ def refuse_unreplicated(settings: Settings) -> None:
 
 def _has_log(settings: Settings) -> bool:
     """Return whether this node's data directory contains log entries."""
-    from raftlog.raft.log.storage import open_for_reading  # every system check runs this module, but few fail
-
     try:
         with contextlib.closing(open_for_reading(settings.data_dir)) as store:
             return store.last_index > 0

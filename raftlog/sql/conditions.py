@@ -47,7 +47,7 @@ class Either(NamedTuple):
     branches: tuple[tuple[Equal | Either, ...], ...]
 
 
-Terms = tuple[Equal | Either, ...]
+type Terms = tuple[Equal | Either, ...]
 
 
 class Source(NamedTuple):
@@ -69,8 +69,8 @@ class _Name:
 
 
 # A keyword or symbol (str), a _Name, a parameter's position (int), a string (None), or the items in parentheses (list).
-_Items = list[Any]
-_Scope = dict[str, int | None]  # lowercase alias -> its source, or None for a subquery
+type _Items = list[Any]
+type _Scope = dict[str, int | None]  # lowercase alias -> its source, or None for a subquery
 
 
 class _NotUnderstood(Exception):

@@ -18,6 +18,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from raftlog.utils import kept_code
+
 _NAME: Final = re.compile(r"^-- name: (\w+)\n", re.MULTILINE)
 _COMMENT: Final = re.compile(r"^ *--.*\n", re.MULTILINE)
 _PLACEHOLDER: Final = re.compile(r"\{\{ (\w+) \}\}")
@@ -26,7 +28,7 @@ _PLACEHOLDER: Final = re.compile(r"\{\{ (\w+) \}\}")
 def load_sql(module_name: str, /, **constants: object) -> dict[str, str]:
     """Return the statements of a module's file by name, in the order of the file."""
     path = Path(str(sys.modules[module_name].__file__)).with_suffix(".sql")
-    return parse_sql(path.read_text(encoding="utf-8"), **constants)
+    return parse_sql(kept_code.read(path).decode(), **constants)
 
 
 def parse_sql(text: str, /, **constants: object) -> dict[str, str]:

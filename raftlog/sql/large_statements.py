@@ -21,7 +21,7 @@ OPERATIONS: Final = {"INSERT": INSERT, "UPDATE": UPDATE, "DELETE": DELETE}
 _NEVER: Final = frozenset({"WITH", "OVER", "RETURNING", "CONFLICT", "TABLESAMPLE", "FETCH", "OFFSET", "COLLATE"})
 _NOT_AT_TOP: Final = frozenset({"LIMIT", "GROUP", "DISTINCT", "UNION", "INTERSECT", "EXCEPT", "USING"})
 
-FindTable = Callable[[str], TableSchema | None]
+type FindTable = Callable[[str], TableSchema | None]
 
 
 def may_be_large(words: Words) -> bool:

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+lazy from psycopg import sql  # an optional dependency
+
 
 def text_of(statement: Any, connection: Any) -> str:
     """Return the SQL of a str, bytes, or psycopg's composed statement or template string.
@@ -15,7 +17,5 @@ def text_of(statement: Any, connection: Any) -> str:
     if hasattr(statement, "as_string"):
         return str(statement.as_string(connection))
     if hasattr(statement, "interpolations"):
-        from psycopg import sql  # an optional dependency
-
         return sql.as_string(statement, connection)
     raise TypeError(f"a statement must be a str, not {type(statement).__name__}")

@@ -14,7 +14,7 @@ class FrozenClock:
 
     def __enter__(self) -> FrozenClock:
         try:
-            import time_machine  # it imports pytest, which most runs of `manage.py test` do not need
+            import time_machine  # noqa: PLC0415  (optional, and it imports pytest)
         except ImportError as error:
             raise ImproperlyConfigured(
                 "raftlog's inline tests need time-machine, which is not installed. Install raftlog[testing]"

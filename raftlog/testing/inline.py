@@ -23,7 +23,7 @@ from raftlog.apply.port import port_of
 from raftlog.apply.transactions.write_set import CallRecord
 from raftlog.client import effects
 from raftlog.client.node_log import log_for, log_replaced
-from raftlog.client.propose import InlineProposer, limits, proposing_to
+from raftlog.client.propose import InlineProposer, proposing_to
 from raftlog.client.transaction_log import InlineLog
 from raftlog.commands.context import datetime_of
 from raftlog.commands.decorator import Command
@@ -35,6 +35,7 @@ from raftlog.commands.running.runner import context_of, find_command, run_call
 from raftlog.commands.running.stored_call import without_secrets
 from raftlog.commands.scheduling import periodic, schedule_table
 from raftlog.commands.values.named import plain
+from raftlog.conf import current_settings
 from raftlog.conf.platforms import require_unix
 from raftlog.django_internals.testing import is_testing
 from raftlog.django_internals.transactions import replacing_methods
@@ -87,7 +88,7 @@ class Inline(InlineProposer):
     """
 
     def __init__(self, alias: str = "") -> None:
-        self.alias = alias or limits().alias
+        self.alias = alias or current_settings().database
         self.entries: list[Proposed] = []
         self._logged_calls: list[LoggedCall] = []
         self._clock = FrozenClock()
@@ -358,7 +359,7 @@ def with_replicated(databases: Iterable[str] | None) -> Iterable[str]:
     """Add the replicated alias to a test's `databases`: aliases, "__all__", or None for the default database."""
     if databases == "__all__":
         return databases
-    return {*([DEFAULT_DB_ALIAS] if databases is None else databases), limits().alias}
+    return {*([DEFAULT_DB_ALIAS] if databases is None else databases), current_settings().database}
 
 
 def make_failure(kind: type[Exception]) -> Exception:

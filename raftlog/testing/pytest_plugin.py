@@ -72,10 +72,10 @@ def raft_database_setup(django_db_setup: None) -> None:
 
 
 def _refuse_real_databases() -> None:
-    from raftlog.client.propose import limits
+    from raftlog.conf import current_settings
     from raftlog.testing.isolation import refuse_real_databases
 
-    refuse_real_databases(limits().alias)
+    refuse_real_databases(current_settings().database)
 
 
 @pytest.fixture(scope="session")

@@ -21,7 +21,7 @@ def transaction_caches() -> Any:
 def invalidate(alias: str) -> None:
     """Discard the cached results of `alias`, which now refers to another database."""
     if apps.is_installed("cachalot"):
-        from cachalot import api
+        from cachalot import api  # noqa: PLC0415
 
         api.invalidate(*apps.get_models(include_auto_created=True), db_alias=alias)
 

@@ -1,6 +1,6 @@
 """Keeps the state of a process consistent across a fork.
 
-Before a fork, the process finishes its imports and pauses its transactions, its node and its database. The order
+Before a fork, the process pauses its transactions, its node and its database, and then finishes its imports. The order
 matters because a transaction needs the node to commit, and a stopping node uses the database. Python's own handlers
 would run in an order that depends on imports. After the fork, each module resets the state that the child inherited.
 
@@ -17,6 +17,8 @@ from contextlib import ContextDecorator, suppress
 from importlib import import_module
 from typing import Final, NamedTuple
 
+from raftlog.utils import import_locks
+
 TRANSACTIONS: Final = 0
 NODE: Final = 1
 DATABASE: Final = 2
@@ -29,8 +31,7 @@ class Pause(NamedTuple):
     end: Callable[[], None]
 
 
-# Modules that are otherwise imported on first use. If another thread were importing one during the fork, the child
-# would inherit a held lock.
+# Modules that add a pause, and are otherwise imported on first use. That use may come while the others are paused.
 imports_first: Final[set[str]] = set()
 # Order -> pause, where TRANSACTIONS comes first. A module adds its own pause on import.
 pauses: Final[dict[int, Pause]] = {}
@@ -50,6 +51,7 @@ def _before_fork() -> None:
     for _, pause in sorted(pauses.items()):
         _forking.begun.append(pause)
         pause.begin()
+    import_locks.wait_for_other_threads()
 
 
 def _after_fork() -> None:
@@ -127,4 +129,5 @@ def is_uwsgi_master() -> bool:
 
 using_node: Final = NodeUse()
 if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(after_in_child=import_locks.abandon_others)
     os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=notice)

@@ -3,6 +3,7 @@
 import os
 import sys
 from typing import Final
+lazy import ctypes  # only a node needs it
 
 _MFD_CLOEXEC: Final = 1
 
@@ -12,8 +13,6 @@ def create_memory_file(label: str) -> int | None:
 
     This calls the C library, because some builds of Python for Linux, such as conda's, lack os.memfd_create().
     """
-    import ctypes  # only a node needs it
-
     create = getattr(ctypes.CDLL(None, use_errno=True), "memfd_create", None) if sys.platform == "linux" else None
     if create is None:
         return None

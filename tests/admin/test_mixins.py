@@ -66,7 +66,7 @@ def test_there_is_no_link_if_the_log_would_show_nothing(page_of, account, monkey
     assert "Log entries" not in page_of(account, has_log=False)
     # This ModelAdmin shows the page to staff who lack the model's permission.
     assert "Log entries" not in page_of(Permission.objects.first(), has_view_permission=lambda *_: True)
-    monkeypatch.setattr("raftlog.conf.load_settings", lambda: types.SimpleNamespace(database="replicated"))
+    monkeypatch.setattr("raftlog.admin.mixins.current_settings", lambda: types.SimpleNamespace(database="replicated"))
     assert "Log entries" not in page_of(account)
 
 

@@ -13,6 +13,7 @@ from django.db import connection, connections
 from raftlog.client import propose
 from raftlog.client.node_log import NodeLog, log_replaced, use_log
 from raftlog.client.transaction_log import InlineLog
+from raftlog.conf import forget_settings
 from tests.apply.node import OneNode
 from tests.apply.warehouse import commands
 from tests.apply.warehouse.models import MODELS
@@ -26,7 +27,7 @@ def default_database(settings_of_it: dict):
     before, connection_before = connections.settings["default"], connections["default"]
     connections.settings["default"] = connections.configure_settings({"default": settings_of_it})["default"]
     connections["default"] = connections.create_connection("default")
-    propose.limits.cache_clear()
+    forget_settings()
     _forget_async_connection()
     try:
         yield

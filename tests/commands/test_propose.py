@@ -12,6 +12,7 @@ from raftlog.client import propose
 from raftlog.client import session as client_session
 from raftlog.commands.decorator import Command
 from raftlog.commands.registry import registry
+from raftlog.conf import current_settings
 from raftlog.exceptions import (
     CommandFailed,
     InsideTransaction,
@@ -321,10 +322,10 @@ def test_a_repeated_proposal_of_an_expired_session_is_not_applied(nails):
 
 def test_the_limits_come_from_the_settings(node):
     with override_settings(RAFTLOG={"MAX_COMMAND_BYTES": 1024, "PROPOSAL_TIMEOUT": 3}):
-        assert propose.limits() == ("default", 3, 1024, 0, 86_400)
+        assert current_settings().proposal_timeout == 3
         with pytest.raises(PayloadTooLarge, match="the limit is 1024"):
             commands.add_item.propose(name="x" * 1024)
-    assert propose.limits().timeout == 10
+    assert current_settings().proposal_timeout == 10
 
 
 def test_a_command_needs_no_node_in_a_unit_test(node):

@@ -5,7 +5,7 @@ reads do what a query does (client/freshness.py). If the clocks are wrong, those
 """
 
 import random
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from raftlog.raft.consensus.entries import COMMAND, OPEN_SESSION, PLAIN, TRANSACTION, client_payload
 from raftlog.raft.server.ports import APPLIED, REFUSED, Outcome
@@ -13,10 +13,8 @@ from raftlog.raft.server.table_marks import mark_of
 from tests.checkers.history import Operation
 from tests.simulation.kv_machine import command_body, decode_answer
 from tests.simulation.safety import Violation
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
 
 GIVE_UP_AFTER: Final = (1.0, 8.0)  # virtual seconds, drawn for each operation
 QUERY_TIME: Final = 0.05  # virtual seconds after a read by lease, or such reads would use up a run's events

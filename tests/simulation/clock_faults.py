@@ -5,16 +5,14 @@ later continues where it was.
 """
 
 import random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftlog.raft.consensus.quorum import majority_value
 from tests.simulation.faults import _some_node, operation
 from tests.simulation.safety import Violation
-
-if TYPE_CHECKING:
-    from raftlog.raft.consensus.raft import Raft
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
+lazy from raftlog.raft.consensus.raft import Raft
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
 
 EPOCH: Final = 1_700_000_000  # the time at which every run begins, in seconds
 

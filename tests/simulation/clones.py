@@ -6,13 +6,11 @@ Peers listen only to the process that answers at the member's address (membershi
 
 import random
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from tests.simulation.faults import _some_node, operation
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
 
 MEMBER_IS_BACK: Final = 0.05  # seconds: twice the first pause of a peer thread before it connects again
 

@@ -4,15 +4,13 @@ Like the real worker, it proposes one entry for a batch, and takes the next batc
 the real one, it leaves running the calls to the machine. The SQL workload has the real worker (sql/command_worker.py).
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftlog.raft.server.commands.calls import Report
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.ports import Outcome
 from tests.simulation.kv_machine import group_payload
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulated_node import SimulatedNode
 
 DURATIONS: Final = (*19 * [0.002], 0.2)  # the most virtual seconds that a batch takes. One is drawn for each batch
 COMMIT_TIMEOUT: Final = 1.0  # seconds

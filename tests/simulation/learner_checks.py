@@ -17,7 +17,6 @@ exactly the running learners are members.
 
 from dataclasses import dataclass, field
 from math import inf
-from typing import TYPE_CHECKING
 
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.consensus.messages import (
@@ -27,10 +26,8 @@ from raftlog.raft.consensus.messages import (
     InstallSnapshotResponse,
 )
 from tests.simulation.safety import Violation
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
 
 
 @dataclass(slots=True)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftlog.exceptions.proposals import ConfigurationChangeRefused, LeaderBusy, NotLeader
 from raftlog.raft.consensus.configuration import Server
@@ -17,9 +17,7 @@ from raftlog.raft.server.ports import PeerMessage
 from tests.simulation.faults import operation, transfer
 from tests.simulation.pulling import SnapshotChunk, SnapshotRequest
 from tests.simulation.simulated_node import SimulatedNode
-
-if TYPE_CHECKING:
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulation import Simulation
 
 REQUEST_INTERVAL: Final = 0.25  # seconds
 LEASE_SHARE: Final = 0.4  # of the learners in a run with leases

@@ -5,17 +5,15 @@
 2. Commits resume. A leader that keeps running does not wait for holders for long, whatever they and the clocks do.
 """
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from raftlog.raft.consensus.entries import TRANSACTION
 from raftlog.raft.consensus.quorum import majority_value
 from raftlog.raft.coordinator.visibility import CHANGE_ROWS
 from raftlog.raft.server.table_marks import EVERYTHING
 from tests.simulation.safety import Violation
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
 
 # In multiples of the leader's vote_hold. One holder takes at most 1.4, but a second one may get stuck meanwhile.
 LONGEST_STALL: Final = 4.0

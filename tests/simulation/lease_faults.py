@@ -4,17 +4,14 @@ simulation.py imports this file, so that @operation adds each function to the fa
 """
 
 import random
-from typing import TYPE_CHECKING
 
 from raftlog.raft.consensus.messages import TimeoutNow
 from raftlog.raft.consensus.read_leases import holds_lease
 from tests.simulation.disk import UNLIMITED
 from tests.simulation.faults import _some_node, _successor, operation
 from tests.simulation.profile import RIGHT_CLOCK_SKEW
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
 
 
 def _cut_off(simulation: Simulation, node: SimulatedNode, seconds: float) -> None:

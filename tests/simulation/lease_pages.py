@@ -2,13 +2,11 @@
 
 import random
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftlog.raft.consensus.messages import AppendEntries
 from raftlog.raft.server.lease_page import LeasePage, ReadLease
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulated_node import SimulatedNode
 
 BUSY_SHARE: Final = 0.7  # of all hosts
 

@@ -7,14 +7,12 @@ disks. A removed host leaves once it learns of its removal. If it comes back, it
 
 import random
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftlog.raft.consensus.configuration import Configuration, Server
 from tests.simulation.faults import operation
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
 
 MAX_MEMBERS: Final = 7
 MAX_HOSTS: Final = 12  # in a run, with those that have left

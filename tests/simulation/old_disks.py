@@ -7,14 +7,12 @@ the same time.
 """
 
 import random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftlog.raft.consensus.messages import RequestVote, TimeoutNow
 from tests.simulation.faults import _some_node, may_lose_disk, operation
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
 
 
 class Past:

@@ -12,7 +12,7 @@ After a crash the node continues with a complete file if its database still need
 
 import errno
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from zlib import crc32
 
 import msgspec
@@ -23,9 +23,7 @@ from raftlog.raft.consensus.messages import Message
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.server.deferred import run
 from raftlog.raft.server.snapshots import limit_on_slow_disk
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulated_node import SimulatedNode
 
 DIRECTORY: Final = "/incoming"
 PART: Final = f"{DIRECTORY}/image.part"

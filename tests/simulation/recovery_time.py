@@ -2,17 +2,15 @@
 
 import random
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftlog.raft.consensus.entries import OPEN_SESSION, client_payload
 from raftlog.raft.consensus.extension import HALF_LIFE, HALVINGS
 from raftlog.raft.consensus.quorum import majority_of
 from raftlog.raft.server.ports import APPLIED, Outcome
 from tests.simulation.safety import Violation
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
 
 ELECTION_TIMEOUTS: Final = 6  # within which a write must succeed: 3 s by default
 DURATIONS: Final = (5.0, 10.0, 20.0)  # seconds

@@ -2,17 +2,15 @@
 neither votes nor counts (raft/consensus/recovery.py)."""
 
 import random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftlog.exceptions.storage import LogDamaged
 from raftlog.raft.log.repair import execute_plan, plan_repair
 from tests.simulation.disk import Crashed
 from tests.simulation.faults import may_lose_disk, operation
 from tests.simulation.old_disks import is_unaware
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
 
 DIRECTORY: Final = "/node"  # simulated_node.DIRECTORY
 

@@ -30,7 +30,7 @@ Log Matching, the whole history before it then agrees too.
 """
 
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
@@ -39,10 +39,8 @@ from raftlog.raft.consensus.entries import CONFIGURATION
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.messages import AppendEntriesResponse, InstallSnapshotResponse
 from raftlog.raft.consensus.state import Role
-
-if TYPE_CHECKING:
-    from raftlog.raft.consensus.raft import Raft
 from raftlog.raft.server.ports import Outcome
+lazy from raftlog.raft.consensus.raft import Raft
 
 
 class Violation(AssertionError):

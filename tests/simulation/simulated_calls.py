@@ -2,7 +2,7 @@
 
 import contextlib
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 from raftlog.exceptions.proposals import ConfigurationChangeRefused, NotLeader
 from raftlog.raft.consensus.configuration import Configuration
@@ -14,10 +14,8 @@ from raftlog.raft.server.deferred import run
 from raftlog.raft.server.ports import Done, ForwardProposals, PeerMessage
 from tests.simulation.safety import Violation
 from tests.simulation.simulated_state import SimulatedSender, SimulatedState
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
 
 REQUESTS: Final = (
     AppendEntries,

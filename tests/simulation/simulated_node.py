@@ -19,7 +19,7 @@ import random
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftlog.exceptions.storage import DiskFull, LogCompacted, LogDamaged, LogTruncated, StorageError, StorageFailed
 from raftlog.raft.consensus.events import ConfigurationChanged, Event, RemovedFromCluster
@@ -41,10 +41,8 @@ from tests.simulation.pulling import SnapshotChunk, SnapshotRequest, Snapshots
 from tests.simulation.safety import Violation
 from tests.simulation.simulated_calls import REQUESTS, NodeCalls
 from tests.simulation.simulated_state import SimulatedMonitor, SimulatedSender, SimulatedState
-
-if TYPE_CHECKING:
-    from tests.simulation.simulation import Simulation
-    from tests.simulation.workload import Machine
+lazy from tests.simulation.simulation import Simulation
+lazy from tests.simulation.workload import Machine
 
 INFINITY: Final = float("inf")
 MAX_MESSAGES: Final = 16  # for one peer in one step

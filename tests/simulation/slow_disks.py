@@ -1,16 +1,14 @@
 """Slows the disks of all voters, or of a majority, and checks progress while that lasts (rule: adaptive timeouts)."""
 
 import random
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftlog.raft.consensus.entries import OPEN_SESSION, client_payload
 from raftlog.raft.consensus.quorum import majority_of
 from raftlog.raft.server.ports import APPLIED, Outcome
 from tests.simulation.safety import Violation
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
 
 MAX_SYNC: Final = 2.0  # seconds
 WRITES: Final = 4

@@ -2,7 +2,7 @@
 
 import random
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.server.commands.call_queue import CallQueue
@@ -14,10 +14,8 @@ from tests.simulation.clients import SimulatedClient
 from tests.simulation.kv_machine import KeyValueMachine, marks_of_transaction
 from tests.simulation.kv_worker import KeyValueWorker
 from tests.simulation.safety import Violation
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
 
 MAX_CONFIGURATIONS: Final = 200_000  # of the linearizability check
 

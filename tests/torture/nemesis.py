@@ -9,7 +9,7 @@ import sqlite3
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from demo_site.room.proxy import Pair
 from raftlog.exceptions import RaftlogError
@@ -25,10 +25,8 @@ from tests.torture.machines import Machines
 from tests.torture.network import Network
 from tests.torture.schedule import ALL_HOST_FAULTS, BY_NAME, SICK_PRIMARY_KINDS, Fault
 from tests.torture.throttling import Throttling
-
-if TYPE_CHECKING:
-    from tests.postgresql_server import PostgresqlServer
-    from tests.torture.sick_primaries import SickPrimaries
+lazy from tests.postgresql_server import PostgresqlServer
+lazy from tests.torture.sick_primaries import SickPrimaries
 
 # Faults that come and go: the shortest and longest seconds between two changes.
 TURNING: Final = {

@@ -3,13 +3,11 @@
 import random
 import signal
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftlog.testing.processes import ProcessCluster
 from tests.torture.worker_faults import signal_workers
-
-if TYPE_CHECKING:
-    from tests.postgresql_server import PostgresqlServer
+lazy from tests.postgresql_server import PostgresqlServer
 
 # The shortest and longest seconds. Many pauses exceed SQLite's default election timeout.
 PAUSED: Final = (0.1, 1.0)

@@ -8,13 +8,11 @@ import os
 import signal
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftlog.client.in_command import in_command
 from raftlog.conf import load_settings
-
-if TYPE_CHECKING:
-    from raftlog.testing.processes import NodeProcess
+lazy from raftlog.testing.processes import NodeProcess
 
 SIGNALS: Final = {"worker_killed": signal.SIGKILL, "worker_frozen": signal.SIGSTOP}
 

@@ -2,7 +2,7 @@
 
 from abc import ABC, abstractmethod
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from raftlog.testing.processes import ProcessCluster
 from tests.torture.clients import Clients, Launch
@@ -11,10 +11,8 @@ from tests.torture.options import Options
 from tests.torture.report import Report
 from tests.torture.torture_site.mutations import MUTATIONS
 from tests.torture.worker_threads import ACKNOWLEDGED
-
-if TYPE_CHECKING:
-    from tests.postgresql_server import PostgresqlServer
-    from tests.torture.sick_primaries import SickPrimaries
+lazy from tests.postgresql_server import PostgresqlServer
+lazy from tests.torture.sick_primaries import SickPrimaries
 
 SETUP_TIMEOUT: Final = 120.0  # seconds
 

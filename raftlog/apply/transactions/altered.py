@@ -19,7 +19,7 @@ The backends implement Rows. Everything here runs in their connection's thread, 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from hashlib import blake2b
-from itertools import chain, zip_longest
+from itertools import batched, chain, zip_longest
 from typing import Any, Final, Protocol
 
 import msgspec
@@ -35,7 +35,7 @@ BATCH: Final = 1_000  # rows per statement
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder().decode
 
-Image = Sequence[Any]
+type Image = Sequence[Any]
 
 
 class Rows(Protocol):
@@ -159,8 +159,8 @@ def adopt(rows: Rows, altered: Altered) -> bytes:
             _replace(rows, table_schema, altered.rows)
         for position, value in altered.constants:
             rows.set_column(table_schema, position, value)
-        for start in range(0, len(altered.rows) if altered.columns else 0, BATCH):
-            rows.set_columns(table_schema, altered.columns, altered.rows[start : start + BATCH])
+        for batch in batched(altered.rows if altered.columns else (), BATCH):
+            rows.set_columns(table_schema, altered.columns, batch)
     return sum_of(rows.images(table_schema))
 
 

@@ -44,7 +44,7 @@ _UNEXPECTED: Final = (
 )
 
 # Raises Refused unless the transaction of a worker's calls may commit.
-AdmitGroup = Callable[[CallGroup], None]
+type AdmitGroup = Callable[[CallGroup], None]
 
 
 class TableSchemas(Protocol):

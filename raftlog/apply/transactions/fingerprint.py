@@ -29,7 +29,7 @@ class Remainder(NamedTuple):
 
 
 # For the background scan: table -> the Remainder that an entry has recorded, or (since, None) if none has yet.
-Unhashed = dict[str, tuple[int, bytes | None]]
+type Unhashed = dict[str, tuple[int, bytes | None]]
 
 
 def total_of_hashes(hashes: Iterable[bytes]) -> int:

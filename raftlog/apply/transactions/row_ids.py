@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-Key = tuple[Any, ...]
+type Key = tuple[Any, ...]
 
 _HALF: Final = 1 << 63
 

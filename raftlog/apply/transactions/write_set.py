@@ -46,7 +46,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _new_hasher = blake2b(digest_size=HASH_BYTES).copy  # copying a hasher is faster than creating one
 
 Value = None | int | float | str | bytes
-Images = Sequence[tuple[Any, ...]]
+type Images = Sequence[tuple[Any, ...]]
 
 
 def row_hashes(images: Iterable[Sequence[Any]]) -> Iterator[bytes]:
@@ -270,7 +270,7 @@ class EndOfCall(msgspec.Struct, array_like=True, frozen=True, tag=17):
     position: int
 
 
-Captured = (
+type Captured = (
     RowChanges
     | Statement
     | SequenceSet

@@ -3,7 +3,7 @@
 PostGIS needs nothing else. CREATE EXTENSION is a schema statement, and spatial_ref_sys is replicated like any table.
 """
 
-from typing import Any
+from typing import Any, override
 
 from django.contrib.gis.db.backends.postgis import base as stock
 from psycopg.types import TypeInfo
@@ -19,6 +19,7 @@ class DatabaseWrapper(stock.DatabaseWrapper, base.DatabaseWrapper):
 
     _type_infos: dict[str, dict[str, TypeInfo | None]]  # by type and alias
 
+    @override
     def register_geometry_adapters(self, pg_connection: Any, clear_caches: bool = False) -> None:
         """Look the types up for each connection, because installing a snapshot gives them other OIDs."""
         names = list(self._type_infos)

@@ -21,7 +21,7 @@ from raftlog.backends.postgresql.connecting.connection_parameters import NO_TIME
 from raftlog.backends.postgresql.interceptor import ApplyingInterceptor, StatementInterceptor
 from raftlog.backends.postgresql.schema.concurrent_index import retry_without_unfinished_indexes
 from raftlog.backends.postgresql.transaction.lifecycle import Transaction
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions.apply import ApplyStopped
 
 
@@ -60,7 +60,7 @@ class ApplyPort(TransactionPort):
         connection = transaction.connection
         connection.prepare_threshold = 2
         transaction.execute_internally(f"{NO_TIME_LIMITS}; SET jit = off")
-        self.applier.node_id = load_settings().node_id
+        self.applier.node_id = current_settings().node_id
         with transaction.internal():
             self.applier.leave_copied_transactions()
         self.applier.on_error = partial(retry_without_unfinished_indexes, connection)

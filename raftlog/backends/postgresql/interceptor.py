@@ -48,7 +48,7 @@ from raftlog.sql.text import text_of
 
 CLOSED: Final = "the connection is closed"  # the same message as psycopg's
 
-Query = str | bytes | Composable
+type Query = str | bytes | Composable
 
 
 class StatementInterceptor:

@@ -5,7 +5,7 @@ SQL. The R*Trees behind its spatial indexes are virtual tables, which its trigge
 """
 
 import re
-from typing import Any
+from typing import Any, override
 
 from django.contrib.gis.db.backends.spatialite import base as stock
 from django.contrib.gis.db.backends.spatialite.client import SpatiaLiteClient
@@ -48,6 +48,7 @@ class DatabaseWrapper(base.DatabaseWrapper, stock.DatabaseWrapper):
     introspection_class = DatabaseIntrospection
     ops_class = DatabaseOperations
 
+    @override
     def prepare_database(self) -> None:
         """Create SpatiaLite's metadata tables. The argument 0 stops the function from opening its own transaction."""
         with self.cursor() as cursor:

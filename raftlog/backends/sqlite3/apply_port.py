@@ -8,7 +8,7 @@ import os
 import sqlite3
 from collections.abc import Iterator
 from functools import lru_cache
-from typing import Any, Final
+from typing import Any, Final, override
 
 from django.db.backends.sqlite3.base import SQLiteCursorWrapper
 
@@ -33,6 +33,7 @@ class _OwnCursor(SQLiteCursorWrapper):
     """Caches the placeholder conversion of raftlog's own statements, of which there are few."""
 
     @lru_cache(maxsize=64)  # noqa: B019  (one cursor for each node)
+    @override
     def convert_query(self, query: str, *, param_names: list[str] | None = None) -> str:
         converted: str = super().convert_query(query, param_names=param_names)
         return converted
@@ -66,6 +67,7 @@ class ApplyPort(TransactionPort):
                 finally:
                     transaction.write_lock.release()
 
+    @override
     def leave(self) -> None:
         """Return the connection to normal application use."""
         transaction = self._transaction
@@ -75,10 +77,12 @@ class ApplyPort(TransactionPort):
         transaction.write_lock.goes_first = False
         transaction.applier.versions.forget()
 
+    @override
     def waits_for(self) -> Problem | None:
         return self._transaction.write_lock.waits_for()
 
     @contextlib.contextmanager
+    @override
     def short_transaction(self, mode: Mode) -> Iterator[Any]:
         """See TransactionPort."""
         transaction = self._transaction
@@ -99,6 +103,7 @@ class ApplyPort(TransactionPort):
             transaction.write_lock.release()
 
     @contextlib.contextmanager
+    @override
     def foreign_keys_for(self, write_set: WriteSet) -> Iterator[None]:
         """See TransactionPort."""
         transaction = self._transaction
@@ -111,6 +116,7 @@ class ApplyPort(TransactionPort):
             with transaction.internal():
                 transaction.cursor.execute("PRAGMA foreign_keys = ON")
 
+    @override
     def apply(self, index: int, body: bytes, mode: Mode, log_time: int, admit_group: AdmitGroup) -> ApplyReport:
         self._transaction.applier.log_time = log_time
         if self._is_in_short_transaction:  # short_transaction() has prepared the connection
@@ -142,6 +148,7 @@ class ApplyPort(TransactionPort):
         for (name,) in transaction.cursor.execute(sql).fetchall():
             transaction.cursor.execute(f"DROP TRIGGER temp.{quoted(name)}")
 
+    @override
     def release_space(self) -> None:
         """Truncate a large WAL, and the unused end of a vacuumed file. SQLite would do so only at a later write.
 
@@ -174,6 +181,7 @@ class ApplyPort(TransactionPort):
             write_lock.release()
             execute(f"PRAGMA busy_timeout = {busy_timeout}").fetchall()
 
+    @override
     def was_changed_elsewhere(self) -> bool:
         """Raises DatabaseReplaced if the database file has been replaced or removed."""
         self._transaction.file.check()

@@ -5,7 +5,7 @@ import sqlite3
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, override
 
 from django.db.backends.sqlite3 import base as stock
 
@@ -28,15 +28,11 @@ from raftlog.client.transaction_log import TransactionLog
 from raftlog.exceptions.database import DatabaseLocked, DatabaseMissing, TransactionConflict, TransactionNotProposed
 from raftlog.raft.log.access import make_database
 from raftlog.utils import forks
-from raftlog.utils.lazy import LazyModule
 from raftlog.utils.staleness import local_reads
 from raftlog.utils.upstream import require
+lazy from raftlog.backends.sqlite3 import opening
 
-if TYPE_CHECKING:
-    from raftlog.backends.sqlite3 import opening
-else:
-    opening = LazyModule("raftlog.backends.sqlite3.opening")
-forks.imports_first.add(opening.__name__)  # that also sets up the pause of forking.py
+forks.imports_first.add("raftlog.backends.sqlite3.opening")  # which sets up the pause of forking.py
 
 APPLY_BUSY_TIMEOUT_MS: Final = 5_000  # how long SQLite waits for a lock before apply reports the database unavailable
 
@@ -63,6 +59,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         test = self.settings_dict.get("TEST", {})
         self.settings_dict["TEST"] = {**test, "NAME": test.get("NAME") or ":memory:"}
 
+    @override
     def get_connection_params(self) -> dict[str, Any]:
         params = super().get_connection_params()
         params["isolation_level"] = None
@@ -70,16 +67,19 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return params
 
     @property
+    @override
     def local_transaction(self) -> opening.Transaction:
         transaction: opening.Transaction = self.connection.transaction
         return transaction
 
+    @override
     def connect(self) -> None:
         super().connect()
         opening.wrappers.add(self)
         # Settings made by signal handlers and init_command do not count, because every connection gets them.
         self.connection.has_own_settings = False
 
+    @override
     def get_new_connection(self, conn_params: dict[str, Any]) -> opening.Connection:
         if conn_params["factory"] is SideConnection:
             return super().get_new_connection(conn_params)  # type: ignore[no-any-return]
@@ -156,6 +156,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         return opening.WriteLock(self._path, in_memory=False)
 
     @contextlib.contextmanager
+    @override
     def host_write_lock(self) -> Iterator[None]:
         """See BackendPort. The node has priority over waiting writers."""
         with contextlib.closing(self._make_write_lock(":memory:")) as write_lock:
@@ -169,6 +170,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             self.close()  # super() then opens the new file
         return super()._cursor(name)  # type: ignore[misc]
 
+    @override
     def create_cursor(self, name: str | None = None) -> opening.Cursor:
         cursor: opening.Cursor = self.connection.cursor(factory=opening.Cursor)
         return cursor
@@ -182,18 +184,22 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             super()._close()  # type: ignore[misc]
             self.connection = None
 
+    @override
     def open_apply_port(self) -> opening.ApplyPort:
         self._makes_file = True
         self.ensure_connection()
         return opening.ApplyPort(self.local_transaction)
 
+    @override
     def begin_group(self, term: int) -> opening.SQLiteGroup:
         with self.wrap_database_errors:
             return opening.SQLiteGroup(self)
 
+    @override
     def holds_write_lock(self) -> bool:
         return self.connection is not None and self.local_transaction.cluster_lock.has_schema_lock
 
+    @override
     def configure_for_apply(self) -> None:
         # Take the write lock at BEGIN, because upgrading a read lock later can fail without waiting.
         self.transaction_mode = "IMMEDIATE"
@@ -204,6 +210,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             # In memory, the journal of a statement that changes a large table would be as large as the table.
             self.connection.execute("PRAGMA temp_store = FILE")
 
+    @override
     def begin_filling(self) -> None:
         """If the database file does not exist yet, keep applications away from the file until end_filling()."""
         path = self._path
@@ -214,9 +221,11 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
                 Path(path + FILLING).touch()
                 remove_journals(path)
 
+    @override
     def end_filling(self) -> None:
         Path(self._path + FILLING).unlink(missing_ok=True)
 
+    @override
     def is_filling(self) -> bool:
         return not is_complete(self._path)
 
@@ -228,6 +237,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def _absolute_name(self) -> str:
         return str(Path(str(self.settings_dict["NAME"])).absolute())
 
+    @override
     def enable_constraint_checking(self) -> None:
         """Enable foreign keys without waiting for a leader.
 
@@ -237,6 +247,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         with local_reads():
             super().enable_constraint_checking()
 
+    @override
     def check_constraints(self, table_names: Any = None) -> None:
         """A schema editor checks only the foreign keys that it may have broken, instead of reading every table."""
         self.validate_no_broken_transaction()  # as the stock backend's query does, even if no table has to be checked
@@ -255,6 +266,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
             children = {key.table for name in changed for key in schema.referring_to(name)}
             return sorted((changed | children).intersection(schema.table_names()))
 
+    @override
     def table_reader(self) -> opening.TableReader:
         return opening.TableReader(self.alias, Path(self._path))
 
@@ -264,6 +276,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
         with self.wrap_database_errors:
             return opening.automatic_keys(self.local_transaction, table, count)
 
+    @override
     def rule_out_conflicts(self) -> None:
         """Take the cluster's write lock now if the transaction has written without that lock."""
         if self.connection is None:
@@ -274,6 +287,7 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
                 transaction.write_under_lock()
             transaction.raise_if_dead()
 
+    @override
     def fetch_open_results(self) -> None:
         if self.connection is not None:
             self.local_transaction.read_ahead()

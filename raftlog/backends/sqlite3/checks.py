@@ -3,20 +3,16 @@
 import re
 import sqlite3
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.sqlite3.features import DatabaseFeatures
 
 from raftlog.apply.administration import administration_of
 from raftlog.backends.sqlite3.sql import pragmas
-from raftlog.utils.lazy import LazyModule
 
-if TYPE_CHECKING:
-    from raftlog.backends.sqlite3.schema import table_schema, virtual_tables
-else:  # few databases have a trigger or a virtual table
-    table_schema = LazyModule("raftlog.backends.sqlite3.schema.table_schema")
-    virtual_tables = LazyModule("raftlog.backends.sqlite3.schema.virtual_tables")
+# Few databases have a trigger or a virtual table.
+lazy from raftlog.backends.sqlite3.schema import table_schema, virtual_tables
 
 PRAGMA_SETTING: Final = re.compile(r"""\bPRAGMA\s+(?:\w+\.)?(\w+)\s*[=(]\s*['"]?([\w-]+)""", re.IGNORECASE)
 # A single migration may switch these, but init_command would also switch them for the node's connection.

@@ -5,16 +5,13 @@ The admin opens a transaction only on the database of the form's own model.
 
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING
 
 from django.db import DEFAULT_DB_ALIAS, transaction
 from django.db.models import ForeignObjectRel, Model
+lazy from django.http import HttpRequest
 
 from raftlog.client.beside_default.relations import are_apart
 from raftlog.client.beside_default.writes import admin_action
-
-if TYPE_CHECKING:
-    from django.http import HttpRequest
 
 
 @contextmanager

@@ -12,8 +12,10 @@ from django.core.management.base import CommandError
 from django.db import DEFAULT_DB_ALIAS, connections, migrations, router
 from django.db.migrations import Migration
 from django.db.migrations.operations.base import Operation
+lazy from django.db.migrations.loader import MigrationLoader  # only `migrate` needs it
+lazy from django.db.migrations.recorder import MigrationRecorder
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.django_internals.migrations import call_before, database_operations
 from raftlog.django_internals.testing import is_testing
 
@@ -29,7 +31,7 @@ def guard_drops(*, using: str, apps: Apps, plan: list[tuple[Migration, bool]] | 
     """Receiver of pre_migrate. An app that `apps` lacks is new to this database, and so has nothing to lose."""
     if is_testing():  # test databases are set up in turn, so the other alias may still be the real database
         return
-    pair = {DEFAULT_DB_ALIAS, load_settings().database}
+    pair = {DEFAULT_DB_ALIAS, current_settings().database}
     if using not in pair or len(pair) < 2:
         return
     [other] = pair - {using}
@@ -62,8 +64,6 @@ def _refuse_early_drop(migration: Migration, is_backwards: bool, alias: str, oth
 
 def _predecessors(migration: Migration, is_backwards: bool) -> list[Migration]:
     """Return the migrations that must run before this one, in its direction."""
-    from django.db.migrations.loader import MigrationLoader  # only `migrate` needs it
-
     key = (migration.app_label, migration.name)
     graph = MigrationLoader(None).graph
     if key not in graph.nodes:  # it was squashed, and the database has only some of the replaced migrations
@@ -73,8 +73,6 @@ def _predecessors(migration: Migration, is_backwards: bool) -> list[Migration]:
 
 
 def _is_applied(migration: Migration, alias: str) -> bool:
-    from django.db.migrations.recorder import MigrationRecorder
-
     applied = MigrationRecorder(connections[alias]).applied_migrations()
     return all(tuple(key) in applied for key in migration.replaces or [(migration.app_label, migration.name)])
 

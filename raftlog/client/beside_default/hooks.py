@@ -7,13 +7,13 @@ from typing import Any
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from raftlog.apply.introspection import is_inside_transaction
-from raftlog.client.propose import limits
+from raftlog.conf import current_settings
 from raftlog.django_internals.transactions import blocks_of_test_case, commit_hooks
 
 
 def on_commit_without_alias(func: Callable[[], object], robust: bool = False) -> None:
     """Code that names no alias may have written to either database, as a receiver of post_save has."""
-    default, replicated = connections[DEFAULT_DB_ALIAS], connections[limits().alias]
+    default, replicated = connections[DEFAULT_DB_ALIAS], connections[current_settings().database]
     if replicated is default or not is_inside_transaction(replicated):
         default.on_commit(func, robust)
     elif callable(func):

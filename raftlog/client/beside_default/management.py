@@ -11,7 +11,7 @@ from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.models import Model
 
 from raftlog.client.beside_default.early_drops import EarlyDrop
-from raftlog.conf import SettingsError, load_settings
+from raftlog.conf import SettingsError, current_settings
 from raftlog.conf.platforms import IS_WINDOWS
 from raftlog.django_internals.database_option import Handler, Invocation, call_if_not_loaded
 from raftlog.django_internals.testing import is_testing
@@ -83,7 +83,7 @@ def _aliases_to_prepare() -> list[str]:
     if is_testing() or IS_WINDOWS:
         return [DEFAULT_DB_ALIAS]
     try:
-        replicated = load_settings().database
+        replicated = current_settings().database
     except SettingsError:  # the command's system checks report it
         return [DEFAULT_DB_ALIAS]
     return [alias for alias in (DEFAULT_DB_ALIAS, replicated) if alias in connections.settings]
@@ -101,12 +101,12 @@ def _models_of(labels: Iterable[str]) -> set[type[Model]]:
 
 
 def _is_skipped(model: type[Model]) -> bool:
-    is_replicated = router.db_for_write(model) == load_settings().database
+    is_replicated = router.db_for_write(model) == current_settings().database
     return is_replicated and not router.allow_migrate_model(DEFAULT_DB_ALIAS, model)
 
 
 def _refusal(name: str, skipped: str) -> CommandError:
-    alias = load_settings().database
+    alias = current_settings().database
     return CommandError(
         f"{name} covers one database, so it would skip {skipped}. Pass --database={alias} for the replicated models, "
         f"and --database={DEFAULT_DB_ALIAS} for the others."

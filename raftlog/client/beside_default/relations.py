@@ -9,7 +9,7 @@ from typing import Any, Final
 from django.db import NotSupportedError, router
 from django.db.models import DO_NOTHING, ForeignObject, Model
 
-from raftlog.client.propose import limits
+from raftlog.conf import current_settings
 from raftlog.conf.aliases import is_second_alias
 
 # A hint for ReplicatedRouter, which otherwise refuses a model that has yet to be moved.
@@ -22,7 +22,7 @@ def alias_of(model: type[Model]) -> str:
 
 
 def is_replicated_alias(alias: str) -> bool:
-    replicated = limits().alias
+    replicated = current_settings().database
     return alias == replicated or is_second_alias(alias, replicated)
 
 

@@ -10,6 +10,11 @@ from raftlog.django_internals import atomic_blocks, formsets, joins, natural_key
 from raftlog.django_internals.database_option import handle_unnamed_database
 from raftlog.django_internals.default_transactions import handle_hooks_without_alias
 
+# A project may have no admin.
+lazy from raftlog.client.beside_default.change_forms import change_form
+lazy from raftlog.django_internals import admin_relations
+lazy from raftlog.django_internals.admin_actions import surround_actions
+
 
 @cache
 def install() -> None:
@@ -26,10 +31,6 @@ def install() -> None:
     natural_keys.route_natural_keys(relations.are_apart)
     related_tables.confine_to_own_tables(tables.is_elsewhere)
     if apps.is_installed("django.contrib.admin"):
-        from raftlog.client.beside_default.change_forms import change_form
-        from raftlog.django_internals import admin_relations
-        from raftlog.django_internals.admin_actions import surround_actions
-
         surround_actions(writes.admin_action)
         admin_relations.avoid_joins(relations.are_apart)
         admin_relations.surround_change_forms(change_form)

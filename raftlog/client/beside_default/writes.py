@@ -13,7 +13,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from raftlog.client import data_migrations
 from raftlog.client.beside_default.rollbacks import write_of_request
-from raftlog.client.propose import limits
+from raftlog.conf import current_settings
 from raftlog.django_internals.atomic_blocks import Origin, call_at_exit, origin_of, request_block
 from raftlog.django_internals.transactions import (
     blocks_of_project,
@@ -73,7 +73,7 @@ def admin_action() -> Iterator[None]:
     commit, and the replicated transaction could then still be rolled back.
     """
     with ExitStack() as afterwards, ExitStack() as stack:
-        if _is_beside_transaction(connections[limits().alias]):
+        if _is_beside_transaction(connections[current_settings().database]):
             stack.callback(_action.reset, _action.set(stack))
             stack.callback(_after_action.reset, _after_action.set(afterwards))
         yield
@@ -82,7 +82,7 @@ def admin_action() -> Iterator[None]:
 def defer_past_action(function: Callable[[], None]) -> bool:
     """If an action's transaction is open, call the function after its commit or rollback, and return True."""
     afterwards = _after_action.get()
-    if afterwards is None or Origin.REQUEST not in _origins(connections[limits().alias]):
+    if afterwards is None or Origin.REQUEST not in _origins(connections[current_settings().database]):
         return False
     afterwards.callback(function)
     return True
@@ -101,7 +101,7 @@ def _is_beside_transaction(connection: Any) -> bool:
         return False
     own_blocks = open_blocks(default)[borrowed_blocks.get() :]
     is_open = commits_manually(default) or not set(own_blocks).isdisjoint(blocks_of_project(default))
-    return is_open and connection.alias == limits().alias  # a second alias is meant to commit by itself
+    return is_open and connection.alias == current_settings().database  # a second alias is meant to commit by itself
 
 
 def _origins(connection: Any) -> set[Origin]:

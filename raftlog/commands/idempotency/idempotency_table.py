@@ -20,9 +20,9 @@ import msgspec
 from django.db import IntegrityError, OperationalError, connections
 
 from raftlog.apply.metadata.tables import IdempotencyKey
-from raftlog.client import effects, propose
+from raftlog.client import effects
 from raftlog.commands.values.codec import DIGEST_BYTES, Keyed
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions import IdempotencyKeyReused
 from raftlog.exceptions.database import TransactionConflict, UniqueConflict
 
@@ -50,7 +50,7 @@ class Recorded(NamedTuple):
 
 def lifetime() -> int:
     """Return the lifetime of a new key, in microseconds of log time."""
-    return round(propose.limits().idempotency_key_lifetime * 1_000_000)
+    return round(current_settings().idempotency_key_lifetime * 1_000_000)
 
 
 def row_id(scope: str, key: str, namespace: str = "") -> str:
@@ -77,7 +77,7 @@ def find(alias: str, keyed: Keyed, log_time: int) -> Recorded | None:
 
 
 def _matches(stored: bytes, keyed: Keyed) -> bool:
-    return stored == keyed.digest or any(stored == _signed(keyed, key) for key in load_settings().backup_secrets)
+    return stored == keyed.digest or any(stored == _signed(keyed, key) for key in current_settings().backup_secrets)
 
 
 def _signed(keyed: Keyed, secret_key: bytes) -> bytes:
@@ -130,7 +130,7 @@ def record(
     """
     pk = row_id(keyed.scope, keyed.key, keyed.namespace)
     expires_at = log_time + lifetime()
-    digest = _signed(keyed, load_settings().secret_keys[0]) if has_secrets else keyed.digest
+    digest = _signed(keyed, current_settings().secret_keys[0]) if has_secrets else keyed.digest
     if before is not None:
         unchanged = IdempotencyKey.objects.using(alias).filter(pk=pk, expires_at=before.expires_at)
         if unchanged.update(digest=digest, expires_at=expires_at, result=result):

@@ -18,7 +18,7 @@ from django.db import DatabaseError, connections, transaction
 
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.apply.port import BackendPort
-from raftlog.client import effects, propose
+from raftlog.client import effects
 from raftlog.client.retry import retry_on_conflict
 from raftlog.commands.arguments import annotated_type, signature_of, without_defaults
 from raftlog.commands.function import MAX_RESULT_BYTES
@@ -30,17 +30,22 @@ from raftlog.commands.scheduling.schedule import cluster_time
 from raftlog.commands.values import codec
 from raftlog.commands.values.secret_values import mentions_secret
 from raftlog.commands.values.value_type import ValueType, encode_result
+from raftlog.conf import current_settings
 from raftlog.django_internals.sensitive import sensitive_parameters
 from raftlog.exceptions import InvalidArguments, OutcomeUnknown
 from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.database import TransactionConflict, UniqueConflict
 from raftlog.utils import clock
 
+# These import models, and `raftlog` exports idempotent() before the apps are ready.
+lazy from raftlog.apply.metadata.tables import AppliedIndex, has_tables
+lazy from raftlog.commands.idempotency import idempotency_table
+
 logger = logging.getLogger("raftlog.backends")
 
 
 _UNANNOTATED: Final = ValueType()
-_NOT_GIVEN: Final = object()  # the default of `request_fingerprint`, for which None is a valid value
+_NOT_GIVEN = sentinel("_NOT_GIVEN")  # the default of `request_fingerprint`, for which None is a valid value
 
 
 class IdempotentRequest:
@@ -75,8 +80,6 @@ class IdempotentRequest:
 
     def _find(self, *, claims: bool = False) -> bool:
         """Look up the key and return whether this is a repeat. Raises IdempotencyKeyReused."""
-        from raftlog.commands.idempotency import idempotency_table
-
         self._log_time = log_time(self._alias)
         find = idempotency_table.claim if claims else idempotency_table.find
         self._before = find(self._alias, self._keyed, self._log_time)
@@ -90,8 +93,6 @@ class IdempotentRequest:
 
         Raises InvalidArguments if the result cannot be recorded, and UniqueConflict.
         """
-        from raftlog.commands.idempotency import idempotency_table
-
         if self.is_repeat or self._is_discarded:
             transaction.set_rollback(True, using=self._alias)
             return
@@ -170,7 +171,7 @@ class idempotent:
         if self._block is not None:
             raise TypeError("idempotent(): this object was already used. Create a new one for each `with` statement")
         fingerprint = None if self._fingerprint is _NOT_GIVEN else self._fingerprint
-        self._block = once(IdempotencyName(self._scope, self._key), fingerprint, propose.limits().alias)
+        self._block = once(IdempotencyName(self._scope, self._key), fingerprint, current_settings().database)
         return self._block.__enter__()
 
     def __exit__(
@@ -202,7 +203,7 @@ class idempotent:
                 fingerprint = [path, without_defaults(signature.parameters, signature.bind(*args, **kwargs).arguments)]
             else:
                 fingerprint = self._fingerprint
-            with once(IdempotencyName(scope, key), fingerprint, propose.limits().alias) as request:
+            with once(IdempotencyName(scope, key), fingerprint, current_settings().database) as request:
                 request._function, request._result_type = path, result_type
                 request._has_secrets |= is_marked
                 if not request.is_repeat:
@@ -215,7 +216,7 @@ class idempotent:
 
         @functools.wraps(function)
         def wrapper(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
-            is_inside = is_inside_transaction(connections[propose.limits().alias])
+            is_inside = is_inside_transaction(connections[current_settings().database])
             return run(*args, **kwargs) if is_inside else retried(*args, **kwargs)
 
         return wrapper
@@ -224,8 +225,6 @@ class idempotent:
 @contextmanager
 def once(name: IdempotencyName, fingerprint: Any, alias: str) -> Iterator[IdempotentRequest]:
     """Run the transaction of idempotent() on the database `alias`."""
-    from raftlog.commands.idempotency import idempotency_table
-
     request = IdempotentRequest(name, fingerprint, alias)
     connection = connections[alias]
     is_outermost = not is_inside_transaction(connection)
@@ -270,8 +269,6 @@ def _begin_outermost(request: IdempotentRequest) -> ExitStack:
 
 def position(alias: str) -> tuple[int, int]:
     """Return the applied index and log time that this transaction sees, or zeros if there is no log."""
-    from raftlog.apply.metadata.tables import AppliedIndex, has_tables
-
     if not has_tables(connections[alias]):
         return 0, 0
     # Every entry changes this row. Querying the row without a WHERE clause keeps the row out of the read set.
@@ -286,8 +283,6 @@ def log_time(alias: str) -> int:
 
 def _forget_expired(alias: str) -> None:
     """Delete expired keys. This runs after the caller's transaction, which must not depend on these rows."""
-    from raftlog.commands.idempotency import idempotency_table
-
     try:
         idempotency_table.forget_expired(alias, log_time(alias))
     except (DatabaseError, NotInLog, OutcomeUnknown) as error:

@@ -10,9 +10,9 @@ from django.utils.module_loading import import_string
 
 from raftlog.commands.middleware.base import CommandMiddleware
 from raftlog.commands.middleware.builtin import CallerActor, CallerLanguage, CallerTimeZone, CallerUrls
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 
-Chain = tuple[CommandMiddleware, ...]  # outermost first
+type Chain = tuple[CommandMiddleware, ...]  # outermost first
 
 # For raftlog's own commands. A lock must be renewed whatever the project's middleware does, but the log still has to
 # say who has released one by force.
@@ -24,7 +24,7 @@ BUILT_IN: Final[Chain] = (CallerLanguage(), CallerTimeZone(), CallerUrls(), *ACT
 def configured() -> Chain:
     """Return the middleware of the project's commands. Raises ImproperlyConfigured."""
     chain = list(BUILT_IN)
-    for path in load_settings().command_middleware:
+    for path in current_settings().command_middleware:
         middleware = _load(path)
         if any(other.name == middleware.name for other in chain):
             raise _invalid(path, f"has the name {middleware.name!r}, which is taken. Give it another name")

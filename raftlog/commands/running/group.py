@@ -46,7 +46,7 @@ MAX_ATTEMPTS: Final = 20  # after which a conflict, such as a deadlock, is the c
 
 # Wraps the project's code of one call, to enforce the call's time limit. The function gets the call, its command and
 # the transaction.
-Watch = Callable[[Call, CommandFunction, GroupPort], AbstractContextManager[None]]
+type Watch = Callable[[Call, CommandFunction, GroupPort], AbstractContextManager[None]]
 
 
 class _Started(NamedTuple):

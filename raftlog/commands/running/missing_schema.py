@@ -12,7 +12,7 @@ from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, router
 from django.db.models import Model
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.conf.aliases import is_second_alias
 from raftlog.django_internals.handlers import wrapping_queries
 from raftlog.exceptions.commands import NotMigrated
@@ -32,7 +32,7 @@ def marking_errors_of_other_databases(alias: str) -> Iterator[None]:
 
 def explain(name: str, error: DatabaseError) -> Exception:
     """Return the exception to report for the command `name`, whose query has failed for lack of a table or column."""
-    replicated = load_settings().database
+    replicated = current_settings().database
     alias = getattr(error, _ALIAS, None)
     if alias is not None and not is_second_alias(alias, replicated):
         text = f"the command {name!r} uses a table or column that is missing from {alias!r}, which is not replicated"

@@ -24,8 +24,8 @@ HELD_BACK_AFTER: Final = 600  # seconds by which a schedule may be ahead of the 
 # The key of the request for advance(). No row of a scheduled call has it.
 ADVANCE_KEY: Final = Call(client_payload(COMMAND, NO_SESSION, 0, 0, b"")).key
 
-Schedules = Mapping[str, Cron]  # by the names of their commands
-State = Literal["active", "paused", "suspended", "held_back", "undeclared"]
+type Schedules = Mapping[str, Cron]  # by the names of their commands
+type State = Literal["active", "paused", "suspended", "held_back", "undeclared"]
 
 
 # The leader's scheduler and worker

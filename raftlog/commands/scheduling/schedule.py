@@ -11,29 +11,31 @@ from raftlog.apply.introspection import has_table, is_inside_transaction
 from raftlog.apply.port import BackendPort
 from raftlog.client import data_migrations
 from raftlog.client.node_log import log_for
-from raftlog.client.propose import limits
 from raftlog.commands.context import EPOCH, time_of_call
 from raftlog.commands.function import CommandFunction
 from raftlog.commands.middleware.capturing import key_namespace
+from raftlog.conf import current_settings
 from raftlog.exceptions import InsideTransaction, InvalidArguments
 from raftlog.exceptions.commands import NotMigrated
 from raftlog.utils import clock
+
+# `@command` is imported before the models can be.
+lazy from raftlog.apply.metadata.tables import ScheduledCall
+lazy from raftlog.commands.scheduling import schedule_table
 
 MAX_KEY_LENGTH: Final = 200
 _YEARS: Final = range(2, 9999)  # a time in these can be shown in every time zone
 _MICROSECOND: Final = datetime.timedelta(microseconds=1)
 
-RunAfter = datetime.datetime | datetime.timedelta
+type RunAfter = datetime.datetime | datetime.timedelta
 
 
 def schedule(
     command: CommandFunction, arguments: dict[str, Any], run_after: RunAfter | None = None, key: str | None = None
 ) -> None:
     """See Command.schedule() and Command.using()."""
-    from raftlog.commands.scheduling import schedule_table  # `@command` is imported before the models can be
-
-    alias, _, max_bytes, *_ = limits()
-    body = command.encode(arguments, max_bytes)
+    alias = current_settings().database
+    body = command.encode(arguments, current_settings().max_command_bytes)
     if key is not None:
         _check_key(key)
     _refuse_other_transaction(alias, command.name)
@@ -44,9 +46,7 @@ def schedule(
 
 def cancel(command: CommandFunction, key: str) -> bool:
     """See Command.cancel()."""
-    from raftlog.commands.scheduling import schedule_table
-
-    alias = limits().alias
+    alias = current_settings().database
     _check_key(key)
     _refuse_other_transaction(alias, command.name)
     _require_table(alias)
@@ -55,8 +55,6 @@ def cancel(command: CommandFunction, key: str) -> bool:
 
 def _require_table(alias: str) -> None:
     """On a new database, a data migration may run before raftlog's own. A failed query would hide any explanation."""
-    from raftlog.apply.metadata.tables import ScheduledCall
-
     running = data_migrations.running.get()
     if running is not None and not has_table(connections[alias], ScheduledCall._meta.db_table):
         raise NotMigrated(
@@ -81,7 +79,7 @@ def _log_time_of(run_after: RunAfter) -> int:
 
 def cluster_time() -> int:
     """Return the cluster's present time, in microseconds since the epoch. Raises TransactionNotProposed."""
-    alias = limits().alias
+    alias = current_settings().database
     if not isinstance(connections[alias], BackendPort):  # a stock ENGINE, as in some projects' tests, has no cluster
         return clock.wall_microseconds()
     return time_of_call.get() or log_for(alias).cluster_time()

@@ -26,7 +26,7 @@ MAX_MESSAGES_BYTES: Final = 1 << 20  # of a ValidationError, which is useless wi
 _PARTS_OF_VALIDATION_ERROR: Final = {"error_dict", "error_list", "message", "code", "params"}
 _COLLECTIONS: Final[dict[str, type]] = {kind.__name__: kind for kind in (list, tuple, set, frozenset)}
 
-Tagged = list[Any]  # a tag, followed by the arguments of the tag's function in _BUILDERS
+type Tagged = list[Any]  # a tag, followed by the arguments of the tag's function in _BUILDERS
 
 
 def encode_state(error: BaseException, package: str) -> bytes:

@@ -19,7 +19,7 @@ from django.utils.functional import cached_property
 
 SCALARS: Final = frozenset({type(None), bool, int, str, bytes})
 BUILT_IN: Final = SCALARS | {float, Decimal, UUID, datetime.datetime, datetime.date, datetime.time, datetime.timedelta}
-_NO_DEFAULT: Final = object()
+_NO_DEFAULT = sentinel("_NO_DEFAULT")
 _CONSTANT_FACTORIES: Final = (list, tuple, dict, set, frozenset, str, bytes, int, float, bool, Decimal)
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
 

@@ -20,7 +20,7 @@ from raftlog.commands.values.comparison import compare
 from raftlog.commands.values.named import EnumMember, Mismatch, Record
 
 # Raises Mismatch, and whatever a dataclass's `__post_init__()` raises. Thread-safe.
-Reader = abc.Callable[[Any], Any]
+type Reader = abc.Callable[[Any], Any]
 
 # The codec preserves these, so msgspec must not parse them from a str. Decimal is absent so that an int is accepted.
 _PRESERVED: Final = (bytes, datetime.datetime, datetime.date, datetime.time, datetime.timedelta, uuid.UUID)

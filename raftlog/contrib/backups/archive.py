@@ -23,7 +23,7 @@ from raftlog.snapshots.signing import SIGNATURE_BYTES, check_signed, signature
 
 MAGIC: Final = b"RLPIECE\n"
 
-Keys = Sequence[bytes] | None  # one of these keys must have signed a file; None skips the check
+type Keys = Sequence[bytes] | None  # one of these keys must have signed a file; None skips the check
 
 
 class Piece(msgspec.Struct, frozen=True):

@@ -168,7 +168,7 @@ def _temporary_file(size: int, settings: Settings) -> contextlib.AbstractContext
 
 def _import_pyrage() -> Any:
     try:
-        import pyrage
+        import pyrage  # noqa: PLC0415
     except ImportError:
         raise KeyUnavailable(
             "encrypted backups require pyrage, which is not installed. Run `pip install 'raftlog[encryption]'`"

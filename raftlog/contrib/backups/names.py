@@ -56,7 +56,7 @@ class StoredPiece(NamedTuple):
         return f"log-{_format(self.previous)}-{_format(self.last)}-{self.id}.entries"
 
 
-StoredFile = StoredSnapshot | StoredPiece
+type StoredFile = StoredSnapshot | StoredPiece
 
 
 def parse_name(name: str) -> StoredFile | None:

@@ -45,7 +45,7 @@ from raftlog.snapshots.make import check_installable, install_snapshot
 from raftlog.snapshots.progress import Progress, ignore_progress
 from raftlog.snapshots.unreplicated import inspect_database
 
-Entries = Callable[[], Iterator[EntryBatch]]  # reads the entries after a snapshot
+type Entries = Callable[[], Iterator[EntryBatch]]  # reads the entries after a snapshot
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,7 +22,7 @@ from raftlog.operations.inspection.committed_log import LogPosition
 COMPARED_BACKUPS: Final = 10  # the older ones were compared with the log when they were new
 
 # Says whether an entry belongs to a log, or returns None if that is unknown.
-Contains = Callable[[LogPosition], bool | None]
+type Contains = Callable[[LogPosition], bool | None]
 
 
 class Listing(NamedTuple):

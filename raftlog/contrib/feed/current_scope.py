@@ -32,7 +32,7 @@ def current_scope(scope: Mapping[str, Any]) -> dict[str, Any]:
 
 def _reloaded(user: Any) -> Any:
     """Return a new instance, because the old one caches its permissions. A new password ends the login."""
-    from django.contrib.auth.models import AnonymousUser  # a project without users need not install the app
+    from django.contrib.auth.models import AnonymousUser  # noqa: PLC0415  (a project may lack the app)
 
     found = user._meta.default_manager.filter(pk=user.pk).first()
     if found is None or not getattr(found, "is_active", True):

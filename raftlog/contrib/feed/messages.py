@@ -13,7 +13,7 @@ from raftlog.contrib.feed.reader import Change, ChangedRow, FeedProgress, FeedRe
 
 MAX_SAFE_INTEGER: Final = 2**53 - 1  # JavaScript rounds a larger number
 
-Value = Change | FeedReset | FeedProgress
+type Value = Change | FeedReset | FeedProgress
 
 
 class Message:

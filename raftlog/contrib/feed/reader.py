@@ -25,7 +25,7 @@ from raftlog.client.node_log import log_for
 from raftlog.client.propose import current_session
 from raftlog.client.session import is_own_session
 from raftlog.client.waits import reporter
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.contrib.feed.keys import as_python
 from raftlog.exceptions import InsideTransaction
 from raftlog.exceptions.apply import ChangeFeedOff
@@ -137,7 +137,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
     def __init__(
         self, since: int | None, tables: frozenset[str], timeout: float | None, progress: float | None
     ) -> None:
-        self.settings = load_settings()
+        self.settings = current_settings()
         require_feed(self.settings)
         self.index = since
         self.is_stopped = False  # any thread may set this, to end the iteration at its next wait

@@ -1,7 +1,7 @@
 """Cluster-wide locks and semaphores with fencing tokens, stored in the replicated log."""
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING  # noqa: TID251
 
 from raftlog.contrib.locks.lease import Lease, guard
 from raftlog.contrib.locks.requirements import require_app

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 from django.core.management.base import CommandParser
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.output import Output
 from raftlog.operations.status.activity import collect_activity
 
@@ -23,7 +23,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    activity = collect_activity(load_settings(), options["timeout"])
+    activity = collect_activity(current_settings(), options["timeout"])
     output.result(msgspec.to_builtins(activity._asdict()))
     for delay in activity.delays.values():
         output.line(delay, style="yellow")

@@ -25,7 +25,7 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.output import Output
 from raftlog.management.raft.members import add_change_arguments, apply_configurations, stable_cluster
 from raftlog.operations.membership.members import describe, tolerance
@@ -52,7 +52,7 @@ def run(options: dict[str, Any], output: Output) -> None:
 
 
 def _add(options: dict[str, Any], output: Output) -> None:
-    settings = load_settings()
+    settings = current_settings()
     cluster = stable_cluster(options, output)
     before = target = cluster.configuration
     added = pairs(options["nodes"]) or {

@@ -17,14 +17,14 @@ from typing import Any
 
 from django.core.management.base import CommandError
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.output import Output
 from raftlog.operations.certificates import make_own_certificates
 from raftlog.raft.transport.certificates import Certificates
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    settings = load_settings()
+    settings = current_settings()
     files = Certificates(settings.certificates_directory)
     try:
         names = make_own_certificates(settings)

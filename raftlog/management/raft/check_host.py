@@ -34,7 +34,7 @@ from django.db import DatabaseError
 from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
 from raftlog.checks import TAG
 from raftlog.checks.commands import check_waiting_calls
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.conf.weak_keys import check_keys
 from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output, table
@@ -59,7 +59,7 @@ def run(options: dict[str, Any], output: Output) -> int:
     rows = settings_rows()
     missing: MissingLines = {}
     if not any(row[1] == FAILED for row in rows):
-        settings = load_settings()
+        settings = current_settings()
         rows += key_rows(settings) + certificate_rows(settings)
         database = database_row(settings)
         rows += [directory_row(settings), database, port_row(settings)]

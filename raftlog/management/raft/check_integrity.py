@@ -27,7 +27,7 @@ from django.db import DatabaseError, connections
 from django.template.defaultfilters import pluralize
 
 from raftlog.apply.administration import administration_of
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.output import Output
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.filesystem import FileSystem, RealFileSystem
@@ -44,7 +44,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    settings = load_settings()
+    settings = current_settings()
     directory = os.fspath(options["data_dir"] or settings.data_dir)
     filesystem = RealFileSystem()
     names = filesystem.list_directory(directory) if os.path.isdir(directory) else []

@@ -22,7 +22,7 @@ from typing import Any
 from django.core.management.base import CommandParser
 from django.db import connections
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.output import ITEMS, Output, table
 from raftlog.operations.divergence.cluster_digest import (
     DIFFERENT,
@@ -43,7 +43,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    settings = load_settings()
+    settings = current_settings()
     if runs_without_node(settings):
         output.result({"nodes": {}, "differences": [], "definitions": [], "exit_code": 0})
         output.line(f"{settings.node_id} is the only member, so there is no other database to compare.")

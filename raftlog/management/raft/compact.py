@@ -20,7 +20,7 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import ITEMS, Output, table
@@ -37,7 +37,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    cluster = Cluster(load_settings())
+    cluster = Cluster(current_settings())
     cluster.require_node()
     if cluster.status.snapshots is None:
         raise CommandError("This cluster has no database, so its log is the only copy of the data and must be kept.")

@@ -18,7 +18,7 @@ from django.core.management.base import CommandError, CommandParser
 
 from raftlog.admin.links import COOKIE_LIFE, KEY_LIFE, PATH, MakePageKey
 from raftlog.admin.pages import report_of_cluster
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.output import Output
 from raftlog.operations.ask import send
@@ -34,7 +34,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    settings = load_settings()
+    settings = current_settings()
     if runs_without_node(settings):
         output.result({"url": None, "node_id": settings.node_id})
         output.line(f"{NO_NODE_NEEDED} The admin has the same pages, under Raft.")

@@ -33,7 +33,7 @@ from django.core.management.base import CommandError, CommandParser
 from raftlog.client.in_flight import has_requests
 from raftlog.client.open_requests import OpenRequest, collect_open_requests
 from raftlog.client.reads import linearizable
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.management.output import Output
@@ -76,7 +76,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    settings = load_settings()
+    settings = current_settings()
     if not (settings.data_dir / METADATA).exists():
         raise CommandError(f"No node has run in {settings.data_dir}. Run this command with the node's settings.")
     wait_until = partial(_wait_until, options["timeout"])

@@ -31,7 +31,7 @@ from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import connections
 
 from raftlog.backends.sqlite3.inspection.litestream import litestream_problem
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import RecoveryError
 from raftlog.management.confirm import (
@@ -69,7 +69,7 @@ def add_arguments(parser: CommandParser) -> None:
 def run(options: dict[str, Any], output: Output) -> None:
     if not options["adopt"]:
         raise CommandError("Pass --adopt to use existing data. If the databases are empty, just use `raft run`.")
-    settings = load_settings()
+    settings = current_settings()
     refuse_temporary_learner(settings)
     refuse_running_node(settings)
     BaseCommand().check(databases=[])  # the same checks as `raft run`

@@ -23,7 +23,7 @@ from django.core.management.base import CommandError, CommandParser
 from django.db import connections
 
 from raftlog.backends import ENGINES
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.confirm import add_confirm_arguments, confirm_loss, refuse_running_node
 from raftlog.management.output import Output
 from raftlog.operations.recovery.adopt import leave
@@ -38,7 +38,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    settings = load_settings()
+    settings = current_settings()
     refuse_running_node(settings, "Stop it first, but leave the other nodes running.")
     name = connections[settings.database].settings_dict["NAME"]
     if behind := reasons_to_be_behind(settings):

@@ -43,7 +43,7 @@ from django.core.management.base import CommandError, CommandParser
 from django.utils import timezone
 from django.utils.dateparse import parse_datetime
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.output import Output
 from raftlog.operations.inspection.entries import ALL_VALUES, KIND_NAMES, NO_VALUES, line_of, plain, time_of
 from raftlog.operations.inspection.read_log import Matches, NoLog, Reader, columns_of, open_source, rejections_of
@@ -89,7 +89,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    settings = load_settings()
+    settings = current_settings()
     matches = build_filter(options)
     try:
         source = open_source(settings, options["node"], options["data_dir"])

@@ -20,7 +20,7 @@ from typing import Any
 import msgspec
 from django.core.management.base import CommandParser
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.confirm import add_noinput_argument
 from raftlog.management.output import PERCENT, Output, table
 from raftlog.operations.membership.members import Cluster, describe, tolerance
@@ -41,7 +41,7 @@ def add_change_arguments(parser: CommandParser) -> None:
 
 def stable_cluster(options: dict[str, Any], output: Output) -> Cluster:
     """Return the cluster once any change started by an interrupted command has finished."""
-    cluster = Cluster(load_settings())
+    cluster = Cluster(current_settings())
     cluster.require_node()
     with output.progress("waiting for any earlier change", counts=PERCENT) as on_progress:
         cluster.wait_until_stable(options["timeout"], on_progress)
@@ -59,7 +59,7 @@ def apply_configurations(cluster: Cluster, steps: list[Configuration], options: 
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    cluster = Cluster(load_settings())
+    cluster = Cluster(current_settings())
     if options["abandon"]:
         cluster.abandon()
         cluster.refresh()

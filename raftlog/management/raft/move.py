@@ -25,7 +25,7 @@ from django.db.models import Model
 from rich.table import Table
 
 from raftlog.client.beside_default.tables import is_elsewhere
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import PERCENT, Output, table
 from raftlog.operations.moving import records
@@ -51,7 +51,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    alias = load_settings().database
+    alias = current_settings().database
     if alias == DEFAULT_DB_ALIAS:
         raise CommandError(
             "The whole database is replicated, so there is nothing to move. To create a cluster from an existing "

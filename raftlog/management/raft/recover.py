@@ -25,7 +25,7 @@ from typing import Any
 import msgspec
 from django.core.management.base import CommandParser
 
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.management.confirm import (
     add_confirm_arguments,
@@ -73,7 +73,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    settings = load_settings()
+    settings = current_settings()
     refuse_running_node(settings)
     if options["rejoin"]:
         rejoin(settings, options, output)

@@ -40,7 +40,7 @@ from typing import Any, Final
 from django.core.management.base import CommandError, CommandParser
 from django.db import DatabaseError, connections
 
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import DirectoryInUse, StorageError
 from raftlog.management.confirm import add_confirm_arguments, confirm, confirm_loss
@@ -88,7 +88,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    settings = load_settings()
+    settings = current_settings()
     if options["database"]:
         output.result(repair_database(settings, output, options))
         return DONE

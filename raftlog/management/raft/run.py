@@ -44,12 +44,13 @@ from django.core.asgi import get_asgi_application
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import DatabaseError
 from django.utils.module_loading import import_string
+lazy from django.contrib.staticfiles.handlers import ASGIStaticFilesHandler
 
 import raftlog
 from raftlog import conf
 from raftlog.admin.links import LinkedPages
 from raftlog.client.this_process import current_node
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.conf.addresses import parse_bind
 from raftlog.conf.weak_keys import check_keys
 from raftlog.exceptions import RaftlogError
@@ -67,6 +68,7 @@ from raftlog.raft.server.node_request import (
 )
 from raftlog.utils import loggers
 from raftlog.utils.log_fields import log_fields
+lazy from raftlog.admin.live import with_live
 
 logger = logging.getLogger("raftlog.node")
 
@@ -104,7 +106,7 @@ def checked_settings(options: dict[str, Any]) -> conf.Settings:
         become_temporary(bind)
     # Skip the database checks, because the node creates the database or waits until it is available.
     BaseCommand().check(databases=[])
-    settings = load_settings()
+    settings = current_settings()
     check_keys(settings)
     if settings.is_temporary and not options["temporary"]:
         raise CommandError(
@@ -171,13 +173,9 @@ def site_application() -> Any:
     """
     path = getattr(django_settings, "ASGI_APPLICATION", None)
     application = import_string(path) if path else get_asgi_application()
-    if django_settings.DEBUG and apps.is_installed("django.contrib.staticfiles"):
-        from django.contrib.staticfiles.handlers import ASGIStaticFilesHandler
-
-        if not isinstance(application, ASGIStaticFilesHandler):
-            application = ASGIStaticFilesHandler(application)
+    serves_static_files = django_settings.DEBUG and apps.is_installed("django.contrib.staticfiles")
+    if serves_static_files and not isinstance(application, ASGIStaticFilesHandler):
+        application = ASGIStaticFilesHandler(application)
     if apps.is_installed("django.contrib.admin"):
-        from raftlog.admin.live import with_live
-
         application = with_live(application)
     return application

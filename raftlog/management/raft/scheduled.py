@@ -33,7 +33,7 @@ from raftlog.commands.scheduling import periodic, schedule_table
 from raftlog.commands.scheduling.schedule import cluster_time
 from raftlog.commands.scheduling.scheduled_states import ORDERING, STATES, in_state, state_of
 from raftlog.commands.values import codec, named
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table, utc
 from raftlog.operations.inspection.entries import plain
@@ -76,7 +76,7 @@ def _handle_schedule(options: dict[str, Any], output: Output) -> None:
     if options["ids"] or options["state"] or options["command"] or options["cancel"]:
         raise CommandError("--schedule can only be combined with --run, --pause, --resume or --reset.")
     name = options["schedule"]
-    records = Schedule.objects.using(load_settings().database).filter(pk=name)
+    records = Schedule.objects.using(current_settings().database).filter(pk=name)
     schedules = _list_schedules(records, output)
     if not schedules:
         raise CommandError(f"No leader has had a schedule of {name!r}. Run `manage.py raft scheduled` to list them.")
@@ -88,7 +88,7 @@ def _handle_schedule(options: dict[str, Any], output: Output) -> None:
         output.line(f"a call of {name} is now due", style="green")
     elif options["pause"]:
         confirm(output, f"Pause {name}? Its waiting call, and its times until it is resumed, will never run.", options)
-        is_changed = periodic.pause(records, cluster_time(), f"{user_name()} on {load_settings().node_id}")
+        is_changed = periodic.pause(records, cluster_time(), f"{user_name()} on {current_settings().node_id}")
         output.line(f"the schedule of {name} {'is now' if is_changed else 'was already'} paused", style="green")
     elif options["resume"]:
         is_changed = periodic.resume(records, cluster_time())
@@ -170,7 +170,7 @@ def _handle_calls(options: dict[str, Any], output: Output) -> None:
 
 
 def _select(options: dict[str, Any], now: int) -> QuerySet[ScheduledCall]:
-    calls = ScheduledCall.objects.using(load_settings().database)
+    calls = ScheduledCall.objects.using(current_settings().database)
     if options["ids"]:
         calls = calls.filter(pk__in=options["ids"])
         if missing := set(options["ids"]) - set(calls.values_list("pk", flat=True)):

@@ -54,7 +54,7 @@ from rich.filesize import decimal
 from rich.live import Live
 from rich.text import Text
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.output import Foldable, Output, render_condition, table
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.status import reach
@@ -88,7 +88,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    settings, timeout, is_verbose = load_settings(), options["timeout"], options["verbosity"] > 1
+    settings, timeout, is_verbose = current_settings(), options["timeout"], options["verbosity"] > 1
     probe = partial(reach.probe, settings, timeout)
 
     def poll() -> ClusterReport:
@@ -136,7 +136,7 @@ def rendered(report: ClusterReport, *, is_verbose: bool = False) -> RenderableTy
     rows = [[cells[column] for column in columns] for cells in map(cells_of, report.members)]
     shown = Foldable(columns, rows, at=columns.index("trip"))
     facts = [*links(report), *map(Text, filter(None, sentences))]
-    if text := describe_unapplied(load_settings().database, report.unapplied_migrations):
+    if text := describe_unapplied(current_settings().database, report.unapplied_migrations):
         facts.append(Text(text, style="yellow"))
     return Group(Text(summary, style="bold"), shown, *facts, *map(render_condition, report.conditions))
 

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 from django.core.management.base import CommandParser
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.output import Output, table
 from raftlog.operations.ask import send
 from raftlog.operations.inspection.read_log import address_of
@@ -31,7 +31,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    settings = load_settings()
+    settings = current_settings()
     if runs_without_node(settings):
         output.result([])
         output.line(NO_NODE_NEEDED)

@@ -20,7 +20,7 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import Output, table
 from raftlog.operations.membership.members import Cluster
@@ -35,7 +35,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    cluster = Cluster(load_settings())
+    cluster = Cluster(current_settings())
     ahead = cluster.status.log_time_ahead
     summary = f"log time is {format_duration(ahead)} ahead of the clocks of a majority"
     if not options["set_back"]:

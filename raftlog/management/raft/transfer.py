@@ -16,7 +16,7 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.output import Output
 from raftlog.operations.membership.members import Cluster, poll
 
@@ -27,7 +27,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    cluster = Cluster(load_settings())
+    cluster = Cluster(current_settings())
     before, timeout = cluster.leader_id, options["timeout"]
     changes = options["node_id"] != before
     to = cluster.hand_over(options["node_id"]) if changes else before

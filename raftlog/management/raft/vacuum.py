@@ -23,7 +23,7 @@ from typing import Any
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.output import PERCENT, Output, table
 from raftlog.operations.divergence.cluster_digest import find_members
@@ -37,7 +37,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    settings = load_settings()
+    settings = current_settings()
     if runs_without_node(settings):
         raise CommandError("This change needs a node process. Start `manage.py raft run` first.")
     status = find_members(settings)

@@ -26,7 +26,7 @@ MARKING_PAUSE: Final = 60.0  # seconds without a mark, after which the next susp
 MAX_ANSWER_WAIT: Final = 10.0  # seconds for which a marked call waits for its former leader to answer
 POLL_INTERVAL: Final = 0.1  # seconds
 
-Attempt = Callable[[CallBatch], Report]
+type Attempt = Callable[[CallBatch], Report]
 
 
 class Suspects:

@@ -175,7 +175,7 @@ IDENTICAL, DIFFERENT, INCOMPLETE = 0, 1, 2
 
 BY_HOST: Final = "computed by each host"  # a cause of differences
 
-Data = dict[str, Any]
+type Data = dict[str, Any]
 
 
 def compare_rows(

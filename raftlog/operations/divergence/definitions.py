@@ -55,7 +55,7 @@ class GetDefinitions(NodeRequest[Definitions | None], frozen=True, tag="definiti
 
 
 # (node ID, request) -> that node's answer. Raises RaftlogError, OSError.
-FetchDefinitions = Callable[[str, GetDefinitions], Definitions | None]
+type FetchDefinitions = Callable[[str, GetDefinitions], Definitions | None]
 
 
 class DefinitionDifference(NamedTuple):

@@ -14,7 +14,7 @@ from raftlog.raft.server.node_request import (
 )
 
 # Writes the entries with these indexes and the reason to a file, and reports the file. Raises OSError.
-SaveLostWrites = Callable[[list[int], str], None]
+type SaveLostWrites = Callable[[list[int], str], None]
 
 
 def answer_results(history: HashHistory, first_index: int) -> EntryResults:

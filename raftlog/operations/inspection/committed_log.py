@@ -1,7 +1,7 @@
 """A running node's committed entries, as its components and other processes see them."""
 
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import LogCompacted, RecoveryError
@@ -11,9 +11,7 @@ from raftlog.raft.consensus.state import Role
 from raftlog.raft.server import snapshots
 from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.node_request import NodeRequest
-
-if TYPE_CHECKING:  # subcommands import this module, and run no server
-    from raftlog.raft.server.server import RaftServer
+lazy from raftlog.raft.server.server import RaftServer  # subcommands import this module, and run no server
 
 CONFIRM_TIMEOUT: Final = 2.0  # seconds for a majority to confirm the leader
 

@@ -102,7 +102,7 @@ class Columns(NamedTuple):
 
 
 # (table, digest of the table's schema when the entry was written) -> the columns, or None if that schema is unknown.
-ColumnsOf = Callable[[str, bytes], Columns | None]
+type ColumnsOf = Callable[[str, bytes], Columns | None]
 
 
 def describe(batch: EntryBatch, columns_of: ColumnsOf, visible: Visibility) -> Iterator[dict[str, Any]]:

@@ -28,17 +28,20 @@ from raftlog.commands.registry import registry
 from raftlog.commands.results import decode_result
 from raftlog.commands.values import codec, named
 from raftlog.commands.values.secret_values import has_placeholder
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions import HistoryUnavailable
 from raftlog.raft.server.ports import APPLIED
 from raftlog.utils import staleness
 
+# The archive needs raftlog's models, and `raftlog` exports history() before the apps are ready.
+lazy from raftlog.operations.inspection.logged_calls import logged_calls
+
 _EPOCH: Final = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
 _NEWEST: Final = 2**62  # an index beyond every entry
 
-Since = int | datetime.datetime | Sequence[int] | None
-Position = tuple[int, int]  # the index of an entry, and the number of a call in that entry
-LoggedCall = tuple[Position, int, CallRecord]  # with the entry's log time
+type Since = int | datetime.datetime | Sequence[int] | None
+type Position = tuple[int, int]  # the index of an entry, and the number of a call in that entry
+type LoggedCall = tuple[Position, int, CallRecord]  # with the entry's log time
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -146,10 +149,7 @@ def history(
     if (inline := propose.inline_proposer()) is not None:
         return _inline_history(inline.logged_calls(), since, after, names)
 
-    # Imported late, because the archive needs raftlog's models, and this module is imported before apps are ready.
-    from raftlog.operations.inspection.logged_calls import logged_calls
-
-    settings = load_settings()
+    settings = current_settings()
     with linearizable(), staleness.local_reads():
         rejections = read_rejections(connections[settings.database], after[0], _NEWEST, only_calls=True)
         former_clusters = read_former_clusters(connections[settings.database])

@@ -24,8 +24,8 @@ from raftlog.snapshots.signing import WrongSignature
 
 FRAGMENT_WINDOW: Final = 8  # entries that are read at a time, backwards, to find a transaction's last fragments
 
-Start = int | datetime.datetime | None  # the first index, the earliest time, or the oldest entry that is kept
-IsWanted = Callable[[CallRecord], bool]
+type Start = int | datetime.datetime | None  # the first index, the earliest time, or the oldest entry that is kept
+type IsWanted = Callable[[CallRecord], bool]
 
 _directory_finders: Final[list[Callable[[], Path]]] = []  # see log_directory_replaced()
 

@@ -47,12 +47,12 @@ WINDOW_BYTES: Final = 8 << 20  # likewise, unless the window is a single entry
 READ_BYTES: Final = 1 << 20
 TIMEOUT: Final = 10.0  # seconds for one answer
 
-Matches = Callable[[dict[str, Any]], bool]
+type Matches = Callable[[dict[str, Any]], bool]
 # A quick test of a payload, given whether its entry was rejected. The test is true for every entry that has a match.
-MayMatch = Callable[[bytes, bool], bool]
+type MayMatch = Callable[[bytes, bool], bool]
 # (first index, last index) -> what a database knows about these entries of the log, or None if the database knows
 # nothing.
-RejectionsOf = Callable[[int, int], Rejections | None]
+type RejectionsOf = Callable[[int, int], Rejections | None]
 
 
 class NoLog(RaftlogError):
@@ -115,7 +115,7 @@ class NodeSource:
 
 # A log whose bounds are at least as recent as the last refresh(). `commit_index` is None if it is unknown.
 # `read()` returns some entries from `first` up to at most `last`, or None if the log does not contain `first`.
-LogSource = DirectorySource | NodeSource
+type LogSource = DirectorySource | NodeSource
 
 
 def agrees_with(source: LogSource, index: int, term: int) -> bool:

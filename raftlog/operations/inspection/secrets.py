@@ -16,7 +16,7 @@ from django.apps import apps
 
 from raftlog.commands.registry import registry
 from raftlog.commands.values.secret_values import MIN_QUOTED, NOT_STORED, is_secret_name
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.utils.redaction import OMITTED, error_without_values
 
 # The cache may hold sessions.
@@ -40,7 +40,7 @@ def hide(value: Any) -> Any:
     """Return a placeholder for a secret. Equal secrets get the same one on all nodes, so differences still show."""
     if value is None or (isinstance(value, str) and value == NOT_STORED):
         return value
-    digest = blake2b(repr(value).encode(), key=load_settings().secret_keys[0][:64], digest_size=4)
+    digest = blake2b(repr(value).encode(), key=current_settings().secret_keys[0][:64], digest_size=4)
     return f"hidden {digest.hexdigest()}"
 
 

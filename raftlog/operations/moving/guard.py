@@ -25,11 +25,8 @@ _usable: Final[set[type[Model]]] = set()  # no table begins to wait again, so ea
 @contextmanager
 def suspended() -> Iterator[None]:
     """For migrations, and for the system checks, which ask the router without a query."""
-    token = _is_suspended.set(True)
-    try:
+    with _is_suspended.set(True):
         yield
-    finally:
-        _is_suspended.reset(token)
 
 
 def refuse_unmoved(model: type[Model], alias: str) -> None:

@@ -13,7 +13,7 @@ from django.db.migrations import CreateModel, Migration
 from django.db.models import Model
 from django.db.models.signals import pre_migrate
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.django_internals.handlers import wrapping_queries
 from raftlog.django_internals.migrations import database_operations
 from raftlog.django_internals.testing import is_testing
@@ -31,7 +31,7 @@ def around_migrate() -> Iterator[None]:
         def begin(*, sender: Any, using: str, apps: Apps, plan: list[tuple[Migration, bool]], **kwargs: Any) -> None:
             if sender.label != "raftlog" or is_testing():
                 return
-            alias = load_settings().database
+            alias = current_settings().database
             if using == DEFAULT_DB_ALIAS:
                 refuse_skipped_changes(alias, plan, apps)
                 stack.enter_context(_seeding_once_written(alias))

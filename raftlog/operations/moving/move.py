@@ -19,7 +19,7 @@ from raftlog.operations.moving.rows import TableRows
 from raftlog.operations.moving.sequences import continue_after, last_key
 from raftlog.operations.moving.tables import lock
 
-OnProgress = Callable[[int, int, str], object]  # rows done, rows in all, and the step
+type OnProgress = Callable[[int, int, str], object]  # rows done, rows in all, and the step
 
 
 def create_new_tables(alias: str, models: list[type[Model]]) -> list[type[Model]]:

@@ -15,7 +15,7 @@ from raftlog.operations.moving.digest import Digest
 
 BATCH_ROWS: Final = 500
 
-Row = Sequence[Any]
+type Row = Sequence[Any]
 
 
 class StoredValue(Field):

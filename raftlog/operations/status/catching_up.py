@@ -7,7 +7,7 @@ from raftlog.raft.server.snapshot_status import PullStatus
 from raftlog.utils import clock
 
 # (done, total, a description of the step)
-OnProgress = Callable[[int, int, str], None]
+type OnProgress = Callable[[int, int, str], None]
 
 
 class CatchingUp:

@@ -1,9 +1,8 @@
 """Formats the values of a member's row for `raft status` and the admin. Every process with templates loads this."""
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from raftlog.operations.status.report import MemberReport
+lazy from raftlog.operations.status.report import MemberReport
 
 
 def milliseconds(seconds: float | None) -> str | None:

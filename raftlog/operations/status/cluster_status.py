@@ -3,6 +3,12 @@
 from dataclasses import dataclass
 from functools import partial
 
+from raftlog.conf import current_settings
+
+# These import models, and `raftlog` exports cluster_status() before the apps are ready.
+lazy from raftlog.operations.ask import fetch_status
+lazy from raftlog.operations.status.collect import collect
+
 
 @dataclass(frozen=True, slots=True)
 class Member:
@@ -49,12 +55,7 @@ def cluster_status(timeout: float = 2.0) -> ClusterStatus:
     Args:
         timeout: Seconds to wait for a member to connect, and again for its response. The members are asked in parallel.
     """
-    # These modules import models, and `raftlog` exports this function before the apps are ready.
-    from raftlog.conf import load_settings
-    from raftlog.operations.ask import fetch_status
-    from raftlog.operations.status.collect import collect
-
-    settings = load_settings()
+    settings = current_settings()
     report = collect(settings, partial(fetch_status, settings, timeout=timeout), timeout)
 
     def problems_of(node_id: str) -> tuple[str, ...]:

@@ -4,7 +4,7 @@ import dataclasses
 from collections.abc import Callable
 from concurrent.futures import Future, wait
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -32,19 +32,15 @@ from raftlog.raft.log.data_directory import read_last_end
 from raftlog.raft.server.threads import in_background
 from raftlog.raft.transport.connection_failures import ConnectionFailure, FailureCause, failure_of
 from raftlog.utils import clock, hints
-from raftlog.utils.lazy import LazyModule
 
-if TYPE_CHECKING:
-    from raftlog.operations.recovery import survivors
-    from raftlog.operations.status import own_tables, scheduled_without_node
-else:  # only collect() reads the log's files and the database
-    own_tables = LazyModule("raftlog.operations.status.own_tables")
-    survivors = LazyModule("raftlog.operations.recovery.survivors")
-    scheduled_without_node = LazyModule("raftlog.operations.status.scheduled_without_node")
+# Only collect() reads the log's files and the database.
+lazy from raftlog.operations.recovery import survivors
+lazy from raftlog.operations.status import own_tables, scheduled_without_node
+
 LOCAL_TIMEOUT: Final = 0.5  # seconds to wait for the local node's member list before reading its data directory
 
 # (address of a member or None for the local node) -> its status. Raises RaftlogError, OSError.
-Ask = Callable[[str | None], NodeStatus]
+type Ask = Callable[[str | None], NodeStatus]
 
 
 def collect(settings: Settings, ask: Ask, timeout: float = 2.0, probe: Probe | None = None) -> ClusterReport:

@@ -6,7 +6,7 @@ from typing import Final
 from django.utils import translation
 from django.utils.timesince import timesince
 
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.operations.status.extensions import PART_SUMMARY, reported_parts
 from raftlog.operations.status.report import ClusterReport, MemberReport
 from raftlog.operations.status.sections import CertificateExpiry
@@ -26,7 +26,7 @@ def first_expiry(rows: list[MemberReport]) -> CertificateExpiry | None:
 
 def date_sentences(report: ClusterReport, now: float) -> list[str]:
     """Return the sentences of the optional parts, and one for any certificates. `now` is a Unix time."""
-    modules = PART_SUMMARY.modules(load_settings(), reported=reported_parts(report))
+    modules = PART_SUMMARY.modules(current_settings(), reported=reported_parts(report))
     sentences = [each for module in modules for each in module.sentences(report, now)]
     if first := report.first_expiry:
         at = first.expires_at

@@ -21,7 +21,7 @@ SHOWN: Final = 5  # migrations in a message
 UNREADABLE: Final = (DatabaseError, UnsupportedPlatform)
 BROKEN_MIGRATIONS: Final = (BadMigrationError, CircularDependencyError, NodeNotFoundError)  # `migrate` reports these
 
-Applied = set[tuple[str, str]]
+type Applied = set[tuple[str, str]]
 
 
 def applied_migrations(alias: str) -> Applied | None:

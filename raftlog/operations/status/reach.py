@@ -18,7 +18,7 @@ MAX_TIMEOUT: Final = 10.0  # seconds
 
 Errors = dict[str, ConnectionFailure | None]  # peer -> why connecting to that peer failed, or None on success
 # Addresses of the nodes that respond (None: this host's) -> what each of them found.
-Probe = Callable[[Mapping[str, str | None]], dict[str, Errors]]
+type Probe = Callable[[Mapping[str, str | None]], dict[str, Errors]]
 
 # For the table of connections.
 WORDS: Final[dict[str, str]] = {

@@ -4,7 +4,7 @@ Nothing listens there, and starting a node only to look at it would add a term a
 directory has everything instead, because all entries of a single voter are committed.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from raftlog.conf import Settings
 from raftlog.operations.ask import is_listening
@@ -13,12 +13,7 @@ from raftlog.operations.status.sections import ConfigurationStatus
 from raftlog.raft.consensus.configuration import Configuration, Server
 from raftlog.raft.log.data_directory import METADATA
 from raftlog.raft.log.markers import ALONE, is_marked
-from raftlog.utils.lazy import LazyModule
-
-if TYPE_CHECKING:
-    from raftlog.operations.recovery import survivors
-else:  # the log's files are read only if no node answers
-    survivors = LazyModule("raftlog.operations.recovery.survivors")
+lazy from raftlog.operations.recovery import survivors  # the log's files are read only if no node answers
 
 NO_NODE_NEEDED: Final = "No node process runs, and none is needed: each process that writes acts as the node."
 

@@ -32,7 +32,7 @@ HOLDER_KNOWN_FOR: Final = 1.0  # seconds after a response in which the holder na
 RELEASED: Final = ClaimAnswer(ClaimStatus.LOST, reason="it was released")
 STOPPING: Final = ClaimAnswer(ClaimStatus.STOPPING)
 
-ClaimDone = Callable[[ClaimAnswer], None]
+type ClaimDone = Callable[[ClaimAnswer], None]
 
 
 @dataclass(slots=True)

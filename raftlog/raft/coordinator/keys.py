@@ -13,7 +13,7 @@ from typing import NamedTuple
 from raftlog.raft.coordinator.messages import AllocatedKeys, Callbacks, KeyRequest
 
 # Called with the keys, or with None if no leader answered in time.
-AllocationDone = Callable[[AllocatedKeys | None], None]
+type AllocationDone = Callable[[AllocatedKeys | None], None]
 
 
 class _Pending(NamedTuple):

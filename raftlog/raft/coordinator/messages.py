@@ -9,11 +9,11 @@ import msgspec
 from raftlog.raft.consensus.messages import Message
 
 # The callbacks that a method leaves to its caller: each is a function, followed by the function's arguments.
-Callbacks = list[tuple[Any, ...]]
+type Callbacks = list[tuple[Any, ...]]
 
 # Called with the confirmed index and "", or with 0 and the reason why there is none.
 # The client adds the remedy to the reason (client/read_rounds.py).
-ReadDone = Callable[[int, str], None]
+type ReadDone = Callable[[int, str], None]
 
 
 class WriteLockClaim(msgspec.Struct, array_like=True, frozen=True):

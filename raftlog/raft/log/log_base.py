@@ -31,7 +31,7 @@ class BaseRecord(msgspec.Struct, array_like=True, frozen=True):
 
 
 BASE_SLOTS: Final = Slots(BASE, b"RLBASE1\n", 16, BaseRecord, "it is not known where the log begins")
-BaseFile = SlotFile[BaseRecord]
+type BaseFile = SlotFile[BaseRecord]
 
 
 def open_base(filesystem: FileSystem, directory: str, *, writable: bool) -> BaseFile:

@@ -5,8 +5,8 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 # A function, and its arguments.
-Call = tuple[Any, ...]
-DeferredCalls = list[Call]
+type Call = tuple[Any, ...]
+type DeferredCalls = list[Call]
 
 
 class _Ending(threading.local):

@@ -53,9 +53,9 @@ def not_proposed(key: bytes, error: type[Exception], text: str, retry_after: flo
 
 
 # Called with the outcomes of some proposals of one caller.
-Done = Callable[[list[Outcome]], None]
+type Done = Callable[[list[Outcome]], None]
 # For propose(): the payloads, the seconds that they may wait, and the function that gets their outcomes.
-Proposal = tuple[list[bytes], float, Done]
+type Proposal = tuple[list[bytes], float, Done]
 
 
 # Peer messages that are not part of Raft: forwarding proposals to the leader
@@ -146,7 +146,7 @@ class ApplyProgress:
         return None
 
 
-OnApplied = Callable[[int, list[Outcome]], None]
+type OnApplied = Callable[[int, list[Outcome]], None]
 
 
 class MaintenanceHooks:
@@ -231,7 +231,7 @@ class Sender(Protocol):
 
 
 # Peer id -> the channel to that peer.
-ChannelFactory = Callable[[str], PeerChannel]
+type ChannelFactory = Callable[[str], PeerChannel]
 
 
 LONG_ENTRY: Final = b""  # in place of a key: see Proposer.is_being_applied()

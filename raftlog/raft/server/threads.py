@@ -15,11 +15,11 @@ logger = logging.getLogger("raftlog.runtime")
 
 # Called by a thread to describe what it is doing. While the thread is idle, the text starts with one of
 # WAITING.
-SetStatus = Callable[[str], None]
+type SetStatus = Callable[[str], None]
 WAITING: Final = ("wait", "not started", "ended", "died")
-OnDeath = Callable[[str, BaseException], None]
+type OnDeath = Callable[[str, BaseException], None]
 # Starts a thread, given its name, its body, and a function that makes the body return when the node stops.
-StartThread = Callable[[str, Callable[[SetStatus], None], Callable[[], None]], None]
+type StartThread = Callable[[str, Callable[[SetStatus], None], Callable[[], None]], None]
 
 
 def in_background[T](name: str, function: Callable[[], T]) -> Future[T]:

@@ -19,16 +19,19 @@ import os
 import ssl
 from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
+
+# Only a cluster with wss:// addresses needs these.
+lazy from cryptography import x509
+lazy from cryptography.hazmat.primitives import hashes, serialization
+lazy from cryptography.hazmat.primitives.asymmetric import ec
+lazy from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
+lazy from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
+lazy from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from raftlog.exceptions.transport import HandshakeRefused
 from raftlog.raft.log.access import own_as_directory
 from raftlog.raft.transport.close_codes import WRONG_SECRET
-
-if TYPE_CHECKING:
-    from cryptography import x509
-    from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
-    from cryptography.hazmat.primitives.asymmetric.types import CertificatePublicKeyTypes
 
 HOW_TO_MAKE: Final = "run `manage.py raft certificates` on this host, or set TLS_CERTIFICATE and TLS_KEY"
 _ENDORSEMENT: Final = "urn:raftlog:"  # followed by the HMAC, as one of the certificate's alternative names
@@ -69,10 +72,6 @@ class Certificates(NamedTuple):
 
 def make_certificates(files: Certificates, cluster: str, secret_keys: Sequence[bytes], names: Sequence[str]) -> None:
     """Write or replace this host's files. `names` are the host's host names and IP addresses. Raises OSError."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives import serialization
-    from cryptography.hazmat.primitives.asymmetric import ec
-
     authorities = [_authority_key(secret, cluster) for secret in secret_keys]
     key = ec.generate_private_key(ec.SECP256R1())
     endorsements = map(x509.UniformResourceIdentifier, _endorsements(key.public_key(), secret_keys))
@@ -134,8 +133,6 @@ def member_context(secret_keys: Sequence[bytes]) -> ssl.SSLContext:
 
 def _compare(der: bytes, secret_keys: Sequence[bytes]) -> tuple[list[str], list[str]]:
     """Return the endorsements in a certificate, and the ones that the secrets would give. Raises ValueError."""
-    from cryptography import x509
-
     try:
         certificate = x509.load_der_x509_certificate(der)
         names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -147,8 +144,6 @@ def _compare(der: bytes, secret_keys: Sequence[bytes]) -> tuple[list[str], list[
 
 
 def _endorsements(key: CertificatePublicKeyTypes, secret_keys: Sequence[bytes]) -> list[str]:
-    from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
-
     message = b"raftlog.endorsement\0" + key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return [_ENDORSEMENT + hmac.digest(secret, message, "sha256").hex() for secret in secret_keys]
 
@@ -159,7 +154,6 @@ def read_expiry(certificate: str, authorities: str) -> dict[str, float]:
     The host's is the earliest in its chain. Of several authorities, the one that signed the chain counts, or else the
     first to expire. A file that is unnamed or unreadable is left out, because TLS reports that itself.
     """
-    from cryptography import x509
 
     def load(path: str) -> list[x509.Certificate]:
         try:
@@ -178,8 +172,6 @@ def read_expiry(certificate: str, authorities: str) -> dict[str, float]:
 
 
 def _authority_key(secret: bytes, cluster: str) -> EllipticCurvePrivateKey:
-    from cryptography.hazmat.primitives.asymmetric import ec
-
     # With 512 bits, the modulo bias is negligible.
     number = int.from_bytes(hmac.digest(secret, b"raftlog.certificates\0" + cluster.encode(), "sha512"), "big")
     return ec.derive_private_key(number % (_ORDER - 1) + 1, ec.SECP256R1())
@@ -193,9 +185,6 @@ def _sign(
     extensions: Sequence[tuple[x509.ExtensionType, bool]] = (),
 ) -> x509.Certificate:
     """Return a certificate for `key`. An empty `name` produces the authority's own certificate."""
-    from cryptography import x509
-    from cryptography.hazmat.primitives import hashes
-
     identifier = x509.SubjectKeyIdentifier.from_public_key(authority.public_key())
     issuer = _named(f"raftlog {cluster[:32]} {identifier.digest.hex()[:16]}")
     is_authority = not name
@@ -222,14 +211,10 @@ def _sign(
 
 
 def _named(name: str) -> x509.Name:
-    from cryptography import x509
-
     return x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
 
 
 def _general_name(name: str) -> x509.GeneralName:
-    from cryptography import x509
-
     try:
         return x509.IPAddress(ipaddress.ip_address(name))
     except ValueError:

@@ -4,7 +4,6 @@ import os
 import socket
 import ssl
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from raftlog.exceptions.transport import FrameRefused, HandshakeRefused, TlsFailed, TransportError
 from raftlog.raft.server.lease_page import LeasePage
@@ -21,12 +20,7 @@ from raftlog.raft.transport.streams import (
     receive_with_descriptors,
 )
 from raftlog.utils import clock
-from raftlog.utils.lazy import LazyModule
-
-if TYPE_CHECKING:
-    from raftlog.raft.transport import websocket
-else:  # an application's process talks only to the node on its own host
-    websocket = LazyModule("raftlog.raft.transport.websocket")
+lazy from raftlog.raft.transport import websocket  # an application's process talks only to the node on its own host
 
 type ClientTls = Callable[[], ssl.SSLContext]
 

@@ -14,6 +14,9 @@ from raftlog.raft.transport.daphne_internals import PromptServer  # isort: skip 
 from daphne.http_protocol import HTTPFactory
 from twisted.internet import error, interfaces, reactor
 from zope.interface import implementer
+lazy from OpenSSL import SSL
+lazy from twisted.internet import ssl
+lazy from twisted.protocols.tls import TLSMemoryBIOFactory
 
 from raftlog.exceptions.transport import AddressInUse, TransportError
 from raftlog.raft.transport.certificates import HOW_TO_MAKE, TlsFiles
@@ -195,10 +198,6 @@ async def _wait_for_reader(connection: PublicConnection) -> None:
 
 def _with_tls(factory: Any, files: TlsFiles) -> Any:
     """Wrap a factory, because Twisted's `ssl:` endpoint strings cannot require client certificates."""
-    from OpenSSL import SSL
-    from twisted.internet import ssl
-    from twisted.protocols.tls import TLSMemoryBIOFactory
-
     options: Any = ssl.CertificateOptions()
     context = options.getContext()
     try:

@@ -25,11 +25,11 @@ from django.test.utils import override_settings
 
 from raftlog.backends.sqlite3.inspection.contents import MAX_SHOWN, differences, read_contents
 from raftlog.client.node_log import NodeLog, log_replaced
-from raftlog.client.propose import limits, proposing_to
+from raftlog.client.propose import proposing_to
 from raftlog.commands.decorator import Command
 from raftlog.commands.registry import registry
 from raftlog.commands.running.hooks import hook_threads
-from raftlog.conf import Settings, absorb_environment, load_settings
+from raftlog.conf import Settings, absorb_environment, current_settings, load_settings  # noqa: TID251
 from raftlog.conf.platforms import require_unix
 from raftlog.django_internals.testing import is_testing
 from raftlog.django_internals.transactions import blocks_of_test_case
@@ -80,7 +80,7 @@ class RaftCluster:
         if not 1 <= nodes <= 9:
             raise ValueError(f"nodes is {nodes}; a cluster in one process has 1 to 9")
         self.names = [chr(ord("a") + number) for number in range(nodes)]
-        self.alias = alias or limits().alias
+        self.alias = alias or current_settings().database
         self.network = MemoryNetwork()
         self._timeout = timeout
         self._election_timeout = election_timeout

@@ -131,7 +131,7 @@ def clear_caches(alias: str) -> None:
     """Forget what was read from the previous database of `alias`, such as the IDs of content types."""
     query_cache.invalidate(alias)
     if apps.is_installed("django.contrib.contenttypes"):
-        from django.contrib.contenttypes.models import ContentType
+        from django.contrib.contenttypes.models import ContentType  # noqa: PLC0415
 
         ContentType.objects.clear_cache()
 

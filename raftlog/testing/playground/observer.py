@@ -14,7 +14,7 @@ from django.core.management import call_command
 from django.core.management.base import BaseCommand, CommandError
 from django.db import connections
 
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.recovery.adopt import adopt, refuse_unreplicable
@@ -35,7 +35,7 @@ def main() -> None:
     """Write DONE after the adoption, read a line once the nodes run, and write DONE again when they are added."""
     plan = Plan.of_this_process()
     _refuse_real_settings(plan)
-    settings = load_settings()
+    settings = current_settings()
     with local_reads():
         BaseCommand().check(databases=[])
         try:
@@ -61,7 +61,7 @@ def _say(line: str) -> None:
 def _refuse_real_settings(plan: Plan) -> None:
     """A manage.py may assign DJANGO_SETTINGS_MODULE, and a package may replace django.conf.settings."""
     files = [str(connections[alias].settings_dict["NAME"]) for alias in plan.databases]
-    if not all(file.startswith(plan.directory + os.sep) for file in files) or load_settings().cluster != CLUSTER:
+    if not all(file.startswith(plan.directory + os.sep) for file in files) or current_settings().cluster != CLUSTER:
         raise CommandError(
             "The project ignores DJANGO_SETTINGS_MODULE, so the nodes would use its real database. Set that variable "
             "with os.environ.setdefault() in manage.py."

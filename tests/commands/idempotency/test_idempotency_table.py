@@ -9,6 +9,7 @@ from decimal import Decimal
 
 import pytest
 from django.db import connection, models
+from django.test import override_settings
 from django.test.utils import CaptureQueriesContext
 
 import raftlog
@@ -18,6 +19,7 @@ from raftlog.commands.decorator import Command
 from raftlog.commands.idempotency import idempotency_table
 from raftlog.commands.idempotency.idempotency_key import IdempotencyName
 from raftlog.commands.values import codec
+from raftlog.conf import given_settings
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments, OutcomeUnknown
 from raftlog.exceptions.commands import NotMigrated
 from raftlog.models import IdempotencyKey
@@ -134,9 +136,7 @@ def test_a_key_is_removed_only_after_the_lifetime_with_which_it_was_recorded(lea
     monkeypatch.setattr(idempotency_table, "FORGET_EVERY", 1)
     commands.add_item.propose(name="nail", stock=100)
     take(key="a")
-    shorter = propose.limits()._replace(idempotency_key_lifetime=60)
-    with monkeypatch.context() as patch:
-        patch.setattr(propose, "limits", lambda: shorter)
+    with override_settings(RAFTLOG=given_settings() | {"IDEMPOTENCY_KEY_LIFETIME": 60}):
         assert [keys_after(0, "b"), keys_after(60, "c"), keys_after(1, "d")] == ["ab", "abc", "acd"]
         assert take(key="a") == 97
         assert keys_after(24 * 3600, "e") == "e"

@@ -10,9 +10,9 @@ from django.core.management import call_command
 from django.db import OperationalError, connections, transaction
 
 import raftlog
-from raftlog.client import propose
 from raftlog.client.effects import Effects
 from raftlog.commands.idempotency import idempotency_table, idempotent_transaction
+from raftlog.conf import current_settings
 from raftlog.exceptions import IdempotencyKeyReused, InvalidArguments
 from raftlog.exceptions.database import TransactionConflict, TransactionOutcomeUnknown, WriteLockLost
 from raftlog.models import IdempotencyKey
@@ -29,21 +29,20 @@ ONLY_SQLITE = pytest.mark.parametrize("hosts", ["sqlite"], indirect=True)
 class Hosts:
     """Two hosts of one cluster. on() chooses the host on which the application runs."""
 
-    def __init__(self, cluster, monkeypatch):
+    def __init__(self, cluster, settings):
         self.cluster = cluster
         self.all = cluster.hosts
-        self._monkeypatch = monkeypatch
+        self._settings = settings
         self.on(0)
 
     def on(self, number):
         host = self.all[number]
-        limits = propose.Limits(host.name, 1.0, 1 << 20, 0.0, 86_400.0)
-        self._monkeypatch.setattr(propose, "limits", lambda: limits)
+        self._settings.RAFTLOG = {"DATABASE": host.name, "PROPOSAL_TIMEOUT": 1}
         return host
 
     @property
     def here(self):
-        return next(host for host in self.all if host.name == propose.limits().alias)
+        return next(host for host in self.all if host.name == current_settings().database)
 
     def names(self):
         return sorted(things(self.here).values_list("name", flat=True))
@@ -53,7 +52,8 @@ class Hosts:
 
 
 @pytest.fixture(params=["sqlite", LONG_POSTGRESQL])
-def hosts(request, tmp_path, django_db_blocker, monkeypatch):
+def hosts(request, tmp_path, django_db_blocker, settings, monkeypatch):
+    monkeypatch.setattr(idempotent_transaction, "cluster_time", clock.wall_microseconds)  # these hosts have no node
     with django_db_blocker.unblock():
         made = (
             sqlite_cluster.SQLiteBackendCluster(tmp_path, 2)
@@ -65,7 +65,7 @@ def hosts(request, tmp_path, django_db_blocker, monkeypatch):
                 editor.create_model(Thing)
                 editor.create_model(IdempotencyKey)
             made.assert_equal()
-            yield Hosts(made, monkeypatch)
+            yield Hosts(made, settings)
             made.assert_equal()
         finally:
             made.close()

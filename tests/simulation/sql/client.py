@@ -2,7 +2,7 @@
 
 import random
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.db import connections
 
@@ -16,11 +16,9 @@ from tests.simulation.sql import steps
 from tests.simulation.sql.attempt import Attempt, Ending
 from tests.simulation.sql.process import Process
 from tests.simulation.sql.program import Program
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.sql.host import Host
-    from tests.simulation.sql.workload import SqlWorkload
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.sql.host import Host
+lazy from tests.simulation.sql.workload import SqlWorkload
 
 KINDS: Final = {COMMAND: "commands", TRANSACTION: "transactions", SCHEMA: "schema changes"}
 ENDINGS: Final = {APPLIED: Ending.APPLIED, FAILED: Ending.INTEGRITY, UNKNOWN: Ending.UNKNOWN}

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
 from functools import partial
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.db import connections, transaction
 from msgspec.structs import replace
@@ -28,9 +28,7 @@ from tests.simulation.safety import Violation
 from tests.simulation.sql import commands
 from tests.simulation.sql.attempt import Attempt
 from tests.simulation.sql.client import SqlClient
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulated_node import SimulatedNode
 
 CRASHED: Final = encode_failure(ChildProcessError("the worker has ended"))
 CRASHES: Final = 0.03  # the share of calls that end their worker

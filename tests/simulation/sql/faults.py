@@ -4,13 +4,11 @@ simulation.py imports this file, so that @operation adds each function to the fa
 """
 
 import random
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from tests.simulation import lease_faults
 from tests.simulation.faults import operation, transfer
-
-if TYPE_CHECKING:
-    from tests.simulation.simulation import Simulation
+lazy from tests.simulation.simulation import Simulation
 
 
 def _some_client(simulation: Simulation, rng: random.Random) -> Any:

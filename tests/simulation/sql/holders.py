@@ -21,7 +21,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from math import inf
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from raftlog.apply.transactions.results import ApplyStatus, decode_apply_result
 from raftlog.raft.consensus.entries import KEY, SCHEMA, TRANSACTION
@@ -37,11 +37,9 @@ from raftlog.raft.coordinator.messages import (
 )
 from tests.simulation.mutation import patched
 from tests.simulation.safety import Violation
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.sql.process import Process
-    from tests.simulation.sql.workload import SqlWorkload
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.sql.process import Process
+lazy from tests.simulation.sql.workload import SqlWorkload
 
 BELIEVED_FOR: Final = 1.5  # seconds of the holder's clock
 SILENCE: Final = 1.0  # likewise

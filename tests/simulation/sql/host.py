@@ -9,7 +9,7 @@ import os
 import random
 import sqlite3
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from django.db import connections
 
@@ -18,10 +18,8 @@ from raftlog.client.node_log import use_log
 from tests.simulation.sql.engine.base import write_locks
 from tests.simulation.sql.log import HostLog
 from tests.simulation.sql.write_lock import HostWriteLock
-
-if TYPE_CHECKING:
-    from tests.simulation.sql.client import SqlClient
-    from tests.simulation.sql.workload import SqlWorkload
+lazy from tests.simulation.sql.client import SqlClient
+lazy from tests.simulation.sql.workload import SqlWorkload
 
 ENGINE: Final = "tests.simulation.sql.engine"
 

@@ -3,7 +3,7 @@
 import random
 import sqlite3
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from django.db.utils import Error as DjangoDatabaseError
@@ -15,10 +15,8 @@ from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.server.commands.call_queue import CallQueue
 from raftlog.raft.server.ports import Outcome
 from tests.simulation.sql.command_worker import CommandWorker, WatchedQueue
-
-if TYPE_CHECKING:
-    from tests.simulation.sql.host import Host
-    from tests.simulation.sql.workload import SqlWorkload
+lazy from tests.simulation.sql.host import Host
+lazy from tests.simulation.sql.workload import SqlWorkload
 
 CHECK_ALL: Final = 0.04  # the share of checks that compare whole databases, and not only raftlog's sums
 

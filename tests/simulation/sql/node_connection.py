@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from raftlog.apply.metadata.sessions import SESSION_TTL
 from raftlog.client.session import NO_ANSWER
@@ -21,9 +21,7 @@ from raftlog.raft.server.consensus_state import ConsensusState
 from raftlog.raft.server.lease_page import LeasePage, ReadLease
 from raftlog.raft.server.ports import NOT_PROPOSED, REFUSED, UNKNOWN, Done, Outcome, Proposer, not_proposed
 from tests.simulation.safety import Violation
-
-if TYPE_CHECKING:
-    from tests.simulation.sql.process import Process
+lazy from tests.simulation.sql.process import Process
 
 GRACE: Final = 1.0  # seconds that a caller waits beyond its timeout
 

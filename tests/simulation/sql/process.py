@@ -11,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from math import inf
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import Any, ClassVar, Final
 
 from raftlog.client import propose, read_rounds, session
 from raftlog.client.answer import PendingAnswer
@@ -20,9 +20,7 @@ from raftlog.utils import clock
 from tests.simulation.mutation import patched
 from tests.simulation.sql.node_connection import NodeConnection
 from tests.simulation.sql.worker import Worker, here
-
-if TYPE_CHECKING:
-    from tests.simulation.sql.client import SqlClient
+lazy from tests.simulation.sql.client import SqlClient
 
 PROPOSAL_TIMEOUTS: Final = (1.0, 2.0, 5.0)  # seconds; each process draws one
 PROGRAM: Final = "simulated"  # the real name has a process ID, whose length would change the size of entries

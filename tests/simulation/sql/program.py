@@ -3,7 +3,7 @@
 import random
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from django.apps.registry import Apps
 from django.db import IntegrityError, OperationalError, connections, models, transaction
@@ -23,10 +23,8 @@ from raftlog.exceptions.database import (
 from raftlog.utils import clock
 from tests.simulation.safety import Violation
 from tests.simulation.sql.attempt import Attempt, Call, Ending
-
-if TYPE_CHECKING:
-    from tests.simulation.sql.client import SqlClient
-    from tests.simulation.sql.keys import Used
+lazy from tests.simulation.sql.client import SqlClient
+lazy from tests.simulation.sql.keys import Used
 
 # Errors that a statement may raise because the schema has changed.
 SCHEMA_ERRORS: Final = ("no such", "duplicate column", "already exists", "already another", "has no column")

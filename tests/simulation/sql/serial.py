@@ -7,7 +7,7 @@ again, at their places in the log, and expects the same answers.
 import ast
 import sqlite3
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import msgspec
 from django.db import connections
@@ -39,9 +39,7 @@ from tests.simulation.sql.key_order import KeyOrder
 from tests.simulation.sql.machine import FailFastStateMachine, contents, describe_outcome, difference, rows_of
 from tests.simulation.sql.program import INSERT_KEY
 from tests.simulation.sql.write_lock import HostWriteLock
-
-if TYPE_CHECKING:
-    from tests.simulation.sql.workload import SqlWorkload
+lazy from tests.simulation.sql.workload import SqlWorkload
 
 ALIAS: Final = "simulated_serial"
 

@@ -29,7 +29,7 @@ import shutil
 import tempfile
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from raftlog.apply.batch import Entry
 from raftlog.apply.transactions.changed_tables import marks_of_transaction
@@ -50,11 +50,9 @@ from tests.simulation.sql.machine import SqlMachine, describe_outcome, differenc
 from tests.simulation.sql.process import in_virtual_time
 from tests.simulation.sql.serial import check_serial
 from tests.simulation.sql.write_lock import Watchdog
-
-if TYPE_CHECKING:
-    from tests.simulation.simulated_node import SimulatedNode
-    from tests.simulation.simulation import Simulation
-    from tests.simulation.workload import Client, Machine
+lazy from tests.simulation.simulated_node import SimulatedNode
+lazy from tests.simulation.simulation import Simulation
+lazy from tests.simulation.workload import Client, Machine
 
 MEMORY = "/dev/shm"
 CONTENDED = 0.15  # the share of runs

@@ -112,10 +112,11 @@ def learners_read_locally() -> None:
     """Answer a temporary learner's queries from its copy, without asking the leader."""
     from django.conf import settings
 
-    from raftlog.conf import load_settings
+    from raftlog.conf import current_settings, forget_settings
 
-    if load_settings().is_temporary:
+    if current_settings().is_temporary:
         settings.RAFTLOG["MAX_STALENESS"] = float("inf")
+        forget_settings()
 
 
 MUTATIONS: Final[dict[str, Callable[[], None]]] = {

@@ -6,6 +6,7 @@ TableRows implements apply.transactions.altered.Rows. The class runs in the conn
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from itertools import batched
 from typing import Any, Final, NamedTuple
 
 import psycopg
@@ -103,8 +104,8 @@ class TableRows:
         self, table_schema: PostgreSQLTable, obsolete: Sequence[Sequence[Any]], images: Sequence[Sequence[Any]]
     ) -> None:
         """Delete the `obsolete` rows and insert `images`. No trigger fires, so nothing cascades to other tables."""
-        for start in range(0, len(obsolete), _DELETE_BATCH):
-            keys = [table_schema.key_of(image) for image in obsolete[start : start + _DELETE_BATCH]]
+        for batch in batched(obsolete, _DELETE_BATCH):
+            keys = [table_schema.key_of(image) for image in batch]
             addresses = [stored.address for stored in self.find(table_schema, keys)]
             self._cursor.execute(row_sql.delete_by_address(table_schema).encode(), [addresses])
         self._insert(table_schema, images)
@@ -113,5 +114,5 @@ class TableRows:
         if not table_schema.columns:
             self._cursor.executemany(row_sql.insert_one(table_schema).encode(), images)
             return
-        for start in range(0, len(images), BATCH):
-            self._cursor.execute(row_sql.insert(table_schema).encode(), row_sql.arrays(images[start : start + BATCH]))
+        for batch in batched(images, BATCH):
+            self._cursor.execute(row_sql.insert(table_schema).encode(), row_sql.arrays(batch))

@@ -18,7 +18,7 @@ from django.db import connections
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.pq import PGconn
 
-from raftlog.conf import SettingsError, SettingsProblem, load_settings
+from raftlog.conf import SettingsError, SettingsProblem, current_settings
 
 NEEDS_DIRECT: Final = (
     "the connection to PostgreSQL goes through a pooler such as PgBouncer, but the node needs database sessions of "
@@ -50,7 +50,7 @@ NO_TIME_LIMITS: Final = (
 def node_parameters() -> dict[str, Any]:
     """Return the parameters that replace the ones of DATABASES on the node's own connections. Raises SettingsError."""
     try:
-        return dict(conninfo_to_dict(load_settings().direct_connection))
+        return dict(conninfo_to_dict(current_settings().direct_connection))
     except psycopg.ProgrammingError:  # the error's message may contain the password
         message = "RAFTLOG['DIRECT_CONNECTION'] is not a libpq connection string."
         raise SettingsError(
@@ -84,7 +84,7 @@ def project_role(alias: str, node_role: str) -> str:
 
 def published_address(alias: str) -> str:
     """Return the host, port and name by which other hosts reach this host's database, as a libpq connection string."""
-    settings = load_settings()
+    settings = current_settings()
     local_parameters = _resolve_address(connections[alias].get_connection_params() | direct_parameters())
     host = local_parameters.get("host") or local_parameters.get("hostaddr", "")
     member = urlsplit(settings.members.get(settings.node_id) or settings.address).hostname or ""

@@ -19,7 +19,7 @@ from raftlog.sql.statements import StatementKind
 NO_RESULT: Final = "SET LOCAL raftlog.rows_left = ''"
 
 # Runs SQL with its parameters on the application's cursor, bypassing the interceptor.
-Send = Callable[[str, Any], object]
+type Send = Callable[[str, Any], object]
 
 
 def merge_parameters(connection: psycopg.Connection[Any], sql: str, parameters: Any) -> str:

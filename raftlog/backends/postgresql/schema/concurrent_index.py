@@ -20,7 +20,7 @@ from raftlog.backends.postgresql.apply.unblocker import Unblocker, parameters_of
 from raftlog.backends.postgresql.catalog.computed import UNFINISHED_INDEX
 from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.sql.statements import without_concurrently
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError, RaftlogWarning
 from raftlog.operations.ask import send
 from raftlog.raft.server.node_request import (
@@ -113,7 +113,7 @@ class ConcurrentIndex:
         """Have all nodes build the index under its temporary name, and wait for them. Build documents the arguments."""
         name = self._created_name()
         sql = self.sql[: name.start] + self._temporary + self.sql[name.stop :]
-        node = load_settings()
+        node = current_settings()
         try:
             statuses = _wait_for_builds(node, Build(sql, settings, after))
         except (RaftlogError, OSError) as error:

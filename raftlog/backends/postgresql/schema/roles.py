@@ -23,7 +23,7 @@ from raftlog.backends.postgresql.connecting.connection_parameters import node_pa
 from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 from raftlog.backends.postgresql.sql.statements import StatementInfo
 from raftlog.client.transaction_log import TransactionLog
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import is_listening, send
 from raftlog.raft.server.node_request import (
@@ -44,7 +44,7 @@ class Need(enum.StrEnum):
 
 
 # (need, the role concerned) -> the reason, for the error message
-Requirements = dict[tuple[str, str], str]
+type Requirements = dict[tuple[str, str], str]
 
 
 class ServerRoles(msgspec.Struct, frozen=True):
@@ -64,7 +64,7 @@ class DescribeRoles(NodeRequest[dict[str, ServerRoles | None]], frozen=True, tag
 
 # The roles of each member by its node ID, or None if they are unknown, for example because the member's node has not
 # answered.
-Servers = Mapping[str, ServerRoles | None]
+type Servers = Mapping[str, ServerRoles | None]
 
 _SQL: Final = load_sql(__name__)
 
@@ -148,7 +148,7 @@ def read_roles(connection: psycopg.Connection[Any], project_role: str) -> Server
 
 def survey(log: TransactionLog) -> Servers:
     """Describe the servers of all members (role_survey.py)."""
-    settings = load_settings()
+    settings = current_settings()
     try:
         if not is_listening(settings) and not log.read_index():  # a single host needs no running node
             return {settings.node_id: describe_server(settings.database)}
@@ -177,7 +177,7 @@ def problems_of_this_host(alias: str) -> list[str]:
         server = read_roles(connection, project_role(alias, connection.info.user))
         required = required_by_schema(connection.cursor())
     required[Need.MEMBERSHIP, server.project_role] = "it is the site's role"
-    return list(unmet(required, {load_settings().node_id: server}))
+    return list(unmet(required, {current_settings().node_id: server}))
 
 
 def _problem(need: str, role: str, reason: str, server: ServerRoles | None) -> str:

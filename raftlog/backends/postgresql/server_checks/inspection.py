@@ -11,6 +11,10 @@ from typing import Any, Final
 
 import msgspec
 
+# The checks must be able to report that psycopg is missing.
+lazy import psycopg
+lazy from psycopg.conninfo import conninfo_to_dict
+
 from raftlog.conf import Settings, SettingsError
 from raftlog.operations.ask import in_parallel
 from raftlog.operations.status.reach import MAX_TIMEOUT
@@ -18,6 +22,9 @@ from raftlog.raft.server.node_request import (
     NodeRequest,
 )
 from raftlog.sql.files import load_sql
+lazy from raftlog.backends.postgresql.connecting import connection_parameters
+lazy from raftlog.backends.postgresql.connecting.connection_parameters import application_parameters, parameters_for
+lazy from raftlog.backends.postgresql.connecting.untraced import connect_untraced
 
 _SQL: Final = load_sql(__name__)
 
@@ -61,7 +68,7 @@ class PublishedServer(ServerInfo, frozen=True, kw_only=True):
 
 
 # The result of one host's attempt to connect to a server.
-Attempt = ServerInfo | InspectionFailure
+type Attempt = ServerInfo | InspectionFailure
 
 
 class DescribeServer(NodeRequest[PublishedServer], frozen=True, tag="describe_database_server"):
@@ -79,10 +86,6 @@ class TryServers(NodeRequest[dict[str, ServerInfo]], frozen=True, tag="try_datab
 
 def describe_own_server(settings: Settings, timeout: float) -> PublishedServer | InspectionFailure:
     """Inspect this host's server, and check that something listens at its published address."""
-    from psycopg.conninfo import conninfo_to_dict
-
-    from raftlog.backends.postgresql.connecting import connection_parameters
-
     try:
         info = inspect_server(_local_parameters(settings) | connection_parameters.direct_parameters(), timeout)
     except SettingsError as error:
@@ -113,8 +116,6 @@ def _is_listening(host: str, port: int, timeout: float) -> bool:
 
 def try_servers(settings: Settings, addresses: Mapping[str, str], timeout: float) -> dict[str, Attempt]:
     """Connect to the published address of each member's server, as this host's applications would."""
-    from raftlog.backends.postgresql.connecting.connection_parameters import parameters_for
-
     local_parameters = _local_parameters(settings)
     timeout = min(timeout, MAX_TIMEOUT)
     parameters = {node_id: parameters_for(local_parameters, address) for node_id, address in addresses.items()}
@@ -125,10 +126,6 @@ def try_servers(settings: Settings, addresses: Mapping[str, str], timeout: float
 
 def inspect_server(parameters: dict[str, Any], timeout: float) -> Attempt:
     """Open a connection with these parameters of psycopg.connect(), and query the server's settings."""
-    import psycopg
-
-    from raftlog.backends.postgresql.connecting.untraced import connect_untraced
-
     parameters = parameters | {"cursor_factory": psycopg.Cursor, "connect_timeout": math.ceil(timeout)}
     try:
         with connect_untraced(psycopg.Connection, **parameters) as connection:
@@ -143,6 +140,4 @@ def inspect_server(parameters: dict[str, Any], timeout: float) -> Attempt:
 
 
 def _local_parameters(settings: Settings) -> dict[str, Any]:
-    from raftlog.backends.postgresql.connecting.connection_parameters import application_parameters
-
     return application_parameters(settings.database)

@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-Image = tuple[str | None, ...]
+type Image = tuple[str | None, ...]
 
 # Under these settings, equal values have equal texts on every node.
 CANONICAL_OUTPUT: Final = {

@@ -43,9 +43,9 @@ from raftlog.backends.postgresql.transaction import catalog_guard, interruption,
 from raftlog.backends.postgresql.transaction.current import CurrentTransaction
 from raftlog.backends.postgresql.transaction.write_set import FINAL_STATE, FinalState, build_write_set
 from raftlog.client import effects
-from raftlog.client.propose import limits
 from raftlog.client.rejections import REJECTED_EVERYWHERE, rejected_only_here, retry_error
 from raftlog.client.transaction_log import TransactionLog
+from raftlog.conf import current_settings
 from raftlog.exceptions.database import (
     NotReplicable,
     PrimaryLost,
@@ -88,7 +88,7 @@ _MADE_READ_ONLY: Final = (
 )
 
 # Sends a message that ends with these single statements, and returns their results.
-SendWithEnding = Callable[[Sequence[str]], list[PGresult]]
+type SendWithEnding = Callable[[Sequence[str]], list[PGresult]]
 
 
 class WriteSetSender(Protocol):
@@ -292,7 +292,7 @@ class Commit:
         if write_set.flags & (HAS_STATEMENTS | HAS_REPLAYS | HAS_NOTIFICATIONS) or self._current.group is not None:
             return False
         # On a site whose reads are not confirmed, the host's other processes would miss the commit.
-        return self._session.capture.is_small and not limits().max_staleness
+        return self._session.capture.is_small and not current_settings().max_staleness
 
     def _await_primary(self, *, has_committed: bool) -> None:
         """Wait until the primary's server has committed the transaction, so that later transactions see the rows.

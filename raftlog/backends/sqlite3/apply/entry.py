@@ -8,7 +8,7 @@ A Refused message suggests no fix, because it becomes an apply result from which
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
-from itertools import chain
+from itertools import batched, chain
 from operator import add
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -260,12 +260,12 @@ class TransactionEntry(BaseEntry):
         if self.checks_references:
             self.references.add_removed_rows(table_schema, old.images)
 
-    def _old_images(self, table_schema: SQLiteTable, rows: list[list[Any]]) -> _OldRows:
+    def _old_images(self, table_schema: SQLiteTable, rows: Sequence[list[Any]]) -> _OldRows:
         """Read the rows that a step names. Raises Refused unless they are the ones that the transaction saw."""
         name, width = table_schema.name, len(table_schema.key)
         images = []
-        for start in range(0, len(rows), KEYS_PER_QUERY):
-            images += self._read_rows(table_schema, rows[start : start + KEYS_PER_QUERY])
+        for batch in batched(rows, KEYS_PER_QUERY):
+            images += self._read_rows(table_schema, batch)
         hashes = list(row_hashes(images))
         # In a schema entry, a row may have values that this host has computed, until record_schema() replaces them with
         # the origin's. The hash is not needed there, because certify() has found no change since the base.
@@ -277,7 +277,7 @@ class TransactionEntry(BaseEntry):
                     raise Refused(ApplyStatus.CONFLICT, reason, (name, tuple(key)))
         return _OldRows(images, hashes)
 
-    def _read_rows(self, table_schema: SQLiteTable, rows: list[list[Any]]) -> list[tuple[Any, ...]]:
+    def _read_rows(self, table_schema: SQLiteTable, rows: Sequence[list[Any]]) -> list[tuple[Any, ...]]:
         """Return the stored image of each of a step's rows. Raises Refused if one is missing."""
         name, width = table_schema.name, len(table_schema.key)
         if len(rows) == KEYS_PER_QUERY:  # any other number would need a prepared statement of its own

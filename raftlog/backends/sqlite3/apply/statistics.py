@@ -2,7 +2,9 @@
 
 import sqlite3
 
-TableStatistics = dict[str, list[tuple[str | None, str]]]  # table -> its rows in sqlite_stat1, as (index, statistic)
+type TableStatistics = dict[
+    str, list[tuple[str | None, str]]
+]  # table -> its rows in sqlite_stat1, as (index, statistic)
 
 
 def read_statistics(cursor: sqlite3.Cursor) -> TableStatistics:

@@ -8,6 +8,7 @@ transaction therefore conflicts needlessly only if, while it runs, others write 
 """
 
 from collections.abc import Mapping, Sequence
+from itertools import batched
 from typing import Any, Final
 
 from raftlog.apply.transactions.row_ids import Key, ids_in_portions, ids_of, offset
@@ -117,7 +118,7 @@ class Versions(BaseVersions):
 
     def _stored_row(self, name: str, ids: Sequence[int]) -> int:
         """Return the highest version that the checkpoint has for any of these rows, or 0."""
-        return max(self._newest(name, ids[start : start + _CHUNK]) for start in range(0, len(ids), _CHUNK))
+        return max(self._newest(name, batch) for batch in batched(ids, _CHUNK))
 
     def _newest(self, name: str, ids: Sequence[int]) -> int:
         placeholders = ",".join("?" * len(ids))

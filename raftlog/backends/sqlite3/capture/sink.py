@@ -15,7 +15,7 @@ from raftlog.backends.sqlite3.tables.references import Reference
 from raftlog.exceptions.database import NotReplicable
 
 # Position in a change's values -> a number -> the stored value that SQLite may have converted to that number.
-_PreservedValues = dict[int, dict[Value, Value]]
+type _PreservedValues = dict[int, dict[Value, Value]]
 
 
 class RowLimitReached(Exception):

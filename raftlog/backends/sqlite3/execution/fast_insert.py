@@ -13,6 +13,7 @@ import math
 import re
 from collections.abc import Sequence
 from decimal import Decimal
+from itertools import batched
 from typing import Any, Final, NamedTuple, cast
 
 from raftlog.apply.transactions.fragments import FRAGMENT_BYTES
@@ -119,8 +120,7 @@ class FastInsert:
             table = self._table(insert.table)
             if table is None:
                 return None
-            width = len(insert.columns)
-            rows = (parameters[start : start + width] for start in range(0, len(parameters), width))
+            rows = batched(parameters, len(insert.columns))
             try:
                 images = [self._image(table, dict(zip(insert.columns, row, strict=True))) for row in rows]
             except Unpredictable:

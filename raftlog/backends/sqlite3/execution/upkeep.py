@@ -21,7 +21,7 @@ from raftlog.backends.sqlite3.sql.statements import OptimizeInfo, Parameters, St
 from raftlog.backends.sqlite3.transaction.lifecycle import Transaction
 from raftlog.backends.transaction import State
 from raftlog.client.write_lock import locked
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.database import NotReplicable
 from raftlog.exceptions.storage import SnapshotError
@@ -29,6 +29,9 @@ from raftlog.operations.vacuum import vacuum_members
 from raftlog.sql.tokens import sqlite_tokens
 from raftlog.utils import clock, staleness
 from raftlog.utils.log_fields import log_fields
+
+# snapshot.py imports models, which Django cannot load before the backend.
+lazy from raftlog.backends.sqlite3.snapshot import vacuum
 
 logger = logging.getLogger("raftlog.backends")
 
@@ -172,10 +175,7 @@ def _pragma_set(transaction: Transaction, pragma: str, value: int) -> Iterator[N
 
 def _vacuum(transaction: Transaction, alias: str) -> None:
     """Vacuum every member, as `raft vacuum` does. Only a failure on this host is an error."""
-    # snapshot.py imports models, which Django cannot load before the backend.
-    from raftlog.backends.sqlite3.snapshot import vacuum
-
-    settings = load_settings()
+    settings = current_settings()
     status = transaction.fetch_cluster_status()
     if status is None:  # a test database, or no node is running
         try:

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from raftlog.utils import clock, forks
 
-OnExpired = Callable[[], float | None]
+type OnExpired = Callable[[], float | None]
 
 
 class _Watch(NamedTuple):

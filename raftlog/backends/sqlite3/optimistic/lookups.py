@@ -26,7 +26,7 @@ from raftlog.sql.conditions import Column, Either, Equal, Query, Terms, analyse
 MAX_FOLLOWED: Final = 100  # a join is followed from at most this many rows
 MAX_COMBINED: Final = 1_000  # keys that several IN lists may multiply to
 
-Rows = dict[tuple[str, Key], TableSchema]  # (table, key) of each row that was read -> the table's schema
+type Rows = dict[tuple[str, Key], TableSchema]  # (table, key) of each row that was read -> the table's schema
 
 
 class StatementReads(NamedTuple):
@@ -47,7 +47,7 @@ class LookupValues(NamedTuple):
     values: list[Collection[Any]]
 
 
-Cover = list[LookupValues]  # together they select all rows of a source that matter
+type Cover = list[LookupValues]  # together they select all rows of a source that matter
 
 
 class _Option(NamedTuple):

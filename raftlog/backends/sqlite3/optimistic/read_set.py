@@ -23,7 +23,7 @@ from raftlog.sql.statements import StatementKind
 MAX_PENDING: Final = 512
 MAX_ENCODED_BYTES: Final = 32 << 20  # of the keys that a transaction has read; enough for 3.7 million
 
-_Execution = tuple[StatementInfo, Parameters]  # a statement, and the parameters of that run
+type _Execution = tuple[StatementInfo, Parameters]  # a statement, and the parameters of that run
 
 
 @dataclass

@@ -36,7 +36,7 @@ DEFAULT_MASK: Final = 0xFFFE  # of PRAGMA optimize
 EVERYTHING: Final = "*"  # in place of a table's name, for all tables
 
 # The parameters of one execution of a statement, by position or by name, as the application has passed them.
-Parameters = Sequence[Any] | Mapping[str, Any]
+type Parameters = Sequence[Any] | Mapping[str, Any]
 
 
 @dataclass(slots=True)
@@ -153,7 +153,9 @@ class VacuumInfo(StatementInfo):
     target: str  # "INTO" if it makes a copy, or else the word after VACUUM, such as "TEMP"
 
 
-_Common = tuple[str, StatementKind, str, bool]  # the arguments of StatementInfo, with which those of a subclass begin
+type _Common = tuple[
+    str, StatementKind, str, bool
+]  # the arguments of StatementInfo, with which those of a subclass begin
 
 
 def describe(whole_sql: str) -> StatementInfo:

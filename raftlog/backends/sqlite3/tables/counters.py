@@ -9,7 +9,7 @@ from raftlog.backends.sqlite3.schema.table_schema import SQLiteTable
 LAST_KEY: Final = 2**63 - 1
 
 # A table's name and its counter. The application can write values of any type to sqlite_sequence.
-CounterRow = tuple[Any, Any]
+type CounterRow = tuple[Any, Any]
 
 
 def read_counters(cursor: sqlite3.Cursor) -> list[CounterRow]:

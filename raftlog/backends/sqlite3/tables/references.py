@@ -13,7 +13,7 @@ from raftlog.backends.sqlite3.schema.table_schema import Schema
 MAX_UNCHECKED: Final = 10_000  # references that are collected before the valid ones are dropped
 
 # A foreign key, and values of its columns. A parent row must have these values if any child row does.
-Reference = tuple[ForeignKey, tuple[Any, ...]]
+type Reference = tuple[ForeignKey, tuple[Any, ...]]
 
 
 class References:

@@ -48,7 +48,7 @@ from raftlog.client.node_log import NodeLog
 from raftlog.client.rejections import always_rejected, retry_error
 from raftlog.client.transaction_log import TransactionLog
 from raftlog.client.write_lock import locked, lost
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.database import (
     DatabaseLocked,
@@ -392,7 +392,7 @@ class Transaction(BaseTransaction):
     def _check_schema_entry(self, write_set: WriteSet) -> None:
         """Describe the altered tables in the entry, and raise the error that applying the entry would cause."""
         if self.authorizer.modules and isinstance(self.log, NodeLog):
-            require_modules(load_settings(), self.authorizer.modules)
+            require_modules(current_settings(), self.authorizer.modules)
         with self.capture.sink.muting(), self.internal():
             tables = self.altered_tables.classify()
             self._roll_back_locally()
@@ -523,7 +523,7 @@ class Transaction(BaseTransaction):
     def fetch_cluster_status(self) -> NodeStatus | None:
         """Return the status of this host's node, or None if the node does not respond."""
         try:
-            return self.lock.outside_sqlite(fetch_status, load_settings())
+            return self.lock.outside_sqlite(fetch_status, current_settings())
         except RaftlogError, OSError:
             return None
 

@@ -44,7 +44,7 @@ from typing import Any, Final
 
 from django.core.management.base import CommandError, CommandParser
 
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.conf.aliases import describe_databases, other_databases
 from raftlog.contrib.backups.choose_store import describe_cluster, own_cluster, stored_clusters
 from raftlog.contrib.backups.freshness import confirm_up_to_date
@@ -98,7 +98,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> int:
-    settings = load_settings()
+    settings = current_settings()
     if bool(options["file"]) == bool(options["storage"]):
         raise CommandError("Pass either FILE or --storage NAME, but not both.")
     if options["keep"] is not None and (options["keep"] < 1 or not options["storage"]):

@@ -41,7 +41,7 @@ from django.core.management.base import CommandError, CommandParser
 from django.db import DatabaseError
 from rich.progress import MofNCompleteColumn
 
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.conf.aliases import describe_databases, other_databases
 from raftlog.contrib.backups.archive import Keys
 from raftlog.contrib.backups.choose_store import cluster_to_restore, describe_cluster
@@ -101,7 +101,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 
 def run(options: dict[str, Any], output: Output) -> None:
-    settings = load_settings()
+    settings = current_settings()
     if bool(options["file"]) == bool(options["storage"]):
         raise CommandError("Pass either FILE or --storage NAME, but not both.")
     refuse_temporary_learner(settings)

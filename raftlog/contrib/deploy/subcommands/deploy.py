@@ -34,9 +34,10 @@ from django.core.files.storage import FileSystemStorage
 from django.core.management.base import CommandError, CommandParser
 from django.db import connections
 from django.utils.module_loading import import_string
+lazy from psycopg.conninfo import conninfo_to_dict  # psycopg is optional
 
 from raftlog.backends.postgresql.server_checks import configuration, connection_limits, survey
-from raftlog.conf import Settings, load_settings
+from raftlog.conf import Settings, current_settings
 from raftlog.conf.addresses import parse_address
 from raftlog.conf.weak_keys import check_keys
 from raftlog.contrib.deploy import containers
@@ -52,6 +53,7 @@ from raftlog.operations.recovery.local_state import is_media_shared, local_media
 from raftlog.operations.status.collect import in_directory
 from raftlog.operations.status.probe_paths import PING
 from raftlog.raft.log.access import own_as_directory
+lazy from raftlog.backends.postgresql.connecting.connection_parameters import published_address
 
 GUNICORN: Final = (25, 1)  # the oldest version that has the options in the unit
 CONTAINER_USER: Final = "1000"
@@ -133,7 +135,7 @@ def add_arguments(parser: CommandParser) -> None:
 
 def run(options: dict[str, Any], output: Output) -> None:
     prepare = _for_kubernetes if options["kubernetes"] else _for_compose if options["compose"] else _for_systemd
-    settings = load_settings()
+    settings = current_settings()
     weak_keys = check_keys(settings)
     files, steps, notes = prepare(settings, options)
     notes = [*notes, *map(str, weak_keys)]
@@ -243,10 +245,6 @@ def _postgresql_steps(settings: Settings, members: Mapping[str, str], choices: C
     """Assume PostgreSQL's default configuration, because the server may not be running yet."""
     if not survey.is_needed(settings, {**members, settings.node_id: settings.address}):
         return {}
-    from psycopg.conninfo import conninfo_to_dict  # psycopg is optional
-
-    from raftlog.backends.postgresql.connecting.connection_parameters import published_address
-
     published = conninfo_to_dict(published_address(settings.database))
     host, database = published["host"], str(published.get("dbname", "DATABASE"))
     role = connections[settings.database].settings_dict["USER"] or choices.user

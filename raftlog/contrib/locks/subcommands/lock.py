@@ -36,7 +36,7 @@ from django.core.management.base import CommandError, CommandParser
 from django.db import Error as DatabaseError
 
 from raftlog.client.open_work import delay_shutdown
-from raftlog.conf import load_settings
+from raftlog.conf import current_settings
 from raftlog.contrib.locks.requirements import require_app, require_tables
 from raftlog.exceptions import LockNotAcquired, RaftlogError
 from raftlog.exceptions.commands import NotMigrated
@@ -118,7 +118,7 @@ def run(options: dict[str, Any], output: Output) -> int:
 
 def prepare(say: Callable[[str], None]) -> None:
     """Create the lock tables if they are missing. If several hosts try at once, one of them succeeds."""
-    alias = load_settings().database
+    alias = current_settings().database
     deadline = clock.monotonic() + PREPARE_TIMEOUT
     while True:
         try:

@@ -10,6 +10,7 @@ examples:
   manage.py raft tasks --discard 0b8f6c1e-6f0b-4c53-9d0a-3f1c2a7e5d44
 """
 
+from itertools import batched
 from typing import Any, Final
 from uuid import UUID
 
@@ -47,7 +48,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     if missing := sorted(set(map(str, options["ids"])) - set(ids)):
         raise CommandError(f"Task {missing[0]} is not among those that `manage.py raft tasks` lists.")
     # Only the listed tasks are changed, although more may fail during the prompt.
-    batches = [tasks.filter(pk__in=ids[start : start + MAX_RETRIED]) for start in range(0, len(ids), MAX_RETRIED)]
+    batches = [tasks.filter(pk__in=batch) for batch in batched(ids, MAX_RETRIED)]
     if options["retry"]:
         count = sum(map(requeue, batches))
         output.result({"retried": count})

@@ -29,7 +29,7 @@ def test_the_published_address_follows_a_service_file(tmp_path, monkeypatch, par
         monkeypatch.setenv(name, value)
     members = {"a": "wss://a.internal:8100"}
     settings = SimpleNamespace(node_id="a", members=members, direct_connection="", published_connection="")
-    monkeypatch.setattr(connection_parameters, "load_settings", lambda: settings)
+    monkeypatch.setattr(connection_parameters, "current_settings", lambda: settings)
     database = SimpleNamespace(get_connection_params=lambda: parameters)
     monkeypatch.setattr(connection_parameters, "connections", {"default": database})
     assert conninfo_to_dict(connection_parameters.published_address("default")) == conninfo_to_dict(expected)

@@ -56,7 +56,7 @@ def host(django_db_blocker, monkeypatch):
     services.program("pg_dump")
     with django_db_blocker.unblock(), ordinary_roles(1) as (names, (settings,), (admin,)):
         node = SimpleNamespace(direct_connection=f"user={names.node}")
-        monkeypatch.setattr(connection_parameters, "load_settings", lambda: node)
+        monkeypatch.setattr(connection_parameters, "current_settings", lambda: node)
         log = postgresql.NodeLike()  # so that the node's role is used
         admin.execute(SCHEMA.format(**vars(names)))
         with closing(postgresql.Running(ALIAS, settings, log)) as database:
