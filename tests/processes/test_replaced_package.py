@@ -50,6 +50,6 @@ def test_a_node_and_its_worker_import_the_code_that_they_started_with(tmp_path):
         host.environment["PYTHONPATH"], host.command = intact, [sys.executable, "-m", "django"]
         host.manage("migrate")
         assert host.shell(CALL) == str(installed / "raftlog/testing/playground/directory.py")
-        for subcommand in ("status", "compact", "check-replicas"):
-            host.manage("raft", subcommand)
+        for subcommand in ("status", "compact --noinput", "check-replicas"):
+            host.manage("raft", *subcommand.split())
         assert "another release" not in host.log_file.read_text()
