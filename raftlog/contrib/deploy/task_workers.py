@@ -40,6 +40,6 @@ def task_worker_notes() -> Iterator[str]:
 
 
 def _database_backends() -> list[str]:
-    backends = getattr(django_settings, "TASKS", {})
+    backends = django_settings.TASKS
     base = import_string(BACKEND)
     return [alias for alias, options in backends.items() if issubclass(import_string(options["BACKEND"]), base)]
