@@ -36,6 +36,9 @@ def commit_for_real() -> None:
         super(case, cls).tearDownClass()
 
     def fixture_setup(cls):
+        if environment.VENDOR == "sqlite3":  # its rollback resets the sequences, so tests expect the same IDs each time
+            for alias in cls._databases_names(include_mirrors=False):
+                cls._reset_sequences(alias)
         base._fixture_setup.__func__(cls)
         with ExitStack() as stack:
             if cls.available_apps is not None:  # Django restricts the apps only after it has made the data
