@@ -9,11 +9,10 @@ from django.http import HttpRequest
 from django.template.response import TemplateResponse
 from django.urls import reverse
 
-from raftlog.conf import current_settings
-
 # Every process imports the admin, but few show these pages.
 lazy from raftlog.admin.pages import may
 lazy from raftlog.admin.row_access import RowAccess
+lazy from raftlog.conf import current_settings
 lazy from raftlog.models import Cluster
 lazy from raftlog.operations.inspection.secrets import has_secret_name
 
