@@ -143,6 +143,8 @@ class Failure(msgspec.Struct, array_like=True, frozen=True):
     is_transient: bool = False  # whether the cause may pass, so that a scheduled call is retried
     retry_at: int = 0  # the log time of a scheduled call's next attempt, or 0 if there is none
     has_ended_leader: bool = False  # whether the leader's process has died during the call (rule: suspect calls)
+    # The text and the traceback, if those fields are empty because they are encrypted. So is `state` then.
+    encrypted_texts: bytes = b""
 
 
 def read_failure(result: bytes) -> Failure:

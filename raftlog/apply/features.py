@@ -4,6 +4,7 @@ Rule: feature version. CONTRIBUTING.md describes how to add one, and node/featur
 
 Versions:
     1: The first release.
+    2: An outcome that may contain a secret is stored encrypted.
 """
 
 from typing import Final
@@ -11,7 +12,8 @@ from typing import Final
 from raftlog.raft.consensus.entries import FEATURE_VERSION
 
 FIRST: Final = 1  # the version at the start of every log
-SUPPORTED: Final = 1  # the highest version that this code can apply. It can also apply all earlier ones
+ENCRYPTED_OUTCOMES: Final = 2
+SUPPORTED: Final = 2  # the highest version that this code can apply. It can also apply all earlier ones
 
 
 def encode(version: int) -> bytes:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from raftlog.apply.failures import MAX_TEXT, Failure, describe_failure, read_failure, storable, type_name
 from raftlog.commands.transient import is_transient
+from raftlog.commands.values.encryption import KeyMissing, decrypt, encrypt
 from raftlog.commands.values.exception_state import encode_state, rebuild
 from raftlog.commands.values.incidental import message_to_store
 from raftlog.conf import current_settings
@@ -158,9 +159,27 @@ def encode_failure(error: BaseException, declared: tuple[type[Exception], ...] =
     return msgspec.msgpack.encode(failure)
 
 
+def encrypt_failure(result: bytes) -> bytes:
+    """Return the failure with nothing readable but its class (rule: secret outcomes)."""
+    failure = read_failure(result)
+    texts = encrypt(msgspec.msgpack.encode([failure.text, failure.traceback]))
+    state = failure.state and encrypt(failure.state)
+    return msgspec.msgpack.encode(replace(failure, text="", traceback="", state=state, encrypted_texts=texts))
+
+
+def _decrypted(failure: Failure) -> Failure:
+    if not failure.encrypted_texts:
+        return failure
+    try:
+        text, frames = msgspec.msgpack.decode(decrypt(failure.encrypted_texts))
+    except KeyMissing as error:
+        return Failure(failure.name, f"its message {error}")
+    return Failure(failure.name, text, frames, decrypt(failure.state))
+
+
 def decode_failure(result: bytes) -> Exception:
     """Return the exception to raise at the caller for a recorded failure."""
-    failure = read_failure(result)
+    failure = _decrypted(read_failure(result))
     error = _exception_for(failure)
     if failure.traceback:
         error.__cause__ = CommandTraceback(f"the command's function was here:\n{failure.traceback.rstrip()}")

@@ -4,6 +4,7 @@ from typing import Any
 
 from raftlog.commands.registry import idempotent_result_types, registry
 from raftlog.commands.values import codec
+from raftlog.commands.values.encryption import KeyMissing, decrypt
 from raftlog.commands.values.named import Mismatch
 from raftlog.commands.values.value_type import ValueType
 
@@ -11,9 +12,12 @@ from raftlog.commands.values.value_type import ValueType
 def decode_result(encoded: bytes, result_type: ValueType | None = None) -> Any:
     """Return the result of work that has committed. By default, its type is that of the function that it names.
 
-    Raises TypeError if this process's code cannot restore the result.
+    Raises TypeError if this process's code or secrets cannot restore the result.
     """
-    result = codec.decode(encoded)
+    try:
+        result = codec.decode(decrypt(encoded))
+    except KeyMissing as error:
+        raise TypeError(f"the call has committed, but its result {error}. Do not repeat the call") from None
     if not isinstance(result, codec.TypedResult):
         return result
     committed = f"the call of {result.function!r} has committed, but"

@@ -40,6 +40,10 @@ class Features(Component):
         """Call this when a connection to a peer is open, before the peer counts as connected. Thread-safe."""
         self._hellos[remote.node_id] = remote
 
+    def on_event(self) -> None:
+        """A new leader checks at once, so that the first calls of a new cluster already get the newest behaviour."""
+        self.wake()
+
     def forget(self, node_id: str) -> None:
         self._hellos.pop(node_id, None)
 
@@ -50,7 +54,7 @@ class Features(Component):
             if state.raft.leadership is not None and (version := state.call_locked(self._raise)):
                 fields = log_fields("feature_version_raised", node=self._node_id, about=str(version))
                 logger.info("%s: raising the feature version to %d", self._node_id, version, extra=fields)
-            self.stopping.wait(INTERVAL)
+            self.wait_for_work(INTERVAL)
         set_status("waiting for the node to stop")
         self.stopping.wait()
 

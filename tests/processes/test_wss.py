@@ -48,7 +48,7 @@ def rotate_secret(cluster, members):
     files = [node.settings.certificates_directory / "key.pem" for node in cluster]
     before = {file.read_bytes() for file in files}
     old, new = cluster["a"].options["SECRET_KEYS"][0], "the new secret, which is long enough"
-    for keys in ([new, old], [new]):
+    for keys in ([old, new], [new, old], [new]):
         for name in "abc":
             restart_with(cluster, name, members, SECRET_KEYS=keys)
     assert before.isdisjoint(file.read_bytes() for file in files)

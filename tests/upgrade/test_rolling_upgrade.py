@@ -10,6 +10,7 @@ from tests.upgrade import operations, postgresql_operations
 from tests.upgrade.applications import Applications
 from tests.upgrade.builds import extract_release
 from tests.upgrade.cluster import MixedCluster
+from tests.upgrade.sign_ups import SignUps
 
 pytestmark = [pytest.mark.processes, pytest.mark.parts, pytest.mark.timeout(900)]
 
@@ -55,6 +56,8 @@ def applications(cluster):
 def test_a_rolling_upgrade_fails_no_request_and_loses_no_write(cluster, applications, leader_builds):
     a, b, c = cluster
     first_backup = start_released_cluster(cluster, applications)
+    sign_ups = SignUps()
+    sign_ups.add(a, "released")
 
     for host, leader_build, joining in zip((c, b), leader_builds, "de", strict=True):
         upgrade(cluster, applications, host)
@@ -63,11 +66,15 @@ def test_a_rolling_upgrade_fails_no_request_and_loses_no_write(cluster, applicat
         operations.make_leader(cluster, leader)
         applications.wait_for_round()
         operate_mixed_cluster(cluster, leader, joining)
+        sign_ups.add(leader, f"led-by-{leader_build}")
+        sign_ups.repeat(cluster.host_with(cluster.other_than(leader.build)))
         applications.wait_for_round()
         applications.stop(host)
         applications.start(host, cluster.new)
 
     upgrade(cluster, applications, a)
+    sign_ups.add_encrypted(cluster, a)
+    sign_ups.repeat(b)
     applications.wait_for_round()
     for host in cluster:
         applications.stop(host)

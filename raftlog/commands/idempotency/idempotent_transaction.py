@@ -2,8 +2,6 @@
 
 The transaction also inserts a row for its key, so either both reach the log or neither does. If two transactions use
 the same key, the second waits on PostgreSQL and conflicts on SQLite, and then finds the first one's row.
-
-Modules with models are imported inside functions, so that this one can be imported before the app registry is ready.
 """
 
 import functools
@@ -40,6 +38,7 @@ from raftlog.utils import clock
 # These import models, and `raftlog` exports idempotent() before the apps are ready.
 lazy from raftlog.apply.metadata.tables import AppliedIndex, has_tables
 lazy from raftlog.commands.idempotency import idempotency_table
+lazy from raftlog.commands.secret_outcomes import result_to_store
 
 logger = logging.getLogger("raftlog.backends")
 
@@ -104,8 +103,9 @@ class IdempotentRequest:
             )
         # Log time stands still between entries. After a quiet day, a key with that time would expire at its own commit.
         now = max(self._log_time, cluster_time())
+        stored = result_to_store(self._alias, self._function, self._recorded, has_secret_input=self._has_secrets)
         idempotency_table.record(
-            self._alias, self._keyed, self._before, log_time=now, result=self._recorded, has_secrets=self._has_secrets
+            self._alias, self._keyed, self._before, log_time=now, result=stored, has_secrets=self._has_secrets
         )
 
     def _decode_result(self) -> None:

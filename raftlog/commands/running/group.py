@@ -258,17 +258,15 @@ class Group:
             raise _RollBack(ended.error)
 
     def _record(self, call: Call, status: int, result: bytes, port: GroupPort, name: str = "") -> None:
-        header, body = call.payload[:HEADER_BYTES], call.payload[HEADER_BYTES:]
-        name = name or codec.name_of_command(body)
-        body, result = (
-            (b"", result) if status == SKIPPED else without_secrets(self._commands.get(name), body, status, result)
-        )
+        name, body = name or codec.name_of_command(call.payload[HEADER_BYTES:]), b""
+        if status != SKIPPED:
+            body, result = without_secrets(self._connection.alias, self._commands.get(name), call, status, result)
         if call.is_scheduled and status == FAILED:
             with transaction.atomic(using=self._connection.alias):
                 result = schedule_table.record_failure(self._connection.alias, call, result, self._batch.log_time)
                 port.end_call(len(self._records))
         self._result_bytes += len(result)
-        self._records.append(CallRecord(header, name, body, status, result))
+        self._records.append(CallRecord(call.payload[:HEADER_BYTES], name, body, status, result))
 
     # After a rollback
 

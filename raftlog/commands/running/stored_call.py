@@ -1,4 +1,4 @@
-"""Decides what the log stores of a call that has ended (rule: secret arguments).
+"""Decides what the log stores of a call that has ended (rules: secret arguments, secret outcomes).
 
 An entry carries the call's changes, so nothing needs its arguments again, except to show them.
 """
@@ -7,37 +7,53 @@ import msgspec
 from msgspec.structs import replace
 
 from raftlog.apply.failures import read_failure
+from raftlog.commands.failures import encrypt_failure
 from raftlog.commands.function import CommandFunction
+from raftlog.commands.secret_outcomes import may_encrypt, result_to_store
 from raftlog.commands.values import codec
 from raftlog.commands.values.codec import CommandBody
 from raftlog.commands.values.exception_state import with_plain_values
 from raftlog.commands.values.secret_values import Secrets, mentions_secret
+from raftlog.raft.consensus.entries import HEADER_BYTES
+from raftlog.raft.server.commands.calls import Call
 from raftlog.raft.server.ports import FAILED
 
 
-def without_secrets(command: CommandFunction | None, body: bytes, status: int, result: bytes) -> tuple[bytes, bytes]:
+def without_secrets(
+    alias: str, command: CommandFunction | None, call: Call, status: int, result: bytes
+) -> tuple[bytes, bytes]:
     """Return the encoded call and its result as they may be stored. `command` is None if this release lacks it."""
+    body, secrets = call.payload[HEADER_BYTES:], Secrets()
     # A call that the leader could not take may have arguments that only the caller's release marks.
-    if not (status == FAILED or command is None or command.arguments.sensitive or mentions_secret(body)):
+    if status == FAILED or command is None or command.arguments.sensitive or mentions_secret(body):
+        body = _body_without_secrets(command, body, secrets)
+    if status != FAILED:
+        name = command.name if command else ""
+        return body, result_to_store(alias, name, result, has_secret_input=bool(secrets.removed))
+    if not secrets.removed:
         return body, result
+    # An operator must be able to read why a scheduled call has failed, and its row has the arguments anyway.
+    return body, encrypt_failure(result) if not call.is_scheduled and may_encrypt(alias) else _unquoted(result, secrets)
+
+
+def has_secret_input(command: CommandFunction, call: CommandBody) -> bool:
+    secrets = Secrets()
+    secrets.remove_from(call.arguments, _marked(command, call))
+    secrets.remove_from(call.context)
+    return bool(secrets.removed)
+
+
+def _body_without_secrets(command: CommandFunction | None, body: bytes, secrets: Secrets) -> bytes:
     try:
         call = codec.decode_command(body)
     except msgspec.DecodeError:
-        return codec.encode_command(codec.name_of_command(body), {}), result
-    secrets = Secrets()
+        return codec.encode_command(codec.name_of_command(body), {})
     arguments = secrets.remove_from(call.arguments, _marked(command, call))
     context = secrets.remove_from(call.context)
     if not secrets.removed:
-        return body, result
+        return body
     keyed = call.keyed and replace(call.keyed, digest=b"")  # which would confirm a guess
-    stored = codec.encode_command(call.name, arguments, keyed, context, call.required)
-    return stored, _unquoted(result, secrets) if status == FAILED else result
-
-
-def has_secret_arguments(command: CommandFunction, call: CommandBody) -> bool:
-    secrets = Secrets()
-    secrets.remove_from(call.arguments, _marked(command, call))
-    return bool(secrets.removed)
+    return codec.encode_command(call.name, arguments, keyed, context, call.required)
 
 
 def _marked(command: CommandFunction | None, call: CommandBody) -> set[str]:

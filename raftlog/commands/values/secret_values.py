@@ -4,17 +4,25 @@ import re
 from collections.abc import Collection, Iterator
 from functools import cached_property
 from typing import Any, Final
+from uuid import UUID
 
+from raftlog.commands.values import codec
 from raftlog.commands.values.named import Record
 
 NOT_STORED: Final = "<not stored>"
 MIN_QUOTED: Final = 4  # characters. A shorter secret would be found inside unrelated words
 
 _SECRET_NAME: Final = re.compile(r"pass_?(?:wd|word|phrase)|secret(?!ar)|(?:api|private)[ _-]?key", re.IGNORECASE)
+# Under one of these names only a text is a secret, because a number of tokens is not.
+_SECRET_TEXT_NAME: Final = re.compile(
+    r"(?<!fencing)(?<!fencing[ _-])token(?!i[sz])|credential|cookie|session[ _-]?key", re.IGNORECASE
+)
+_TEXTS: Final = (str, bytes, UUID)
+_JSON_KEY: Final = re.compile(r'"([\w -]{1,100})"\s*:')
 _SHORT_WORD: Final = re.compile("[a-z]{1,7}")  # Django's validators ask for eight characters
 _MIN_PART: Final = 16  # characters by which a secret is recognized although a text has cut it off
 # Each such name contains one of these, which are much faster to look for.
-_PARTS_OF_NAMES: Final = (b"pass", b"secret", b"key")
+_PARTS_OF_NAMES: Final = (b"pass", b"secret", b"key", b"token", b"credential", b"cookie")
 
 
 def is_secret_name(name: object) -> bool:
@@ -24,7 +32,27 @@ def is_secret_name(name: object) -> bool:
 def mentions_secret(encoded: bytes) -> bool:
     """Return whether an encoded value has the name of a secret anywhere, even inside a text."""
     lowered = encoded.lower()
-    return any(part in lowered for part in _PARTS_OF_NAMES) and is_secret_name(lowered.decode("latin-1"))
+    return any(part in lowered for part in _PARTS_OF_NAMES) and _may_name_secret(lowered.decode("latin-1"))
+
+
+def is_secret_result(function: str, encoded: bytes) -> bool:
+    """Return whether the function's name, or a name inside its result, says that the result has a secret."""
+    if not (_may_name_secret(function) or mentions_secret(encoded)):
+        return False
+    result, secrets = codec.decode(encoded), Secrets()
+    secrets.remove_from({function: result.value if isinstance(result, codec.TypedResult) else result})
+    in_json = _JSON_KEY.findall(encoded.decode("latin-1"))  # such as the body of a recorded response
+    return bool(secrets.removed) or any(map(_may_name_secret, in_json))
+
+
+def _may_name_secret(text: str) -> bool:
+    return is_secret_name(text) or _SECRET_TEXT_NAME.search(text) is not None
+
+
+def _is_secret(name: object, value: Any) -> bool:
+    if not isinstance(name, str) or not _may_name_secret(name):
+        return False
+    return is_secret_name(name) or any(isinstance(part, _TEXTS) and part for part in _scalars_in(value))
 
 
 def has_placeholder(value: Any) -> bool:
@@ -40,7 +68,7 @@ class Secrets:
     def remove_from(self, value: Any, marked: Collection[str] = ()) -> Any:
         """Return a decoded value with NOT_STORED under each secret name, at any depth, and under the `marked` keys."""
         if isinstance(value, dict):
-            items = {key: self._item(item, key in marked or is_secret_name(key)) for key, item in value.items()}
+            items = {key: self._item(item, key in marked or _is_secret(key, item)) for key, item in value.items()}
             if isinstance(value, Record):
                 return Record(items, value.at_default, value.is_tuple, self.remove_from(value.attributes))
             return items
@@ -78,7 +106,8 @@ class Secrets:
 
 def _is_distinct(spelling: str) -> bool:
     """The secret "password" cannot be told from the name of its field."""
-    return len(spelling) >= MIN_QUOTED and not _SECRET_NAME.fullmatch(spelling)
+    is_name = _SECRET_NAME.fullmatch(spelling) or _SECRET_TEXT_NAME.fullmatch(spelling)
+    return len(spelling) >= MIN_QUOTED and not is_name
 
 
 def _without_parts(text: str, secret: str) -> str:

@@ -43,6 +43,7 @@ from raftlog.apply.transactions.write_set import (
     decode_write_set,
 )
 from raftlog.commands.values import codec, named
+from raftlog.commands.values.encryption import ENCRYPTED, is_encrypted
 from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.raft.consensus import entries as kinds
 from raftlog.raft.consensus.configuration import decode_configuration
@@ -235,7 +236,9 @@ def _outcome(call: CallRecord, visible: Visibility) -> dict[str, Any]:
         exception = {"exception": failure.name, "message": message, "traceback": traceback}
         # Only an exception that a caller gets because of `raises=` is stored with its state.
         return {"outcome": FAILED, "expected": bool(failure.state)} | exception
-    value = codec.decode(call.result) if visible.arguments else None
+    value = None
+    if visible.arguments:
+        value = ENCRYPTED if is_encrypted(call.result) else codec.decode(call.result)
     outcome = ROLLED_BACK if call.is_rolled_back else SUCCEEDED
     return {"outcome": outcome, "result": named.plain(value.value if isinstance(value, codec.TypedResult) else value)}
 

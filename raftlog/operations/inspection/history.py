@@ -27,6 +27,7 @@ from raftlog.commands.failures import decode_failure
 from raftlog.commands.registry import registry
 from raftlog.commands.results import decode_result
 from raftlog.commands.values import codec, named
+from raftlog.commands.values.encryption import ENCRYPTED, KeyMissing, decrypt
 from raftlog.commands.values.secret_values import has_placeholder
 from raftlog.conf import current_settings
 from raftlog.exceptions import HistoryUnavailable
@@ -60,7 +61,8 @@ class RecordedCall:
             A secret is the string `"<not stored>"`, and a dataclass with one is a dict too.
         outcome: `"succeeded"`, `"failed"` if the call raised an exception, or `"rolled_back"` if it returned after
             `set_rollback(True)` or a database error that it caught. Only a call that succeeded has changed anything.
-        result: What the function returned, or None if the call failed.
+        result: What the function returned, or None if the call failed. It is the string `"<encrypted>"` if it was
+            stored under a secret that this process lacks.
         error: The exception that `propose()` raised for a failed call, or None.
         scheduled: Whether the command ran as a scheduled call.
         retry_at: The time of the next attempt, if this attempt at a scheduled call has failed and the call was
@@ -231,6 +233,9 @@ def _arguments(call: CallRecord) -> dict[str, Any]:
 
 def _result(encoded: bytes) -> Any:
     try:
+        encoded = decrypt(encoded)
         return decode_result(encoded)
+    except KeyMissing:
+        return ENCRYPTED
     except TypeError:  # the command or its annotation has changed since
         return named.plain(codec.decode(encoded).value)

@@ -4,8 +4,14 @@ from typing import Any
 
 from raftlog.apply.batch import Entry
 from raftlog.apply.metadata.rejections import Rejections
+from raftlog.commands.values.secret_values import has_placeholder
 from raftlog.operations.inspection.read_log import Reader
-from raftlog.operations.inspection.secrets import failure_without_secrets, without_secret_literals, without_secrets
+from raftlog.operations.inspection.secrets import (
+    failure_without_secrets,
+    hide,
+    without_secret_literals,
+    without_secrets,
+)
 
 
 class RedactingReader(Reader):
@@ -15,21 +21,27 @@ class RedactingReader(Reader):
         items = super().describe(entry, known)
         for item in items:
             if "command" in item:
-                _redact_call(item)
+                redact_call(item)
             for change in item.get("changes", ()):
                 _redact_change(change)
         return items
 
 
-def _redact_call(call: dict[str, Any]) -> None:
+def redact_call(call: dict[str, Any]) -> None:
     command, arguments = call["command"], call["arguments"]
-    if call.get("message") is not None:
+    # The outcome may quote a secret argument. It is readable if it was stored before the cluster could encrypt it.
+    has_secrets = has_placeholder(arguments)
+    if has_secrets and call.get("message") is not None:
+        call["message"] = call["traceback"] = ""
+    elif call.get("message") is not None:
         call["message"], call["traceback"] = failure_without_secrets(
             command, arguments or {}, call["exception"], call["message"], call["traceback"]
         )
     if arguments:
         call["arguments"] = without_secrets(command, arguments)
-    if call.get("result") is not None:
+    if has_secrets and call.get("result") is not None:
+        call["result"] = hide(call["result"])
+    elif call.get("result") is not None:
         call |= without_secrets(command, {"result": call["result"]})
 
 

@@ -15,6 +15,7 @@ from typing import Any, Final
 from django.apps import apps
 
 from raftlog.commands.registry import registry
+from raftlog.commands.values.encryption import ENCRYPTED
 from raftlog.commands.values.secret_values import MIN_QUOTED, NOT_STORED, is_secret_name
 from raftlog.conf import current_settings
 from raftlog.utils.redaction import OMITTED, error_without_values
@@ -38,7 +39,7 @@ _LITERAL: Final = re.compile(r"'(?:[^']|'')*'")
 
 def hide(value: Any) -> Any:
     """Return a placeholder for a secret. Equal secrets get the same one on all nodes, so differences still show."""
-    if value is None or (isinstance(value, str) and value == NOT_STORED):
+    if value is None or (isinstance(value, str) and value in (NOT_STORED, ENCRYPTED)):
         return value
     digest = blake2b(repr(value).encode(), key=current_settings().secret_keys[0][:64], digest_size=4)
     return f"hidden {digest.hexdigest()}"

@@ -1,6 +1,10 @@
-"""A proposed call's secret arguments reach its function, and nothing that is stored (rule: secret arguments)."""
+"""A proposed call's secret arguments reach its function, and nothing that is stored (rule: secret arguments).
+
+The node of these tests has feature version 1, so it removes the secrets from a failure instead of encrypting it.
+"""
 
 import functools
+import uuid
 from dataclasses import dataclass
 
 import pytest
@@ -56,8 +60,9 @@ def is_in_log(leader, value):
     return any(value in entry for entry in leader.worker.entries)
 
 
-def stored_arguments(command, arguments, status=APPLIED):
-    body, _ = without_secrets(command, codec.encode_command("any", arguments), status, b"")
+def stored_arguments(command, arguments):
+    call = Call(bytes(HEADER_BYTES) + codec.encode_command("any", arguments))
+    body, _ = without_secrets("default", command, call, APPLIED, codec.encode(None))
     return codec.decode_command(body).arguments
 
 
@@ -67,15 +72,43 @@ def test_the_function_gets_the_secret_and_the_log_does_not(leader, declare):
     assert not is_in_log(leader, SECRET.encode())
 
 
-@pytest.mark.parametrize("name", ["new_password2", "passwd", "Passphrase", "client_secret", "apiKey", "private-key"])
+@pytest.mark.parametrize(
+    "name",
+    [
+        "new_password2",
+        "passwd",
+        "Passphrase",
+        "client_secret",
+        "apiKey",
+        "private-key",
+        "access_token",
+        "Cookie",
+        "session_key",
+        "credentials",
+    ],
+)
 def test_a_name_is_recognized_at_any_depth(declare, name):
     given = {"name": [{name: SECRET, "other": 1}], "password": None}
     assert stored_arguments(declare(sign_up), given) == {"name": [{name: HIDDEN, "other": 1}], "password": None}
 
 
-@pytest.mark.parametrize("name", ["session_id", "token", "secretary", "passenger", "key"])
+@pytest.mark.parametrize("name", ["session_id", "fencing_token", "tokenizer", "secretary", "passenger", "key"])
 def test_other_names_are_stored(declare, name):
     assert stored_arguments(declare(sign_up), {"name": {name: SECRET}}) == {"name": {name: SECRET}}
+
+
+@pytest.mark.parametrize(
+    "value",
+    [SECRET.encode(), uuid.uuid4(), [SECRET], {"id": 3, "value": SECRET}],
+    ids=lambda value: type(value).__name__,
+)
+def test_a_token_is_recognized_in_any_form(declare, value):
+    assert stored_arguments(declare(sign_up), {"name": {"tokens": value}}) == {"name": {"tokens": HIDDEN}}
+
+
+@pytest.mark.parametrize("value", [17, {"input": 5, "output": 7}, "", []], ids=repr)
+def test_a_token_without_a_text_is_stored(declare, value):
+    assert stored_arguments(declare(sign_up), {"name": {"token": value}}) == {"name": {"token": value}}
 
 
 def test_marked_variables_count_before_the_first_call(declare):
@@ -85,9 +118,10 @@ def test_marked_variables_count_before_the_first_call(declare):
     assert has_secret_name(marked.name, "pin")  # of a scheduled call, which is stored
 
 
-def test_an_argument_that_only_the_callers_release_knows_is_not_stored(declare):
+def test_an_argument_that_only_the_callers_release_knows_is_not_stored(leader, declare):
     assert stored_arguments(None, {"pin": 1234}) == {"pin": HIDDEN}
-    body, _ = without_secrets(declare(sign_up), codec.encode_command("any", {"pin": 1234}), FAILED, FAILURE)
+    call = Call(bytes(HEADER_BYTES) + codec.encode_command("any", {"pin": 1234}))
+    body, _ = without_secrets("default", declare(sign_up), call, FAILED, FAILURE)
     assert codec.decode_command(body).arguments == {"pin": HIDDEN}
 
 

@@ -1,3 +1,5 @@
+import secrets
+
 from raftlog import command
 from tests.upgrade.project.models import Note
 
@@ -11,6 +13,11 @@ def add_note(text: str) -> int:
 def reject_note(text: str) -> None:
     Note.objects.create(text=text)
     raise ValueError(text)
+
+
+@command
+def sign_up(name: str, password: str) -> dict:
+    return {"api_key": f"sk-{name}-{secrets.token_hex()}"}
 
 
 @command(cron="0 0 29 2 *")
