@@ -11,6 +11,7 @@ from django.db import connections
 
 from raftlog import conf
 from raftlog.contrib.deploy import containers, task_workers
+from raftlog.contrib.deploy.environment import ServiceEnvironment
 from raftlog.contrib.deploy.subcommands import deploy as subcommand
 from raftlog.utils import program
 from tests.management.running import raft
@@ -21,9 +22,9 @@ pytestmark = pytest.mark.parts
 
 @pytest.fixture
 def environment(monkeypatch):
-    """Replaces the real one, which takes two processes to find. test_files.py covers that."""
+    """Replaces the real one, which takes processes to find. test_environment.py covers that."""
     variables = {"SECRET_KEY": 'the "$ecret"', "RAFTLOG_NODE_ID": "laptop", "PYTHONPATH": "/home/me"}
-    monkeypatch.setattr(subcommand, "service_environment", lambda names: variables)
+    monkeypatch.setattr(subcommand, "service_environment", lambda names: ServiceEnvironment(variables, []))
     return variables
 
 

@@ -160,10 +160,11 @@ def _for_systemd(settings: Settings, options: dict[str, Any]) -> Deployment:
     choices = Choices(**(defaults | given))
     members = settings.members | {node_id: each.address for node_id, each in in_directory(settings).members.items()}
     planned = plan(settings, members, choices)
+    environment = service_environment(options["env"])
     return Deployment(
-        render_files(planned, service_environment(options["env"])),
+        render_files(planned, environment.variables),
         _postgresql_steps(settings, members, choices) | _systemd_steps(planned, choices),
-        [*_notes(settings, choices), *_balancer_notes(choices), *_systemd_notes(planned)],
+        [*environment.notes, *_notes(settings, choices), *_balancer_notes(choices), *_systemd_notes(planned)],
     )
 
 
@@ -176,24 +177,31 @@ def _for_kubernetes(settings: Settings, options: dict[str, Any]) -> Deployment:
         f"kubectl rollout status statefulset/{name}",
         *(f"kubectl apply -f {directory}/{name}-{worker.name}.yaml" for worker in task_workers()),
     ]
+    environment = service_environment(options["env"])
     return Deployment(
-        containers.kubernetes_files(settings, choices, service_environment(options["env"])),
+        containers.kubernetes_files(settings, choices, environment.variables),
         {
             "To start the site with an empty database": commands,
             "In your Ingress or Gateway": [f"route to port 80 of the Service {name}"],
             "For further web pods, which you can autoscale": [f"kubectl apply -f {directory}/{name}-web.yaml"],
         },
-        [*_notes(settings, choices), *_container_notes(settings, choices)],
+        [*environment.notes, *_notes(settings, choices), *_container_notes(settings, choices)],
     )
 
 
 def _for_compose(settings: Settings, options: dict[str, Any]) -> Deployment:
     choices = _container_choices(options, "Compose")
     directory = shlex.quote(os.path.relpath(choices.output))
+    environment = service_environment(options["env"])
     return Deployment(
-        containers.compose_files(settings, choices, service_environment(options["env"])),
+        containers.compose_files(settings, choices, environment.variables),
         {"To start the site with an empty database": [f"docker compose -f {directory}/compose.yaml up --wait"]},
-        [*_notes(settings, choices), *_balancer_notes(choices), *_container_notes(settings, choices)],
+        [
+            *environment.notes,
+            *_notes(settings, choices),
+            *_balancer_notes(choices),
+            *_container_notes(settings, choices),
+        ],
     )
 
 
