@@ -29,7 +29,7 @@ TIMEOUT = 2.0  # seconds for a node's answer
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument(
-        "--node", metavar="ID", default="", help="the node that serves the dashboard (default: this host's, if running)"
+        "--node", metavar="ID", help="the node that serves the dashboard (default: this host's, if running)"
     )
 
 
@@ -39,7 +39,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         output.result({"url": None, "node_id": settings.node_id})
         output.line(f"{NO_NODE_NEEDED} The admin has the same pages, under Raft.")
         return
-    node_id, address, key = make_key(settings, options["node"])
+    node_id, address, key = make_key(settings, options["node"] or "")
     path = f"{PATH}?key={key}"
     url = f"http{address.removeprefix('ws')}{path}"
     output.result({"url": url, "node_id": node_id, "opens_within": KEY_LIFE, "shows_for": COOKIE_LIFE})

@@ -44,6 +44,7 @@ from django.utils import timezone
 from django.utils.dateparse import parse_datetime
 
 from raftlog.conf import current_settings
+from raftlog.management.options import is_named
 from raftlog.management.output import Output
 from raftlog.operations.inspection.entries import ALL_VALUES, KIND_NAMES, NO_VALUES, line_of, plain, time_of
 from raftlog.operations.inspection.read_log import Matches, NoLog, Reader, columns_of, open_source, rejections_of
@@ -177,11 +178,6 @@ def build_filter(options: dict[str, Any]) -> Matches:
         )
 
     return matches
-
-
-def is_named(command: str, name: str) -> bool:
-    """Whether `name` is the command's name, with or without its app's label."""
-    return name.casefold() in (command.casefold(), command.rpartition(".")[2].casefold()) if command else False
 
 
 def parse_time(text: str | None, option: str) -> datetime.datetime | None:

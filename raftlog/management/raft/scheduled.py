@@ -35,6 +35,7 @@ from raftlog.commands.scheduling.scheduled_states import ORDERING, STATES, in_st
 from raftlog.commands.values import codec, named
 from raftlog.conf import current_settings
 from raftlog.management.confirm import add_noinput_argument, confirm
+from raftlog.management.options import select_named
 from raftlog.management.output import Output, table, utc
 from raftlog.operations.inspection.entries import plain
 from raftlog.operations.inspection.secrets import failure_without_secrets, without_secrets
@@ -47,7 +48,9 @@ MAX_LIMIT = 10_000  # each ID is a parameter of the statement that runs or cance
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("ids", nargs="*", type=int, metavar="ID", help="only the calls with these IDs")
     parser.add_argument("--state", choices=STATES, help="only the calls in this state")
-    parser.add_argument("--command", metavar="NAME", help="only the calls of this command")
+    parser.add_argument(
+        "--command", metavar="NAME", help="only the calls of this command, such as shop.expire or expire"
+    )
     parser.add_argument("--schedule", metavar="NAME", help="only the schedule of this periodic command")
     parser.add_argument("--limit", type=int, default=100, metavar="N", help="at most N calls (default: 100)")
     parser.add_argument("--show-secrets", action="store_true", help="also show passwords and tokens")
@@ -75,7 +78,7 @@ def run(options: dict[str, Any], output: Output) -> None:
 def _handle_schedule(options: dict[str, Any], output: Output) -> None:
     if options["ids"] or options["state"] or options["command"] or options["cancel"]:
         raise CommandError("--schedule can only be combined with --run, --pause, --resume or --reset.")
-    name = options["schedule"]
+    name = _name_of_schedule(options["schedule"])
     records = Schedule.objects.using(current_settings().database).filter(pk=name)
     schedules = _list_schedules(records, output)
     if not schedules:
@@ -102,6 +105,13 @@ def _handle_schedule(options: dict[str, Any], output: Output) -> None:
         periodic.reset(records)
         output.line(f"the schedule of {name} was reset", style="green")
     output.result({"schedules": _describe_schedules(records)})
+
+
+def _name_of_schedule(given: str) -> str:
+    names = select_named(Schedule.objects.using(current_settings().database).values_list("pk", flat=True), given)
+    if len(names) > 1 and given not in names:
+        raise CommandError(f"--schedule {given} can mean {' or '.join(names)}. Pass the whole name.")
+    return names[0] if len(names) == 1 else given
 
 
 def _list_schedules(records: QuerySet[Schedule], output: Output) -> list[dict[str, Any]]:
@@ -179,7 +189,8 @@ def _select(options: dict[str, Any], now: int) -> QuerySet[ScheduledCall]:
                 "Run `manage.py raft scheduled` to list the calls."
             )
     if options["command"]:
-        calls = calls.filter(command=options["command"])
+        names = calls.order_by().values_list("command", flat=True).distinct()
+        calls = calls.filter(command__in=select_named(names, options["command"]))
     return in_state(calls, options["state"], now) if options["state"] else calls
 
 

@@ -22,7 +22,7 @@ from raftlog.operations.membership.members import Cluster, poll
 
 
 def add_arguments(parser: CommandParser) -> None:
-    parser.add_argument("node_id", nargs="?", default="", help="the voter that should become the leader")
+    parser.add_argument("node_id", nargs="?", help="the voter that should become the leader")
     parser.add_argument("--timeout", type=float, default=10.0, help="seconds to wait for the transfer (default: 10)")
 
 
@@ -30,7 +30,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     cluster = Cluster(current_settings())
     before, timeout = cluster.leader_id, options["timeout"]
     changes = options["node_id"] != before
-    to = cluster.hand_over(options["node_id"]) if changes else before
+    to = cluster.hand_over(options["node_id"] or "") if changes else before
 
     def why_unfinished() -> str:
         cluster.refresh()

@@ -88,6 +88,7 @@ work()
 assert retry_tasks.propose() == 0 and count_tasks().exhausted == {"jobs.fails": 1}
 listed = {"id": str(failing.get().pk), "task": "jobs.fails", "attempts": 3, "error": "builtins.ValueError"}
 assert raft_tasks() == {"tasks": [listed]}
+assert raft_tasks("--task=fails") == raft_tasks("--task=Jobs.Fails") == {"tasks": [listed]}
 assert raft_tasks("--retry", "--task=jobs.unmarked") == {"retried": 0}
 assert raft_tasks("--retry", listed["id"]) == {"retried": 1} and not count_tasks().exhausted
 work()

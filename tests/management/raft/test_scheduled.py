@@ -10,7 +10,7 @@ from django.db import IntegrityError
 from raftlog.commands import failures
 from raftlog.commands.scheduling import schedule_table
 from raftlog.commands.values import codec
-from raftlog.models import ScheduledCall
+from raftlog.models import Schedule, ScheduledCall
 from raftlog.utils import clock
 from tests.apply.warehouse.commands import add_item, take
 from tests.management.running import raft
@@ -77,3 +77,24 @@ def test_secrets_are_hidden_unless_they_are_asked_for(failed, options):
     hidden, shown = (raft("scheduled", failed, *options, *more)[1] for more in ([], ["--show-secrets"]))
     assert [word in hidden for word in ("violated", "MARKER", "hunter2")] == [True, False, False]
     assert [word in shown for word in ("violated", "MARKER", "hunter2")] == [True, True, True]
+
+
+def test_a_command_is_selected_by_its_whole_name_or_its_last_part():
+    assert listed("--command", take.name) == listed("--command", "Take") == {"failed": "failed"}
+    assert listed("--command", "ake") == {}
+
+
+def test_a_schedule_is_selected_by_its_last_part_unless_two_have_it():
+    Schedule.objects.create(command="shop.expire", advanced_to=0, next_at=0)
+    assert json.loads(raft("scheduled", "--json", "--schedule=expire")[1])["schedules"][0]["command"] == "shop.expire"
+    Schedule.objects.create(command="blog.expire", advanced_to=0, next_at=0)
+    with pytest.raises(CommandError, match=r"can mean blog\.expire or shop\.expire"):
+        raft("scheduled", "--pause", "--noinput", "--schedule=expire")
+
+
+@pytest.mark.parametrize("option", ["--command", "--schedule"])
+@pytest.mark.parametrize("name", ["", " "])
+def test_an_empty_name_cancels_nothing(option, name):
+    with pytest.raises(CommandError, match=f"{option} is empty"):
+        raft("scheduled", "--cancel", "--noinput", "--state=waiting", option, name)
+    assert ScheduledCall.objects.count() == 4

@@ -86,7 +86,7 @@ def add_arguments(parser: CommandParser) -> None:
         "--keep", type=int, metavar="N", help="afterwards, keep only the newest N backups and their archive"
     )
     parser.add_argument("--if-leader", action="store_true", help="do nothing unless this host's node is the leader")
-    parser.add_argument("--cluster-id", metavar="ID", default="", help="whose files to examine (default: this host's)")
+    parser.add_argument("--cluster-id", metavar="ID", help="whose files to examine (default: this host's)")
     what = parser.add_mutually_exclusive_group()
     what.add_argument("--allow-stale", action="store_true", help="write FILE even if this host may lack recent writes")
     what.add_argument("--list", action="store_true", help="list the backups in --storage")
@@ -239,7 +239,7 @@ def resolve_conflict(settings: Settings, options: dict[str, Any], output: Output
     if not options["storage"]:
         raise CommandError("--delete-history and --clear-conflict require --storage NAME.")
     with closing(BackupStorage(settings, options["storage"])) as storage:
-        store, listing, _, _ = own_cluster(settings, storage, options["cluster_id"])
+        store, listing, _, _ = own_cluster(settings, storage, options["cluster_id"] or "")
         if options["clear_conflict"]:
             confirm(output, f"Are all the files in {store.directory} from the same copy of the cluster?", options)
             files, is_resolved = [], True
@@ -301,7 +301,7 @@ def verify(settings: Settings, options: dict[str, Any], output: Output) -> None:
             header, entries = verify_file(settings, Path(options["file"]), on_progress), 0
         else:
             with closing(BackupStorage(settings, options["storage"])) as storage:
-                cluster = own_cluster(settings, storage, options["cluster_id"])
+                cluster = own_cluster(settings, storage, options["cluster_id"] or "")
                 header, entries = verify_storage(settings, cluster, Path(directory), on_progress)
     text = f", and {entries:,} archived entries after it" if options["storage"] else ""
     output.line(f"Verified: {summary(header)}{text}", style="green")

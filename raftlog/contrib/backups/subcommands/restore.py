@@ -87,11 +87,9 @@ LATER_BACKUP = "restore-later"
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("file", nargs="?", help="the backup file to restore")
     parser.add_argument("--storage", metavar="NAME", help="use this alias in Django's STORAGES instead of a file")
-    parser.add_argument("--backup", metavar="NAME", default="", help="the backup in --storage (default: the newest)")
-    parser.add_argument(
-        "--cluster-id", metavar="ID", default="", help="whose backup, if --storage has several clusters"
-    )
-    parser.add_argument("--history", metavar="ID", default="", help="whose files, if a copy has used --storage too")
+    parser.add_argument("--backup", metavar="NAME", help="the backup in --storage (default: the newest)")
+    parser.add_argument("--cluster-id", metavar="ID", help="whose backup, if --storage has several clusters")
+    parser.add_argument("--history", metavar="ID", help="whose files, if a copy has used --storage too")
     parser.add_argument("--to-time", metavar="TIME", help="restore up to this time (ISO 8601)")
     parser.add_argument("--to-index", metavar="N", type=int, help="restore up to this entry")
     parser.add_argument("--replace", action="store_true", help="move this host's existing data aside")
@@ -107,7 +105,7 @@ def run(options: dict[str, Any], output: Output) -> None:
     refuse_temporary_learner(settings)
     refuse_running_node(settings)
     time = parse_time(options["to_time"], "--to-time")
-    goal = Goal(options["to_index"], round(time.timestamp() * 1e6) if time else None, options["backup"])
+    goal = Goal(options["to_index"], round(time.timestamp() * 1e6) if time else None, options["backup"] or "")
     if options["file"] and (goal != Goal() or options["cluster_id"] or options["history"]):
         raise BackupError(
             "--to-time, --to-index, --backup, --cluster-id and --history require --storage NAME, because a file is a "
@@ -155,8 +153,8 @@ def source(
     path = directory / f"{settings.data_dir.name}.{INCOMING}"
     with contextlib.ExitStack() as stack:
         storage = stack.enter_context(contextlib.closing(BackupStorage(settings, options["storage"])))
-        cluster, earlier = cluster_to_restore(settings, storage, options["cluster_id"], goal)
-        history = history_to_restore(cluster.store, cluster.listing, options["history"])
+        cluster, earlier = cluster_to_restore(settings, storage, options["cluster_id"] or "", goal)
+        history = history_to_restore(cluster.store, cluster.listing, options["history"] or "")
         output.line(f"Restoring cluster {describe_cluster(cluster.as_data())}")
         try:
             plan = plan_restore(history, goal, keys, earlier)

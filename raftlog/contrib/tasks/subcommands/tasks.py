@@ -20,6 +20,7 @@ from django.db.models import QuerySet
 from raftlog.contrib.tasks.requirements import require_app
 from raftlog.contrib.tasks.unfinished import MAX_RETRIED, find_unfinished, requeue
 from raftlog.management.confirm import add_noinput_argument, confirm
+from raftlog.management.options import select_named
 from raftlog.management.output import Output, table
 
 FRESH_READS = True
@@ -28,7 +29,7 @@ SHOWN: Final = 50  # --json lists all
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("ids", nargs="*", type=UUID, metavar="ID", help="only these tasks")
-    parser.add_argument("--task", metavar="PATH", help="only the tasks of the function with this dotted path")
+    parser.add_argument("--task", metavar="NAME", help="only the tasks of the function with this name or dotted path")
     action = parser.add_mutually_exclusive_group()
     action.add_argument("--retry", action="store_true", help="give the tasks one more attempt")
     action.add_argument("--discard", action="store_true", help="delete the tasks")
@@ -40,7 +41,8 @@ def run(options: dict[str, Any], output: Output) -> None:
     unfinished = find_unfinished()
     tasks = unfinished.exhausted | unfinished.unknown
     if options["task"]:
-        tasks = tasks.filter(task_path=options["task"])
+        paths = tasks.order_by().values_list("task_path", flat=True).distinct()
+        tasks = tasks.filter(task_path__in=select_named(paths, options["task"]))
     if options["ids"]:
         tasks = tasks.filter(pk__in=options["ids"])
     rows = _describe(tasks)
