@@ -11,6 +11,7 @@ import contextlib
 import functools
 import math
 from collections.abc import Callable, Generator
+from datetime import timedelta
 from typing import Any, Final, overload
 
 from asgiref.sync import iscoroutinefunction, sync_to_async
@@ -31,6 +32,7 @@ from raftlog.exceptions import InsideTransaction
 from raftlog.exceptions.database import ReadNotConfirmed
 from raftlog.utils import clock, forks, staleness
 from raftlog.utils.blocks import refuse_generator
+from raftlog.utils.durations import in_seconds
 
 FIRST_PAUSE: Final = 0.001  # seconds between polls of the applied index, doubling up to LAST_PAUSE
 LAST_PAUSE: Final = 0.02
@@ -182,15 +184,17 @@ class Barrier(contextlib.ContextDecorator):
 
 
 @overload
-def linearizable[Function: Callable[..., Any]](function: Function, *, timeout: float | None = None) -> Function: ...
+def linearizable[Function: Callable[..., Any]](
+    function: Function, *, timeout: float | timedelta | None = None
+) -> Function: ...
 
 
 @overload
-def linearizable(*, timeout: float | None = None) -> Barrier: ...
+def linearizable(*, timeout: float | timedelta | None = None) -> Barrier: ...
 
 
 def linearizable[Function: Callable[..., Any]](
-    function: Function | None = None, *, timeout: float | None = None
+    function: Function | None = None, *, timeout: float | timedelta | None = None
 ) -> Function | Barrier:
     """Make the reads that follow see everything that any host has committed so far.
 
@@ -221,11 +225,11 @@ def linearizable[Function: Callable[..., Any]](
         ReadNotConfirmed: No node or leader confirmed the read in time, or this host's database has diverged.
         InsideTransaction: Used in a transaction that has already run a query, or inside a command.
     """
-    barrier = Barrier("linearizable()", current_settings().proposal_timeout if timeout is None else timeout)
+    barrier = Barrier("linearizable()", current_settings().proposal_timeout if timeout is None else in_seconds(timeout))
     return barrier if function is None else barrier(function)
 
 
-def max_staleness(seconds: float, *, timeout: float = STALENESS_TIMEOUT) -> Barrier:
+def max_staleness(seconds: float | timedelta, *, timeout: float | timedelta = STALENESS_TIMEOUT) -> Barrier:
     """Let the reads in a block be up to `seconds` old, so that they need not wait for the leader.
 
     ```python
@@ -248,6 +252,7 @@ def max_staleness(seconds: float, *, timeout: float = STALENESS_TIMEOUT) -> Barr
         TooStale: No leader answered in time. The exception's `behind` attribute says how many seconds ago one last did.
         InsideTransaction: A finite limit was used in a transaction that has already run a query, or inside a command.
     """
+    seconds = in_seconds(seconds)
     if not seconds > 0:
         raise ValueError(f"seconds is {seconds!r}; it must be above 0. For fresh reads, use linearizable()")
-    return Barrier("max_staleness()", timeout, seconds)
+    return Barrier("max_staleness()", in_seconds(timeout), seconds)

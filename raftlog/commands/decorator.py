@@ -97,7 +97,7 @@ class Command[**P, R](CommandFunction):
     def using(
         self,
         *,
-        timeout: float | None = None,
+        timeout: float | timedelta | None = None,
         proposal_id: str = "",
         idempotency_key: str | None = None,
         idempotency_scope: str = "",
@@ -126,8 +126,8 @@ class Command[**P, R](CommandFunction):
         `InvalidArguments` for an invalid key or time, and `IdempotencyKeyReused` for the key of a different call.
 
         Other Parameters:
-            timeout (float | None): Seconds for which `propose()` waits for the result, including the time that this
-                host takes to apply the command.
+            timeout (float | timedelta | None): Seconds for which `propose()` waits for the result, including the time
+                that this host takes to apply the command.
             proposal_id (str): The ID of an earlier proposal whose outcome is unknown. The command is applied at most
                 once.
             idempotency_key (str | None): 1 to 200 printable characters. A later proposal with the same key, from any
@@ -171,7 +171,7 @@ def command[**P, R](
     takes_context: Literal[False] = False,
     name: str = "",
     raises: Iterable[type[Exception]] = (),
-    time_limit: float = DEFAULT_TIME_LIMIT,
+    time_limit: float | timedelta = DEFAULT_TIME_LIMIT,
     max_bytes: int | None = None,
     cron: str | None = None,
     time_zone: str | None = None,
@@ -184,7 +184,7 @@ def command[**P, R](
     takes_context: Literal[True],
     name: str = "",
     raises: Iterable[type[Exception]] = (),
-    time_limit: float = DEFAULT_TIME_LIMIT,
+    time_limit: float | timedelta = DEFAULT_TIME_LIMIT,
     max_bytes: int | None = None,
     cron: str | None = None,
     time_zone: str | None = None,
@@ -201,7 +201,7 @@ def command(function: Function | None = None, /, **options: Any) -> Any:
         takes_context (bool): Whether the function's first parameter is a `CommandContext`.
         name (str): The name by which the leader finds the function, by default `"<app label>.<function>"`. Set this to
             the old name if you rename or move the function in a rolling upgrade.
-        time_limit (float): Seconds after which a call is stopped and fails. Other commands wait while the
+        time_limit (float | timedelta): Seconds after which a call is stopped and fails. Other commands wait while the
             call runs, and on SQLite so do all writes.
         raises (Iterable[type[Exception]]): Exceptions that are expected outcomes. They reach the caller unwrapped.
         max_bytes (int | None): The size limit of the encoded arguments, instead of `RAFTLOG["MAX_COMMAND_BYTES"]`.

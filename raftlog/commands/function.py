@@ -2,6 +2,7 @@
 
 import functools
 from collections.abc import Callable, Iterable
+from datetime import timedelta
 from typing import Any, Final
 
 from django.apps import apps
@@ -17,6 +18,7 @@ from raftlog.commands.values import codec
 from raftlog.commands.values.size import least_size
 from raftlog.commands.values.value_type import encode_result
 from raftlog.exceptions import PayloadTooLarge
+from raftlog.utils.durations import in_seconds
 
 MAX_RESULT_BYTES: Final = 1 << 20  # every host stores a result until its caller has acknowledged the result
 _SPLIT = "split it into smaller commands, or raise RAFTLOG['MAX_COMMAND_BYTES'] or @command(max_bytes=…)"
@@ -37,11 +39,12 @@ class CommandFunction:
         takes_context: bool = False,
         name: str = "",
         raises: Iterable[type[Exception]] = (),
-        time_limit: float = DEFAULT_TIME_LIMIT,
+        time_limit: float | timedelta = DEFAULT_TIME_LIMIT,
         max_bytes: int | None = None,
         cron: str | None = None,
         time_zone: str | None = None,
     ) -> None:
+        time_limit = in_seconds(time_limit)
         if not isinstance(time_limit, int | float) or not 0 < time_limit <= MAX_TIME_LIMIT:
             raise TypeError(
                 f"@command {function.__qualname__}: time_limit is {time_limit!r}; it must be above 0 and at most "

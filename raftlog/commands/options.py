@@ -5,6 +5,7 @@ would ignore an option.
 """
 
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import Any, Final, TypedDict, Unpack, cast
 
 from asgiref.sync import sync_to_async
@@ -13,12 +14,13 @@ from raftlog.commands import propose as proposing
 from raftlog.commands.function import CommandFunction
 from raftlog.commands.idempotency.idempotency_key import IdempotencyName
 from raftlog.commands.scheduling import schedule as scheduling
+from raftlog.utils.durations import in_seconds
 
 
 class ProposeOptions(TypedDict, total=False):
     """The options of `using()` that apply to `propose()`."""
 
-    timeout: float | None
+    timeout: float | timedelta | None
     proposal_id: str
     idempotency_key: str | None
     idempotency_scope: str
@@ -62,7 +64,7 @@ class CommandToPropose[**P, R]:
         key = self._options.get("idempotency_key")
         scope = self._options.get("idempotency_scope", "")
         return {
-            "timeout": self._options.get("timeout"),
+            "timeout": in_seconds(self._options.get("timeout")),
             "proposal_id": self._options.get("proposal_id", ""),
             "key": None if key is None else IdempotencyName(scope, key),
         }

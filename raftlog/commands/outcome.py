@@ -4,6 +4,7 @@ The function runs in the caller's thread, on that thread's connection, and takes
 """
 
 import asyncio
+from datetime import timedelta
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
@@ -31,6 +32,7 @@ from raftlog.exceptions.database import (
 from raftlog.raft.consensus.entries import proposal_key
 from raftlog.raft.server.ports import NOT_PROPOSED, Outcome
 from raftlog.utils import clock, forks, staleness
+from raftlog.utils.durations import in_seconds
 
 # These import models, and `raftlog` exports outcome() before the apps are ready.
 lazy from raftlog.apply.metadata.tables import IdempotencyKey
@@ -43,7 +45,7 @@ _UNREADABLE: Final = (DatabaseLocked, DatabaseMissing, DatabaseReplaced, ReadNot
 
 
 def outcome(
-    proposal_id: str = "", *, timeout: float = 0.0, idempotency_key: str = "", idempotency_scope: str = ""
+    proposal_id: str = "", *, timeout: float | timedelta = 0.0, idempotency_key: str = "", idempotency_scope: str = ""
 ) -> Any:
     """Return the result of a proposal that raised `OutcomeUnknown`, as far as this host's database knows it.
 
@@ -69,7 +71,7 @@ def outcome(
     """
     if proposal_id and idempotency_key:
         raise ValueError("outcome(): pass a proposal ID or an idempotency key, not both")
-    deadline = clock.monotonic() + timeout
+    deadline = clock.monotonic() + in_seconds(timeout)
     while True:
         try:
             with staleness.local_reads():  # outcome() is needed most when there is no leader
@@ -90,10 +92,10 @@ def outcome(
 
 
 async def aoutcome(
-    proposal_id: str = "", *, timeout: float = 0.0, idempotency_key: str = "", idempotency_scope: str = ""
+    proposal_id: str = "", *, timeout: float | timedelta = 0.0, idempotency_key: str = "", idempotency_scope: str = ""
 ) -> Any:
     """Asynchronous version of `outcome()`."""
-    deadline = clock.monotonic() + timeout
+    deadline = clock.monotonic() + in_seconds(timeout)
     while True:
         try:
             return await sync_to_async(outcome)(

@@ -33,6 +33,7 @@ from raftlog.conf.engines import is_postgresql
 from raftlog.conf.locations import default_data_dir, is_installed
 from raftlog.conf.problems import SettingsError, SettingsProblem
 from raftlog.conf.temporary import FILE_NAME, TemporaryIdentity, read_identity
+from raftlog.utils.durations import in_seconds
 from raftlog.utils.redaction import SecretString, without_credentials
 
 _REMOVE_STRAY = "Remove what is not part of the value. `docker --env-file`, for one, keeps quotes."
@@ -144,6 +145,8 @@ class Reader:
     def _simple(self, option: Field[Any]) -> Any:
         key, limits = option.name.upper(), option.metadata["limits"]
         kind = type(option.default)
+        if "seconds" in limits and key in self.raw:
+            self.raw = {**self.raw, key: in_seconds(self.raw[key])}
         value = self._typed(key, (int, float) if kind is float else kind, option.default)
         if limits and not limits[0] <= value <= limits[1]:
             message = "RAFTLOG[{!r}] is {!r}, outside {} to {} {}.".format(key, value, *limits)

@@ -52,6 +52,7 @@ from raftlog.testing.frozen_clock import FrozenClock
 from raftlog.testing.isolation import refuse_real_databases
 from raftlog.testing.worker_thread import WorkerThread
 from raftlog.utils import clock
+from raftlog.utils.durations import in_seconds
 
 TERM: Final = 1
 
@@ -147,8 +148,7 @@ class Inline(InlineProposer):
             ValueError: `seconds` is negative, or one of `schedules` has no valid schedule.
             RuntimeError: A library other than time-machine has replaced the clock.
         """
-        if isinstance(seconds, datetime.timedelta):
-            seconds = seconds.total_seconds()
+        seconds = in_seconds(seconds)
         if seconds < 0:
             raise ValueError(f"cannot advance log time by {seconds} s, because it never goes back. Pass 0 or more")
         end = self.log_time + round(seconds * 1_000_000)

@@ -21,6 +21,7 @@ import contextlib
 import json
 import logging
 from collections.abc import Mapping
+from datetime import timedelta
 from typing import Annotated, Any, ClassVar, Final, cast
 from weakref import WeakKeyDictionary
 
@@ -38,6 +39,7 @@ from raftlog.contrib.feed.messages import Message, Value
 from raftlog.contrib.feed.reader import RETRY, Change, ChangeFeed, FeedReset, changes
 from raftlog.exceptions.apply import ChangeFeedOff
 from raftlog.operations.inspection.secrets import is_hidden, without_secrets
+from raftlog.utils.durations import in_seconds
 from raftlog.utils.log_fields import log_fields
 from raftlog.utils.staleness import local_reads
 
@@ -136,7 +138,7 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
     """
 
     queue_limit: ClassVar[int] = 1_000
-    subscribe_timeout: ClassVar[float] = 10.0
+    subscribe_timeout: ClassVar[float | timedelta] = 10.0
     # Changes come from the feed. With a layer, Channels would also wait on the layer, and end the consumer if the layer
     # fails.
     channel_layer_alias = ""
@@ -233,8 +235,9 @@ class ChangesConsumer(AsyncWebsocketConsumer):  # type: ignore[misc]
             return scope, self._reason_to_refuse(scope, models)
 
     async def _close_at_timeout(self) -> None:
-        await asyncio.sleep(self.subscribe_timeout)
-        await self.close(TIMED_OUT, f"no subscription within {self.subscribe_timeout:g} seconds")
+        seconds = in_seconds(self.subscribe_timeout)
+        await asyncio.sleep(seconds)
+        await self.close(TIMED_OUT, f"no subscription within {seconds:g} seconds")
 
     async def _refuse(self, scope: Mapping[str, Any], code: int, reason: str) -> None:
         """Close the connection. An anonymous visitor gets no reason, which would tell which models exist."""

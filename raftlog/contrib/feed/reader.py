@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import timedelta
 from typing import Any, Final
 
 from asgiref.sync import sync_to_async
@@ -32,6 +33,7 @@ from raftlog.exceptions.apply import ChangeFeedOff
 from raftlog.exceptions.database import ReadNotConfirmed
 from raftlog.exceptions.proposals import NodeUnavailable
 from raftlog.utils import clock, staleness
+from raftlog.utils.durations import in_seconds
 from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.feed")
@@ -316,8 +318,8 @@ def changes(
     *,
     tables: Iterable[str] = (),
     models: Iterable[type[models.Model]] = (),
-    timeout: float | None = None,
-    progress: float | None = None,
+    timeout: float | timedelta | None = None,
+    progress: float | timedelta | None = None,
 ) -> ChangeFeed:
     """Iterate over the changes to this host's database, in log order.
 
@@ -351,7 +353,7 @@ def changes(
             is up to date, or its database has been unreadable. You can continue with the same iterator.
     """
     of_models = (name for model in models for each in (model, *model._meta.all_parents) for name in names_in_feed(each))
-    feed = ChangeFeed(since, frozenset(tables).union(of_models), timeout, progress)
+    feed = ChangeFeed(since, frozenset(tables).union(of_models), in_seconds(timeout), in_seconds(progress))
     if since is None and not _is_async():
         feed.begin()
     return feed

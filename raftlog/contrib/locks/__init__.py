@@ -1,10 +1,12 @@
 """Cluster-wide locks and semaphores with fencing tokens, stored in the replicated log."""
 
 from collections.abc import Callable
+from datetime import timedelta
 from typing import TYPE_CHECKING  # noqa: TID251
 
 from raftlog.contrib.locks.lease import Lease, guard
 from raftlog.contrib.locks.requirements import require_app
+from raftlog.utils.durations import in_seconds
 
 if TYPE_CHECKING:
     from raftlog.contrib.locks.api import LockContextManager
@@ -15,8 +17,8 @@ __all__ = ["Lease", "guard", "lock", "semaphore"]
 def lock(
     name: str,
     *,
-    ttl: float = 30.0,
-    timeout: float | None = None,
+    ttl: float | timedelta = 30.0,
+    timeout: float | timedelta | None = None,
     on_lost: Callable[[Lease], object] | None = None,
     label: str = "",
 ) -> LockContextManager:
@@ -51,8 +53,8 @@ def semaphore(
     name: str,
     limit: int,
     *,
-    ttl: float = 30.0,
-    timeout: float | None = None,
+    ttl: float | timedelta = 30.0,
+    timeout: float | timedelta | None = None,
     on_lost: Callable[[Lease], object] | None = None,
     label: str = "",
 ) -> LockContextManager:
@@ -62,4 +64,4 @@ def semaphore(
     from raftlog.contrib.locks.acquire import Wanted
     from raftlog.contrib.locks.api import LockContextManager
 
-    return LockContextManager(Wanted(name, ttl, timeout, limit, on_lost, label))
+    return LockContextManager(Wanted(name, in_seconds(ttl), in_seconds(timeout), limit, on_lost, label))

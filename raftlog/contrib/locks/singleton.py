@@ -9,6 +9,7 @@ import functools
 import logging
 import threading
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Final, overload
 
 from asgiref.sync import iscoroutinefunction
@@ -25,6 +26,7 @@ from raftlog.exceptions import (
     SessionExpired,
 )
 from raftlog.utils import forks
+from raftlog.utils.durations import in_seconds
 from raftlog.utils.log_fields import log_fields
 
 __all__ = ["Election", "election", "run", "singleton"]
@@ -108,9 +110,9 @@ def resign_all() -> None:
         each.resign()
 
 
-def election(name: str = DEFAULT_NAME, *, ttl: float = DEFAULT_TTL) -> Election:
+def election(name: str = DEFAULT_NAME, *, ttl: float | timedelta = DEFAULT_TTL) -> Election:
     """Return this process's `Election` called `name`. Only the `ttl` (in seconds) of the first call is used."""
-    return _elections.setdefault(name, Election(name, ttl))
+    return _elections.setdefault(name, Election(name, in_seconds(ttl)))
 
 
 @overload
@@ -119,12 +121,12 @@ def singleton[**P, R](function: Callable[P, R], /) -> Callable[P, R | None]: ...
 
 @overload
 def singleton[**P, R](
-    *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL
+    *, name: str = DEFAULT_NAME, ttl: float | timedelta = DEFAULT_TTL
 ) -> Callable[[Callable[P, R]], Callable[P, R | None]]: ...
 
 
 def singleton[**P, R](
-    function: Callable[P, R] | None = None, /, *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL
+    function: Callable[P, R] | None = None, /, *, name: str = DEFAULT_NAME, ttl: float | timedelta = DEFAULT_TTL
 ) -> Callable[..., object]:
     """Decorate a function that every process calls periodically, so that it runs in only one of them.
 
@@ -161,7 +163,7 @@ def singleton[**P, R](
     return decorate if function is None else decorate(function)
 
 
-def run[R](main: Callable[[Lease], R], *, name: str = DEFAULT_NAME, ttl: float = DEFAULT_TTL) -> R:
+def run[R](main: Callable[[Lease], R], *, name: str = DEFAULT_NAME, ttl: float | timedelta = DEFAULT_TTL) -> R:
     """Wait until this process is the winner, then call `main(lease)` and return its result.
 
     `main` should call `lease.check()` before each piece of work. If that check raises `LockLost`, this function waits

@@ -2,12 +2,14 @@
 
 import inspect
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any, Final, NamedTuple, cast, overload
 
 from django.utils.module_loading import import_string
 
 from raftlog.contrib.tasks.requirements import require_app
 from raftlog.contrib.tasks.time_limit import with_time_limit
+from raftlog.utils.durations import in_seconds
 
 DEFAULT_ATTEMPTS: Final = 10
 MAX_ATTEMPTS: Final = 1_000  # a task's row lists the worker of each
@@ -27,18 +29,18 @@ def repeatable[F: Callable[..., Any]](function: F, /) -> F: ...
 
 @overload
 def repeatable[F: Callable[..., Any]](
-    *, attempts: int = DEFAULT_ATTEMPTS, time_limit: float = DEFAULT_TIME_LIMIT
+    *, attempts: int = DEFAULT_ATTEMPTS, time_limit: float | timedelta = DEFAULT_TIME_LIMIT
 ) -> Callable[[F], F]: ...
 
 
 def repeatable(
-    function: Any = None, /, *, attempts: int = DEFAULT_ATTEMPTS, time_limit: float = DEFAULT_TIME_LIMIT
+    function: Any = None, /, *, attempts: int = DEFAULT_ATTEMPTS, time_limit: float | timedelta = DEFAULT_TIME_LIMIT
 ) -> Any:
     """Mark a task as safe to repeat, so that it is retried if it fails or its worker dies. Put this below `@task`.
 
     Other Parameters:
         attempts (int): How often a worker may start the task. After that, `raft status` reports it.
-        time_limit (float): Seconds after which an attempt is interrupted and fails.
+        time_limit (float | timedelta): Seconds after which an attempt is interrupted and fails.
 
     Raises:
         TypeError: The decorator is above `@task`, or an option is invalid.
@@ -46,6 +48,7 @@ def repeatable(
     """
     if not isinstance(attempts, int) or not 1 <= attempts <= MAX_ATTEMPTS:
         raise TypeError(f"@repeatable: attempts is {attempts!r}; it must be an integer from 1 to {MAX_ATTEMPTS}")
+    time_limit = in_seconds(time_limit)
     if not isinstance(time_limit, int | float) or not 0 < time_limit <= MAX_TIME_LIMIT:
         raise TypeError(
             f"@repeatable: time_limit is {time_limit!r}; it must be above 0 and at most {MAX_TIME_LIMIT:g} seconds"

@@ -1,9 +1,11 @@
 """`cluster_status()` gives a project's code the essentials of `raft status`."""
 
 from dataclasses import dataclass
+from datetime import timedelta
 from functools import partial
 
 from raftlog.conf import current_settings
+from raftlog.utils.durations import in_seconds
 
 # These import models, and `raftlog` exports cluster_status() before the apps are ready.
 lazy from raftlog.operations.ask import fetch_status
@@ -46,7 +48,7 @@ class ClusterStatus:
     problems: tuple[str, ...]
 
 
-def cluster_status(timeout: float = 2.0) -> ClusterStatus:
+def cluster_status(timeout: float | timedelta = 2.0) -> ClusterStatus:
     """Ask all members who leads, and how they are. This works during an outage, and changes nothing.
 
     The leader may change at any moment, so do not use the result to decide which host does some work. A single member
@@ -56,6 +58,7 @@ def cluster_status(timeout: float = 2.0) -> ClusterStatus:
         timeout: Seconds to wait for a member to connect, and again for its response. The members are asked in parallel.
     """
     settings = current_settings()
+    timeout = in_seconds(timeout)
     report = collect(settings, partial(fetch_status, settings, timeout=timeout), timeout)
 
     def problems_of(node_id: str) -> tuple[str, ...]:

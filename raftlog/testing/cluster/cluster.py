@@ -15,6 +15,7 @@ the transaction of a TestCase, because threads of the leader run the commands an
 
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, ExitStack
+from datetime import timedelta
 from itertools import combinations, product
 from pathlib import Path
 from typing import Any
@@ -40,6 +41,7 @@ from raftlog.testing.cluster.network import MemoryNetwork
 from raftlog.testing.cluster.node import ClusterNode
 from raftlog.testing.isolation import refuse_real_databases, stop_background_work
 from raftlog.utils import clock
+from raftlog.utils.durations import in_seconds
 
 START_TIMEOUT = 30.0  # seconds: the machine may be busy
 HOOKS_TIMEOUT = 30.0  # seconds for the hooks that are still running at the end
@@ -73,8 +75,8 @@ class RaftCluster:
         nodes: int = 3,
         *,
         alias: str = "",
-        timeout: float = 5.0,
-        election_timeout: float = 0.25,
+        timeout: float | timedelta = 5.0,
+        election_timeout: float | timedelta = 0.25,
         schedules: Iterable[Command[..., Any]] = (),
     ) -> None:
         if not 1 <= nodes <= 9:
@@ -82,8 +84,8 @@ class RaftCluster:
         self.names = [chr(ord("a") + number) for number in range(nodes)]
         self.alias = alias or current_settings().database
         self.network = MemoryNetwork()
-        self._timeout = timeout
-        self._election_timeout = election_timeout
+        self._timeout = in_seconds(timeout)
+        self._election_timeout = in_seconds(election_timeout)
         self._schedules = list(schedules)
         self._databases = NodeDatabases(self.alias, self.names)
         self._nodes: dict[str, ClusterNode] = {}  # filled by __enter__
@@ -159,7 +161,7 @@ class RaftCluster:
     def _paused(self) -> list[str]:
         return [name for name in self.running if not self._nodes[name].gate.is_set()]
 
-    def leader(self, *among: str, timeout: float = 10.0) -> str:
+    def leader(self, *among: str, timeout: float | timedelta = 10.0) -> str:
         """Wait for a leader (one of `among`, if given) and return its name.
 
         Raises:
@@ -233,7 +235,7 @@ class RaftCluster:
 
     # Comparing
 
-    def wait_applied(self, *names: str, timeout: float = 10.0) -> int:
+    def wait_applied(self, *names: str, timeout: float | timedelta = 10.0) -> int:
         """Wait until the hooks of commands have run and the nodes have applied all entries. Returns the last index.
 
         Args:
@@ -246,7 +248,7 @@ class RaftCluster:
         """
         nodes = [self._node(name) for name in names or self.running if name not in self._paused]
         leader = self._node(self.leader(*(node.name for node in nodes), timeout=timeout))
-        hook_threads.wait(timeout)
+        hook_threads.wait(in_seconds(timeout))
         index = leader.server.state.raft.commit_index
 
         def progress() -> str:
@@ -256,7 +258,7 @@ class RaftCluster:
         self._wait(lambda: all(node.machine.last_applied >= index for node in nodes), progress, timeout)
         return index
 
-    def assert_equal(self, *names: str, timeout: float = 10.0) -> None:
+    def assert_equal(self, *names: str, timeout: float | timedelta = 10.0) -> None:
         """Call wait_applied() with the same arguments, and then compare the databases of those nodes.
 
         Raises:
@@ -286,7 +288,8 @@ class RaftCluster:
             raise ValueError(f"there is no node {name!r}; the nodes are {', '.join(self.names)}")
         return self._nodes[name]
 
-    def _wait(self, condition: Callable[[], Any], what: str | Callable[[], str], timeout: float) -> Any:
+    def _wait(self, condition: Callable[[], Any], what: str | Callable[[], str], timeout: float | timedelta) -> Any:
+        timeout = in_seconds(timeout)
         deadline = clock.monotonic() + timeout
         while not (result := condition()):
             if clock.monotonic() >= deadline:
