@@ -5,7 +5,8 @@ would compute different ones. For each table that may have such values (altering
 
 1. It saves the table's rows (KeptTable), and rolls back.
 2. It performs a dry run, applying the entry in the same way as every host will.
-3. It adds the table's fingerprint to the entry, with the rows or columns that differ between the two runs.
+3. It adds the table's fingerprint to the entry, with the rows or columns that differ between the two runs,
+   and the columns that another release of SQLite may convert differently.
 
 On PostgreSQL the primary commits the transaction itself, so it sends all values that may have been computed, with the
 statement that has computed them.
@@ -16,7 +17,7 @@ rows of a small table. For a large table it has the columns that are constant, a
 The backends implement Rows. Everything here runs in their connection's thread, inside its transaction.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from hashlib import blake2b
 from itertools import batched, chain, zip_longest
@@ -95,10 +96,12 @@ class KeptTable:
     def images(self) -> Iterator[list[Any]]:
         return chain.from_iterable(map(_decode, self._batches))
 
-    def altered(self, dry_run: Rows | None) -> Altered:
+    def altered(self, dry_run: Rows | None, converted: Collection[str] | None = ()) -> Altered:
         """Return the part of the entry that describes this table.
 
         `dry_run` is the database after the dry run, or None if there has been none and nothing can be compared.
+        `converted` has the lowercase names of columns to send even if the dry run has the same values, or is None for
+        all.
         """
         if self.sum == EMPTY or self._table_schema is None:
             return Altered(self.name, self.sum)
@@ -107,7 +110,11 @@ class KeptTable:
         if dry_run is None:
             return Altered(self.name, self.sum)
         other = dry_run.table_schema_of(self.name)
-        return self._with(self._differing(self._table_schema, dry_run.images(other, in_order=True)) if other else None)
+        differing = self._differing(self._table_schema, dry_run.images(other, in_order=True)) if other else None
+        if differing is None or converted is None:
+            return self.whole()
+        named = [at for at, column in enumerate(self._table_schema.columns) if column.lower() in converted]
+        return self._with(sorted({*differing, *named}))
 
     def computed(self, columns: list[int] | None) -> Altered:
         """Like altered(), without a dry run: each host may have other values in `columns`, or anywhere if None."""
@@ -116,10 +123,10 @@ class KeptTable:
             return self.whole()
         return self._with([at for at in columns if at not in dict(self._constants)])
 
-    def _with(self, columns: list[int] | None) -> Altered:
+    def _with(self, columns: list[int]) -> Altered:
         table_schema = self._table_schema
         assert table_schema is not None
-        if columns is None or not table_schema.unique.isdisjoint(columns):
+        if not table_schema.unique.isdisjoint(columns):
             return self.whole()
         rows = (
             [[*table_schema.key_of(image), *(image[at] for at in columns)] for image in self.images()]

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.apply.transactions.table_schema import is_replicated, quoted
 from raftlog.apply.transactions.write_set import Replay, Selection
+from raftlog.backends.sqlite3.capture.conversions import converted_columns
 from raftlog.backends.sqlite3.capture.virtual_tables import as_stored
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
@@ -63,7 +64,7 @@ def as_replay(cursor: sqlite3.Cursor, schema: Schema, sql: str, parameters: Any,
     )
     parameters = as_stored(cursor, parameters)
     program = _program_of(cursor, sql, parameters)
-    if program is None:
+    if program is None or (words[0] != "DELETE" and converted_columns(words, parameters, target, schema)):
         return None
     if words[0] == "INSERT" and _may_generate_keys(words, target, schema):
         if (order := _order_by_key(words, schema, program)) is None:

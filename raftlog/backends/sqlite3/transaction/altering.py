@@ -16,10 +16,12 @@ from raftlog.apply.transactions.table_schema import Definition, is_replicated, q
 from raftlog.apply.transactions.write_set import Altered, ColumnNames, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.apply.table_rows import TableRows
+from raftlog.backends.sqlite3.capture.conversions import converted_columns
 from raftlog.backends.sqlite3.capture.replayable import copies_only
 from raftlog.backends.sqlite3.capture.triggers import Capture
 from raftlog.backends.sqlite3.db_config import has_open_transaction
 from raftlog.backends.sqlite3.sql.statements import Parameters, SchemaChangeInfo, StatementInfo, WriteInfo
+from raftlog.sql.tokens import Words, sqlite_tokens
 
 
 class _StoredTable(NamedTuple):
@@ -33,6 +35,8 @@ class Classification(NamedTuple):
     unread: list[Altered]  # those that get the same rows on every host, so that the entry need not carry any
     copied: list[KeptTable]  # the others, with a copy of their rows
     column_names: list[ColumnNames]  # of all that still exist
+    # The columns that another release of SQLite may fill differently, in lowercase. None stands for all.
+    converted: set[str] | None
 
     @property
     def are_small(self) -> bool:
@@ -41,7 +45,7 @@ class Classification(NamedTuple):
 
     def describe(self, after_dry_run: TableRows | None = None) -> list[Altered]:
         """Return WriteSet.altered. After a dry run, that includes the values in which its result differs."""
-        return self.unread + [table.altered(after_dry_run) for table in self.copied]
+        return self.unread + [table.altered(after_dry_run, self.converted) for table in self.copied]
 
 
 class AlteredTables:
@@ -61,6 +65,8 @@ class AlteredTables:
         self._changed: set[str] = set()
         # Those in which a statement may have computed values that differ between hosts, such as timestamps.
         self._computed: set[str] = set()
+        # The lowercase names of their columns that have got converted values, which a dry run cannot find.
+        self._converted: set[str] = set()
 
     @property
     def has_computed(self) -> bool:
@@ -83,12 +89,21 @@ class AlteredTables:
         self._changed |= changed
         if self._computed:  # the new rows may stem from values that an earlier statement has computed
             self._computed |= filled
-        if changed and self._computes(sql, parameters, info):
+        converted = self._converts(sql, parameters, info) if any(map(self._has_rows, changed)) else set()
+        self._converted |= converted
+        if converted or (changed and self._computes(sql, parameters, info)):
             self._computed.update(filter(self._has_rows, changed))
         to_check = filled | (before.keys() - after.keys())
         if isinstance(info, SchemaChangeInfo) and info.has_references:
             to_check |= redefined
         return to_check
+
+    def _converts(self, sql: str, parameters: Parameters, info: StatementInfo) -> set[str]:
+        if not isinstance(info, WriteInfo) or not info.may_be_large or info.word == "DELETE":
+            return set()
+        schema = self._capture.schema
+        target = schema.find(info.declared_target())
+        return converted_columns(Words(sqlite_tokens(sql)), parameters, target, schema) if target else set()
 
     def _computes(self, sql: str, parameters: Parameters, info: StatementInfo) -> bool:
         """Return whether the statement may give existing rows values that differ between hosts."""
@@ -122,7 +137,10 @@ class AlteredTables:
                 copied.append(KeptTable(rows, name))
             else:
                 unread.append(Altered(name, None))
-        return Classification(unread, copied, column_names_of(map(schema.find, sorted(names))))
+        column_names = column_names_of(map(schema.find, sorted(names)))
+        remaining = {column.lower() for name in self._computed for column in schema.declared_types(name)}
+        is_renamed = not self._converted <= remaining
+        return Classification(unread, copied, column_names, None if is_renamed else set(self._converted))
 
     def dry_run(self, write_set: WriteSet, tables: Classification) -> ApplyResult:
         """Apply the entry as every host will, then roll it back. Raises the database's own errors.
