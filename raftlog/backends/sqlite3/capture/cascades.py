@@ -1,8 +1,10 @@
-"""Records an update before the changes that its foreign key actions make to the same row (rule: order of changes).
+"""Puts an update in order with the other changes that it causes in the same row (rule: order of changes).
 
-SQLite runs those actions between an update and its AFTER triggers. If a row refers to itself with ON UPDATE CASCADE,
-the capture triggers therefore see the row's second change first. A BEFORE trigger marks where the update began, so that
-only the changes since then have to be searched.
+SQLite runs foreign key actions between an update and its AFTER triggers. If a row refers to itself with ON UPDATE
+CASCADE, the capture triggers therefore see the row's second change first. And if a project's BEFORE trigger updates the
+row, the capture triggers get an old image from before that change.
+
+A BEFORE trigger marks where the update began, so that only the changes since then have to be searched.
 
 Capture and RowSink call this with the connection's lock held.
 """
@@ -13,26 +15,32 @@ from raftlog.apply.transactions.table_schema import quoted
 from raftlog.apply.transactions.write_set import UPDATE
 from raftlog.backends.sqlite3.capture.changes import Changes, Row
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
+from raftlog.backends.sqlite3.schema.trigger_graph import TriggerGraph
 
 
 def marking_triggers(schema: Schema, number: int, table_schema: SQLiteTable) -> Iterator[str]:
     """Yield the CREATE statement, if the table needs one. `number` identifies the table to the SQL function."""
-    if any(action.writes_on_update for action in schema.actions_on(table_schema.name)):
+    name = table_schema.name
+    has_actions = any(action.writes_on_update for action in schema.actions_on(name))
+    if has_actions or (schema.has_triggers() and TriggerGraph(schema).updates_itself_before(name)):
         key = ", ".join(f"OLD.{column}" for column in table_schema.quoted_key)
         yield (
-            f'CREATE TEMP TRIGGER "raftlog_m_{number}" BEFORE UPDATE ON main.{quoted(table_schema.name)} '
+            f'CREATE TEMP TRIGGER "raftlog_m_{number}" BEFORE UPDATE ON main.{quoted(name)} '
             f"FOR EACH ROW BEGIN SELECT raftlog_updating({number}, {key}); END"
         )
 
 
 def record_update(changes: Changes, update: Row, start: int) -> None:
-    """Add an update that began at position `start`, before any other update that has already seen its result."""
-    _, table, _, values = update
+    """Add an update that began at position `start`, after the updates that it overwrites, and before any others."""
+    _, table, assigned, values = update
     width = len(values) // 2
     old, new = values[:width], values[width:]
-    if old != new:
-        for position, (operation, other_table, _, other_values) in changes.rows_from(start):
-            if (operation, other_table) == (UPDATE, table) and other_values[:width] == new:
-                changes.insert_row(position, update)
-                return
-    changes.append_row(update)
+    for position, (operation, other_table, _, other_values) in changes.rows_from(start):
+        if (operation, other_table) != (UPDATE, table):
+            continue
+        if other_values[:width] == old:  # made by a BEFORE trigger
+            old = other_values[width:]
+        elif other_values[:width] == new:  # made by a foreign key action
+            changes.insert_row(position, (UPDATE, table, assigned, (*old, *new)))
+            return
+    changes.append_row((UPDATE, table, assigned, (*old, *new)))

@@ -107,7 +107,7 @@ class RowSink:
             self._assigned.setdefault(table, set()).add(position)
 
     def on_updating(self, table: int, *key: Value) -> None:
-        """Called before an update that may have foreign key actions (cascades.py)."""
+        """Called before an update that may cause other changes of its row (cascades.py)."""
         if self.enabled:
             self._updating.setdefault((table, key), []).append(len(self.changes))
 

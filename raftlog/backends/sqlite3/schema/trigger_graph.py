@@ -16,6 +16,7 @@ class ProjectTrigger(NamedTuple):
     """A trigger on a table or a view."""
 
     name: str
+    is_before: bool
     event: str
     columns: frozenset[str]  # of UPDATE OF, in lower case
     writes: tuple[RowWrite, ...]
@@ -37,7 +38,9 @@ def _parse_trigger(name: str, sql: str) -> ProjectTrigger:
         if words[position] == ";":
             writes += row_writes(Words(words.tokens[start:position]))
             start = position + 1
-    return ProjectTrigger(name, words[event], frozenset(map(words.text, range(event + 2, on, 2))), tuple(writes))
+    is_before = words[event - 1] not in ("AFTER", "OF")  # BEFORE is the default
+    columns = frozenset(map(words.text, range(event + 2, on, 2)))
+    return ProjectTrigger(name, is_before, words[event], columns, tuple(writes))
 
 
 class TriggerGraph:
@@ -77,6 +80,13 @@ class TriggerGraph:
                 if any(trigger in self.fired_by(write) for write in self.reached_from(trigger.writes_after(cause))):
                     return trigger
         return None
+
+    def updates_itself_before(self, table: str) -> bool:
+        """Return whether a BEFORE UPDATE trigger of the table may cause another update of that table."""
+        table = table.lower()
+        before = [each for each in self._triggers.get(table, ()) if each.is_before and each.event == "UPDATE"]
+        reached = self.reached_from(write for trigger in before for write in trigger.writes)
+        return any((write.event, write.table) == ("UPDATE", table) for write in reached)
 
     def may_replace(self, write: RowWrite) -> bool:
         """Return whether REPLACE may delete rows of the write's own table."""

@@ -138,3 +138,42 @@ def test_triggers_have_the_same_effect_as_on_plain_sqlite(database):
             assert database.run(f"SELECT * FROM {table}") == expected, statement
     database.assert_equal()
     plain.close()
+
+
+COUNT_EDITS = "UPDATE page SET edits = edits + 1 WHERE id = OLD.id;"
+
+
+@pytest.mark.parametrize(
+    "triggers",
+    [
+        [f"BEFORE UPDATE ON page BEGIN {COUNT_EDITS} END"],
+        [f"UPDATE OF text ON Page BEGIN {COUNT_EDITS} {COUNT_EDITS} END"],
+        [
+            "BEFORE UPDATE OF text ON page BEGIN INSERT INTO edit VALUES (OLD.id); END",
+            "AFTER INSERT ON edit BEGIN UPDATE page SET edits = edits + 1 WHERE id = NEW.page; END",
+        ],
+        ["BEFORE UPDATE OF text ON page BEGIN UPDATE page SET slug = slug || '!', edits = 9; END"],
+    ],
+    ids=["own row", "twice", "through another table", "all rows and a unique column"],
+)
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "UPDATE page SET text = 'new', edits = 0 WHERE id = 1",
+        "UPDATE page SET text = 'old', slug = 'a', edits = 0 WHERE id = 1",
+        "UPDATE page SET text = 'new', slug = 'c', edits = 0 WHERE id = 1",
+        "UPDATE page SET text = 'new' WHERE id = 1",
+        "UPDATE page SET text = 'new', edits = 0",
+    ],
+)
+def test_a_before_trigger_that_updates_its_own_row_commits_what_the_transaction_saw(database, triggers, statement):
+    database.run("CREATE TABLE page (id integer PRIMARY KEY, slug text UNIQUE, text text, edits integer)")
+    database.run("CREATE TABLE edit (page integer)")
+    database.run("INSERT INTO page VALUES (1, 'a', 'old', 0), (2, 'b', 'old', 0)")
+    for number, trigger in enumerate(triggers):
+        database.run(f"CREATE TRIGGER count_{number} {trigger}")
+    with transaction.atomic(using=database.connection.alias):
+        database.run(statement)
+        seen = database.run("SELECT * FROM page")
+    assert database.run("SELECT * FROM page") == seen
+    database.assert_equal()
