@@ -72,6 +72,17 @@ def test_digest_and_check_name_a_definition_that_was_changed_by_hand(cluster):
 
 
 @pytest.mark.long("scenarios")
+def test_the_status_names_an_index_of_the_primary_alone_within_a_minute(cluster):
+    primary, follower = cluster.leader, cluster.followers[0]
+    primary.query("CREATE INDEX in_an_emergency ON item ((n + 2))")
+    sentence = f"on {primary.node_id} differ from the other hosts': index public.in_an_emergency exists only there"
+    cluster.wait_for(lambda found: sentence in str(found[primary.node_id]["warnings"]), 60, "the leader warns")
+    assert cluster.leader is primary
+    assert sentence in " ".join(raft(follower, "status").stdout.split())
+    primary.query("DROP INDEX in_an_emergency")
+
+
+@pytest.mark.long("scenarios")
 def test_the_status_names_a_definition_that_was_changed_by_hand(cluster):
     primary, host = cluster.leader, cluster.followers[0]
     host.query("ALTER TABLE item ALTER n SET DEFAULT 7")

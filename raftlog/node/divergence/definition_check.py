@@ -16,7 +16,7 @@ from raftlog.utils.log_fields import log_fields
 
 logger = logging.getLogger("raftlog.divergence")
 
-INTERVAL: Final = 60.0  # seconds between the leader's comparisons
+INTERVAL: Final = 30.0  # seconds between the leader's comparisons, so that a change is reported within a minute
 
 
 class DefinitionCheck(Component):

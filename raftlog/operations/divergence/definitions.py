@@ -1,8 +1,10 @@
 """Compares the definitions of all objects between PostgreSQL hosts (rule: same definitions).
 
 An entry verifies only the objects that the entry changes. Another program can change the schema on one server at any
-time, so the leader also compares all definitions once a minute (definition_check.py), and so do `raft check-replicas`
+time, so the leader also compares all definitions twice a minute (definition_check.py), and so do `raft check-replicas`
 and `raft check-host`.
+
+PostgreSQL could refuse such a change only with an event trigger, which needs a superuser.
 
 A difference is only reported. The host continues to serve, because an index or a privilege that an administrator has
 added may do no harm. An entry that the host cannot apply for that reason makes the host fetch a snapshot.
