@@ -424,12 +424,17 @@ def field(made, name):
     return made
 
 
+def other_type(connection):
+    """SQLite's text of a float depends on its release (sqlite3/capture/test_conversions.py)."""
+    return models.DecimalField(max_digits=9, decimal_places=2) if connection.vendor == "sqlite" else models.TextField()
+
+
 CHANGES = {
     "nullable": lambda editor: editor.add_field(Thing, field(models.IntegerField(null=True), "gift")),
     "default": lambda editor: editor.add_field(Thing, field(models.IntegerField(default=3), "gift")),
     "remove": lambda editor: editor.remove_field(Thing, Thing._meta.get_field("seen")),
     "type": lambda editor: editor.alter_field(
-        Thing, Thing._meta.get_field("weight"), field(models.TextField(), "weight")
+        Thing, Thing._meta.get_field("weight"), field(other_type(editor.connection), "weight")
     ),
 }
 

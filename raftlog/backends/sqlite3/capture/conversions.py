@@ -34,16 +34,25 @@ def converted_columns(words: Words, parameters: Any, target: SQLiteTable, schema
     """Return the lowercase names of those columns for an UPDATE or an INSERT … SELECT."""
     types = {column.lower(): declared for column, declared in schema.declared_types(target.name).items()}
     holds = _columns_of_named_tables(words, schema)
-    given = parameters.values() if isinstance(parameters, Mapping) else parameters or ()
-    has_float_parameter = any(isinstance(value, float) for value in given)
+    floats = _float_placeholders(words, parameters)
     converted = set()
     for columns, value in _assignments(words, list(types)):
-        found = _kinds_in(words, value, holds, has_float_parameter=has_float_parameter)
+        found = _kinds_in(words, value, holds, floats)
         for column in columns:
             is_text = affinity(types.get(column, "")) == "TEXT"
             if found == Holds.FLOAT | Holds.TEXT or found == (Holds.FLOAT if is_text else Holds.TEXT):
                 converted.add(column)
     return converted
+
+
+def _float_placeholders(words: Words, parameters: Any) -> set[int]:
+    """Return the positions of the placeholders that may stand for a float."""
+    placeholders = [at for at in range(len(words)) if words[at].startswith(("?", ":", "@", "$"))]
+    values = list(parameters.values() if isinstance(parameters, Mapping) else parameters or ())
+    are_in_order = all(words[at] == "?" and not words[at + 1].isdigit() for at in placeholders)
+    if are_in_order:
+        return {at for at, value in zip(placeholders, values, strict=False) if isinstance(value, float)}
+    return set(placeholders) if any(isinstance(value, float) for value in values) else set()
 
 
 def _columns_of_named_tables(words: Words, schema: Schema) -> dict[str, Holds]:
@@ -88,7 +97,7 @@ def _assignments(words: Words, all_columns: list[str]) -> Iterator[tuple[list[st
         yield [listed[number]] if len(items) == len(listed) else listed, item
 
 
-def _kinds_in(words: Words, value: range, holds: Mapping[str, Holds], *, has_float_parameter: bool) -> Holds:
+def _kinds_in(words: Words, value: range, holds: Mapping[str, Holds], floats: set[int]) -> Holds:
     found = Holds(0)
     for at in value:
         word, kind = words[at], words.tokens[at].kind
@@ -99,7 +108,7 @@ def _kinds_in(words: Words, value: range, holds: Mapping[str, Holds], *, has_flo
             found |= _held_by(words[at + 1])
         elif word == "|":
             found |= Holds.TEXT
-        elif _is_float_literal(words, at) or (has_float_parameter and word.startswith(("?", ":", "@", "$"))):
+        elif _is_float_literal(words, at) or at in floats:
             found |= Holds.FLOAT
         elif kind != TokenKind.STRING and not is_product:
             found |= holds.get(words.text(at), Holds(0))

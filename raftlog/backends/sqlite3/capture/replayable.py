@@ -13,13 +13,13 @@ from typing import Any, Final, NamedTuple
 
 from raftlog.apply.transactions.table_schema import is_replicated, quoted
 from raftlog.apply.transactions.write_set import Replay, Selection
-from raftlog.backends.sqlite3.capture.conversions import converted_columns
 from raftlog.backends.sqlite3.capture.virtual_tables import as_stored
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.sql.statement_pragmas import read_pragmas
 from raftlog.django_internals.sqlite_functions import register
 from raftlog.sql.large_statements import AGGREGATES, OPERATIONS, name_at, proved_columns, with_clock_read
 from raftlog.sql.tokens import TokenKind, Words, sqlite_tokens
+lazy from raftlog.backends.sqlite3.capture.conversions import converted_columns  # few statements need it
 
 _DETERMINISTIC: Final = 0x800  # SQLITE_DETERMINISTIC
 # SQLite calls these deterministic, although they can read the clock or the host's time zone.

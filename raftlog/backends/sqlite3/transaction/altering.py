@@ -16,12 +16,12 @@ from raftlog.apply.transactions.table_schema import Definition, is_replicated, q
 from raftlog.apply.transactions.write_set import Altered, ColumnNames, WriteSet
 from raftlog.backends.sqlite3.apply.applier import TransactionApplier
 from raftlog.backends.sqlite3.apply.table_rows import TableRows
-from raftlog.backends.sqlite3.capture.conversions import converted_columns
 from raftlog.backends.sqlite3.capture.replayable import copies_only
 from raftlog.backends.sqlite3.capture.triggers import Capture
 from raftlog.backends.sqlite3.db_config import has_open_transaction
 from raftlog.backends.sqlite3.sql.statements import Parameters, SchemaChangeInfo, StatementInfo, WriteInfo
 from raftlog.sql.tokens import Words, sqlite_tokens
+lazy from raftlog.backends.sqlite3.capture.conversions import converted_columns  # few statements need it
 
 
 class _StoredTable(NamedTuple):

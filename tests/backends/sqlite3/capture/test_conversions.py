@@ -50,6 +50,20 @@ def test_the_columns_that_a_statement_converts_are_found(database, sql, expected
     assert converted_columns(Words(sqlite_tokens(sql)), (), target, schema) == expected
 
 
+@pytest.mark.parametrize(
+    ("sql", "parameters", "expected"),
+    [
+        ("UPDATE old SET t = t || ?, r = ?", ["a", 0.5], set()),
+        ("UPDATE old SET r = ?, t = ?", [1, 0.5], {"t"}),
+        ("UPDATE old SET r = :n, t = :r", {"r": 0.5, "n": 1}, {"t"}),
+    ],
+)
+def test_a_parameter_counts_where_it_is_used(database, sql, parameters, expected):
+    database.script(f"CREATE TABLE old {COLUMNS}")
+    schema = Schema(database.connection.connection)
+    assert converted_columns(Words(sqlite_tokens(sql)), parameters, schema.find("old"), schema) == expected
+
+
 def reading_with(field, name="value"):
     meta = type("Meta", (), {"app_label": "tests_conversions", "db_table": "reading", "apps": Apps()})
     return type("Reading", (models.Model,), {"__module__": __name__, "Meta": meta, name: field})
