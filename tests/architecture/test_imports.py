@@ -58,6 +58,7 @@ def test_the_lower_layers_load_without_django(part):
 
 # The modules of raftlog that locks may import, beside their own. Every project may import them.
 PUBLIC = {"exceptions", "utils.log_fields", "utils.program", "signals", "models", "middleware", "utils.clock"}
+PUBLIC |= {"utils.durations"}
 # Locks wait only after some of the reasons for NotProposed and CommandFailed, and `raft lock` creates missing tables.
 INTERNAL_EXCEPTIONS = {
     "exceptions.commands",

@@ -187,7 +187,7 @@ def test_settings_that_the_containers_could_not_follow_are_refused(refusal, sett
 
 def test_options_that_would_not_work_are_refused(refusal):
     expected = {
-        "--image=": "needs the project's image",
+        "--image=": "--image is empty",
         "--image=registry.example:5000/shop": "names no release",
         "--image=shop:latest": "names no release",
         "--name=my_shop": "Use a DNS label",

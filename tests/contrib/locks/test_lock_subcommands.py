@@ -77,9 +77,13 @@ def test_a_lock_that_is_not_free_gives_exit_code_75_and_runs_no_command(lock_nod
     api.release(held)
 
 
-@pytest.mark.parametrize("key", ["", "k" * 201], ids=["empty", "long"])
-def test_a_wrong_key_is_refused_before_the_command_runs(lock_node, tmp_path, key):
-    with pytest.raises(CommandError, match=rf"key has {len(key)} characters\. It must have 1 to 200"):
+@pytest.mark.parametrize(
+    ("key", "message"),
+    [("", "--once is empty"), ("k" * 201, r"key has 201 characters\. It must have 1 to 200")],
+    ids=["empty", "long"],
+)
+def test_a_wrong_key_is_refused_before_the_command_runs(lock_node, tmp_path, key, message):
+    with pytest.raises(CommandError, match=message):
         raft("lock", "deploy", "--once", key, "--", "touch", str(tmp_path / "ran"))
     assert not (tmp_path / "ran").exists()
 
