@@ -1,7 +1,7 @@
 """Puts an update in order with the other changes that it causes in the same row (rule: order of changes).
 
 SQLite runs foreign key actions between an update and its AFTER triggers. If a row refers to itself with ON UPDATE
-CASCADE, the capture triggers therefore see the row's second change first. And if a project's BEFORE trigger updates the
+CASCADE, the capture triggers therefore see the row's second change first. And if a project's BEFORE trigger changes the
 row, the capture triggers get an old image from before that change.
 
 A BEFORE trigger marks where the update began, so that only the changes since then have to be searched.
@@ -12,7 +12,7 @@ Capture and RowSink call this with the connection's lock held.
 from collections.abc import Iterator
 
 from raftlog.apply.transactions.table_schema import quoted
-from raftlog.apply.transactions.write_set import UPDATE
+from raftlog.apply.transactions.write_set import INSERT, UPDATE
 from raftlog.backends.sqlite3.capture.changes import Changes, Row
 from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.schema.trigger_graph import TriggerGraph
@@ -22,7 +22,7 @@ def marking_triggers(schema: Schema, number: int, table_schema: SQLiteTable) -> 
     """Yield the CREATE statement, if the table needs one. `number` identifies the table to the SQL function."""
     name = table_schema.name
     has_actions = any(action.writes_on_update for action in schema.actions_on(name))
-    if has_actions or (schema.has_triggers() and TriggerGraph(schema).updates_itself_before(name)):
+    if has_actions or (schema.has_triggers() and TriggerGraph(schema).writes_itself_before(name)):
         key = ", ".join(f"OLD.{column}" for column in table_schema.quoted_key)
         yield (
             f'CREATE TEMP TRIGGER "raftlog_m_{number}" BEFORE UPDATE ON main.{quoted(name)} '
@@ -30,12 +30,16 @@ def marking_triggers(schema: Schema, number: int, table_schema: SQLiteTable) -> 
         )
 
 
-def record_update(changes: Changes, update: Row, start: int) -> None:
-    """Add an update that began at position `start`, after the updates that it overwrites, and before any others."""
+def record_update(changes: Changes, update: Row, start: int, table_schema: SQLiteTable) -> None:
+    """Add an update that began at position `start`, after the changes that it overwrites, and before any others."""
     _, table, assigned, values = update
     width = len(values) // 2
     old, new = values[:width], values[width:]
     for position, (operation, other_table, _, other_values) in changes.rows_from(start):
+        if (operation, other_table) == (INSERT, table) and table_schema.key_of(other_values) == table_schema.key_of(
+            old
+        ):
+            old = other_values  # a BEFORE trigger has replaced the row
         if (operation, other_table) != (UPDATE, table):
             continue
         if other_values[:width] == old:  # made by a BEFORE trigger

@@ -80,7 +80,7 @@ class RowSink:
                 self.rows_left -= 1
             row = (operation, table, assigned, values)
             if self._updating and operation == UPDATE:
-                record_update(self.changes, row, self._start_of_update(table, values))
+                record_update(self.changes, row, self._start_of_update(table, values), self.table_schemas[table])
             else:
                 self.changes.append_row(row)
         except (RowLimitReached, OperationalError) as error:

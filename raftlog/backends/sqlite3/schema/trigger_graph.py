@@ -81,12 +81,12 @@ class TriggerGraph:
                     return trigger
         return None
 
-    def updates_itself_before(self, table: str) -> bool:
-        """Return whether a BEFORE UPDATE trigger of the table may cause another update of that table."""
+    def writes_itself_before(self, table: str) -> bool:
+        """Return whether a BEFORE UPDATE trigger of the table may update or insert a row of that table."""
         table = table.lower()
         before = [each for each in self._triggers.get(table, ()) if each.is_before and each.event == "UPDATE"]
         reached = self.reached_from(write for trigger in before for write in trigger.writes)
-        return any((write.event, write.table) == ("UPDATE", table) for write in reached)
+        return any(write.table == table and write.event != "DELETE" for write in reached)
 
     def may_replace(self, write: RowWrite) -> bool:
         """Return whether REPLACE may delete rows of the write's own table."""

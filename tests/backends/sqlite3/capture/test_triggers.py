@@ -141,6 +141,7 @@ def test_triggers_have_the_same_effect_as_on_plain_sqlite(database):
 
 
 COUNT_EDITS = "UPDATE page SET edits = edits + 1 WHERE id = OLD.id;"
+SAME_PAGE = "(OLD.id, OLD.slug, 'replaced', 7)"
 
 
 @pytest.mark.parametrize(
@@ -153,8 +154,10 @@ COUNT_EDITS = "UPDATE page SET edits = edits + 1 WHERE id = OLD.id;"
             "AFTER INSERT ON edit BEGIN UPDATE page SET edits = edits + 1 WHERE id = NEW.page; END",
         ],
         ["BEFORE UPDATE OF text ON page BEGIN UPDATE page SET slug = slug || '!', edits = 9; END"],
+        [f"BEFORE UPDATE OF text ON page BEGIN REPLACE INTO page VALUES {SAME_PAGE}; END"],
+        [f"BEFORE UPDATE ON page BEGIN DELETE FROM page WHERE id = OLD.id; INSERT INTO page VALUES {SAME_PAGE}; END"],
     ],
-    ids=["own row", "twice", "through another table", "all rows and a unique column"],
+    ids=["own row", "twice", "through another table", "all rows and a unique column", "replaced", "inserted again"],
 )
 @pytest.mark.parametrize(
     "statement",
