@@ -20,6 +20,11 @@ from raftlog.sql.tokens import TokenKind, Words
 # Django's types with NUMERIC affinity whose values never look like a float.
 _NEVER_FLOAT: Final = frozenset({"bool", "date", "datetime", "time"})
 _CONVERTING_FUNCTIONS: Final = frozenset({"ROUND", "PRINTF", "FORMAT", "QUOTE"})  # each writes a float's digits
+_FLOAT_FUNCTIONS: Final = frozenset(  # each may return a float for integers
+    {"AVG", "TOTAL", "JULIANDAY", "PI", "SQRT", "POW", "POWER", "EXP", "LN", "LOG", "LOG2", "LOG10", "MOD"}
+    | {"SIN", "COS", "TAN", "COT", "ASIN", "ACOS", "ATAN", "ATAN2", "DEGREES", "RADIANS"}
+    | {"SINH", "COSH", "TANH", "ASINH", "ACOSH", "ATANH", "STDDEV_POP", "STDDEV_SAMP", "VAR_POP", "VAR_SAMP"}
+)
 _END_OF_VALUES: Final = ("FROM", "WHERE", ";")
 
 
@@ -43,6 +48,12 @@ def converted_columns(words: Words, parameters: Any, target: SQLiteTable, schema
             if found == Holds.FLOAT | Holds.TEXT or found == (Holds.FLOAT if is_text else Holds.TEXT):
                 converted.add(column)
     return converted
+
+
+def query_may_convert(words: Words, schema: Schema) -> bool:
+    """Return whether a CREATE TABLE … AS SELECT may convert any value. Its columns have the types of its values."""
+    holds = _columns_of_named_tables(words, schema)
+    return _kinds_in(words, range(len(words)), holds, set()) == Holds.FLOAT | Holds.TEXT
 
 
 def _float_placeholders(words: Words, parameters: Any) -> set[int]:
@@ -104,6 +115,8 @@ def _kinds_in(words: Words, value: range, holds: Mapping[str, Holds], floats: se
         is_product = word == "*" and at > value.start and words[at - 1] != "."
         if word in _CONVERTING_FUNCTIONS and words[at + 1] == "(":
             found |= Holds.FLOAT | Holds.TEXT
+        elif word in _FLOAT_FUNCTIONS and words[at + 1] == "(":
+            found |= Holds.FLOAT
         elif word == "AS" and words[at + 2] in ("(", ")"):  # the type of a CAST
             found |= _held_by(words[at + 1])
         elif word == "|":

@@ -21,7 +21,9 @@ from raftlog.backends.sqlite3.capture.triggers import Capture
 from raftlog.backends.sqlite3.db_config import has_open_transaction
 from raftlog.backends.sqlite3.sql.statements import Parameters, SchemaChangeInfo, StatementInfo, WriteInfo
 from raftlog.sql.tokens import Words, sqlite_tokens
-lazy from raftlog.backends.sqlite3.capture.conversions import converted_columns  # few statements need it
+
+# Few statements need these.
+lazy from raftlog.backends.sqlite3.capture.conversions import converted_columns, query_may_convert
 
 
 class _StoredTable(NamedTuple):
@@ -89,7 +91,7 @@ class AlteredTables:
         self._changed |= changed
         if self._computed:  # the new rows may stem from values that an earlier statement has computed
             self._computed |= filled
-        converted = self._converts(sql, parameters, info) if any(map(self._has_rows, changed)) else set()
+        converted = self._converts(sql, parameters, info, changed) if any(map(self._has_rows, changed)) else set()
         self._converted |= converted
         if converted or (changed and self._computes(sql, parameters, info)):
             self._computed.update(filter(self._has_rows, changed))
@@ -98,12 +100,17 @@ class AlteredTables:
             to_check |= redefined
         return to_check
 
-    def _converts(self, sql: str, parameters: Parameters, info: StatementInfo) -> set[str]:
-        if not isinstance(info, WriteInfo) or not info.may_be_large or info.word == "DELETE":
-            return set()
-        schema = self._capture.schema
-        target = schema.find(info.declared_target())
-        return converted_columns(Words(sqlite_tokens(sql)), parameters, target, schema) if target else set()
+    def _converts(self, sql: str, parameters: Parameters, info: StatementInfo, changed: set[str]) -> set[str]:
+        """Return the lowercase names of the columns that have converted values because of the statement."""
+        schema, words = self._capture.schema, Words(sqlite_tokens(sql))
+        if isinstance(info, WriteInfo) and info.may_be_large and info.word != "DELETE":
+            target = schema.find(info.declared_target())
+            return converted_columns(words, parameters, target, schema) if target else set()
+        if info.word == "CREATE" and query_may_convert(words, schema):
+            return {column.lower() for name in changed for column in schema.declared_types(name)}
+        if info.word == "ALTER" and (to := words.find(("TO",))) > 0 and words.text(to - 1) in self._converted:
+            return {words.text(to + 1)}  # RENAME COLUMN
+        return set()
 
     def _computes(self, sql: str, parameters: Parameters, info: StatementInfo) -> bool:
         """Return whether the statement may give existing rows values that differ between hosts."""

@@ -26,6 +26,8 @@ CONVERTED = {
     "UPDATE old SET t = n / 7.0, n = n * 2": {"t"},
     "UPDATE old SET t = n * .5": {"t"},
     "UPDATE old SET t = CAST(n AS real) / 7": {"t"},
+    "UPDATE old SET t = sqrt(n), r = power(n, 2)": {"t"},
+    "UPDATE old SET t = (SELECT avg(n) FROM new)": {"t"},
     "UPDATE old SET t = t || r": {"t"},
     "UPDATE old SET r = round(r, 2)": {"r"},
     "UPDATE old SET t = (SELECT r FROM new WHERE new.id = old.id)": {"t"},
@@ -103,6 +105,33 @@ def test_a_migration_gives_every_host_the_origins_digits(cluster, other_digits, 
             editor.execute(f"ALTER TABLE reading RENAME COLUMN value TO {new_name}")
     cluster.assert_equal()
     assert other_digits == [new_name]
+
+
+def test_so_does_one_that_reuses_the_name_of_the_converted_column(cluster, other_digits):
+    one, other = cluster.hosts
+    before, after = reading_with(models.FloatField()), reading_with(models.CharField(max_length=40))
+    with one.connection.schema_editor() as editor:
+        editor.create_model(before)
+    before.objects.using(one.name).bulk_create(before(value=number / 7) for number in range(1, ROWS))
+    other.catch_up()
+
+    with one.connection.schema_editor() as editor:
+        editor.alter_field(before, before._meta.get_field("value"), after._meta.get_field("value"))
+        editor.execute('ALTER TABLE "reading" RENAME COLUMN "value" TO "former"')
+        editor.execute("ALTER TABLE reading ADD COLUMN value integer")
+    cluster.assert_equal()
+    assert other_digits == ["former"]
+
+
+def test_so_does_a_table_that_is_created_from_a_query(cluster, other_digits):
+    one, other = cluster.hosts
+    one.run(f"CREATE TABLE old {COLUMNS}")
+    one.run("INSERT INTO old (r) VALUES " + ", ".join(f"({number / 7})" for number in range(ROWS)))
+    other.catch_up()
+
+    one.run("CREATE TABLE reading AS SELECT CAST(r AS text) AS value FROM old")
+    cluster.assert_equal()
+    assert other_digits == ["value"]
 
 
 def test_a_large_statement_that_converts_is_replicated_as_rows(cluster):
