@@ -16,6 +16,7 @@ from tests.management.running import raft
         (["restore", "--storage=backups", "--to-time="], "--to-time"),
         (["restore", "--storage=backups", "--backup="], "--backup"),
         (["lock", "nightly", "--once=", "--", "true"], "--once"),
+        (["deploy", "--output="], "--output"),
         (["vacuum", "a", ""], "node_id"),
         (["transfer", ""], "node_id"),
     ],

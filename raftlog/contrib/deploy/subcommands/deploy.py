@@ -98,7 +98,7 @@ class Deployment(NamedTuple):
 def add_arguments(parser: CommandParser) -> None:
     add = parser.add_argument
     add("--name", help="the prefix of the units and files (default: the name of the current directory)")
-    add("--output", type=Path, default=Path("deploy"), metavar="DIRECTORY", help="where to write (default: deploy)")
+    add("--output", default="deploy", metavar="DIRECTORY", help="where to write (default: deploy)")
     add("--user", help="who runs the services (default: you or, for root, the owner of the current directory)")
     add("--env", action="append", default=[], metavar="NAME", help="an environment variable that the settings read")
     add("--certificate", metavar="FILE", help="the site's certificate and key on the balancer, to serve HTTPS")
