@@ -111,9 +111,13 @@ class RowSink:
         if self.enabled:
             self._updating.setdefault((table, key), []).append(len(self.changes))
 
-    def has_unfinished_update(self, start: int) -> bool:
-        """Return whether an update that began at or after this position has caused changes, but was not captured."""
-        return any(start <= began < len(self.changes) for starts in self._updating.values() for began in starts)
+    def tables_with_unfinished_update(self, start: int) -> set[str]:
+        """Return where an update that began at or after this position has caused changes, but was not captured."""
+        return {
+            self.table_schemas[table].name
+            for (table, _), starts in self._updating.items()
+            if any(start <= began < len(self.changes) for began in starts)
+        }
 
     def _start_of_update(self, table: int, values: tuple[Value, ...]) -> int:
         """Return the position at which on_updating() was called for this update, or else the current one."""

@@ -216,13 +216,20 @@ class Writer:
         if isinstance(error, sqlite3.IntegrityError) and has_open_transaction(transaction.connection):
             with transaction.internal():
                 self._has_partial_changes = capture.schema.has_triggers() and capture.has_partial_changes(start)
-        if self._has_partial_changes and capture.sink.has_unfinished_update(start):
+        if self._has_partial_changes and self._has_failed_in_action(start):
             self._has_partial_changes = False
             transaction.die(NotReplicable(_FAILED_IN_ACTION.format(table=info.target, error=error)))
             transaction.raise_if_dead()
         capture.sink.truncate(len(capture.sink.changes) if self._has_partial_changes else start)
         if self._has_partial_changes:
             self._check_captured(info)
+
+    def _has_failed_in_action(self, start: int) -> bool:
+        """Return whether the execution may have ended between an update and its capture, in a foreign key action."""
+        capture = self._transaction.capture
+        tables = capture.sink.tables_with_unfinished_update(start)
+        with self._transaction.internal():
+            return any(action.writes_on_update for table in tables for action in capture.schema.actions_on(table))
 
     def _install_triggers(self, tables: set[str]) -> None:
         transaction = self._transaction

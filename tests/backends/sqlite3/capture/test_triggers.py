@@ -180,3 +180,14 @@ def test_a_before_trigger_that_updates_its_own_row_commits_what_the_transaction_
         seen = database.run("SELECT * FROM page")
     assert database.run("SELECT * FROM page") == seen
     database.assert_equal()
+
+
+def test_what_such_a_trigger_has_written_before_it_fails_is_kept(database):
+    database.run("CREATE TABLE page (id integer PRIMARY KEY, text text, edits integer)")
+    database.run("INSERT INTO page VALUES (1, 'old', 0), (2, 'old', 0)")
+    refuse = "SELECT RAISE(FAIL, 'locked') WHERE OLD.id = 2;"
+    database.run(f"CREATE TRIGGER count BEFORE UPDATE OF text ON page BEGIN {COUNT_EDITS} {refuse} END")
+    with pytest.raises(IntegrityError, match=r"^locked$"):
+        database.run("UPDATE page SET text = 'new'")
+    assert database.run("SELECT * FROM page") == [(1, "new", 1), (2, "old", 1)]
+    database.assert_equal()
