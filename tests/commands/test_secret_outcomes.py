@@ -167,6 +167,16 @@ def test_an_idempotent_transaction_encrypts_its_result_too(upgraded, fingerprint
     assert not is_stored(upgraded, SECRET)
 
 
+def test_so_does_a_function_whose_fingerprint_leaves_its_secret_out(upgraded):
+    def confirm(password: str) -> str:
+        return password
+
+    confirm.__module__, confirm.__qualname__ = "shop", "confirm"  # the names of this test say "secret"
+    decorated = raftlog.idempotent("k", request_fingerprint="any")(confirm)
+    assert [decorated(SECRET), decorated(SECRET)] == [SECRET] * 2
+    assert not is_stored(upgraded, SECRET)
+
+
 def test_the_history_has_the_whole_outcome_while_it_has_the_secret(project_database, raft_inline, declare, settings):
     declare(in_dict).propose()
     with pytest.raises(ValidationError):

@@ -192,6 +192,7 @@ class idempotent:
         result_type = annotated_type(function, "the result", signature.return_annotation)
         idempotent_result_types[path] = result_type
         is_marked = bool(sensitive_parameters(function, signature.parameters))
+        takes_secret = is_marked or any(mentions_secret(name.encode()) for name in signature.parameters)
 
         def run(*args: Parameters.args, **kwargs: Parameters.kwargs) -> Result:
             result_type.resolve()
@@ -205,7 +206,7 @@ class idempotent:
                 fingerprint = self._fingerprint
             with once(IdempotencyName(scope, key), fingerprint, current_settings().database) as request:
                 request._function, request._result_type = path, result_type
-                request._has_secrets |= is_marked
+                request._has_secrets |= takes_secret
                 if not request.is_repeat:
                     request.result = function(*args, **kwargs)
             result: Result = request.result
