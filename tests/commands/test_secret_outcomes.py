@@ -101,6 +101,22 @@ def test_a_declared_exception_arrives_whole_and_the_log_has_only_its_class(upgra
     )
 
 
+class AlreadyIssued(Exception):
+    def __init__(self, api_key):
+        super().__init__("there is a key already")
+        self.api_key = api_key
+
+
+def test_an_exception_with_a_secret_attribute_is_encrypted(upgraded, declare):
+    def issue() -> None:
+        raise AlreadyIssued(SECRET)
+
+    with pytest.raises(AlreadyIssued) as raised:
+        declare(issue, raises=[AlreadyIssued]).propose()
+    assert raised.value.api_key == SECRET
+    assert not is_stored(upgraded, SECRET)
+
+
 def test_an_unexpected_exception_arrives_with_its_traceback(upgraded, declare):
     with pytest.raises(CommandFailed, match="monkey is weak") as raised:
         declare(refuse).propose("monkey")

@@ -12,7 +12,7 @@ from raftlog.commands.function import CommandFunction
 from raftlog.commands.secret_outcomes import may_encrypt, result_to_store
 from raftlog.commands.values import codec
 from raftlog.commands.values.codec import CommandBody
-from raftlog.commands.values.exception_state import with_plain_values
+from raftlog.commands.values.exception_state import attribute_names, with_plain_values
 from raftlog.commands.values.secret_values import Secrets, mentions_secret
 from raftlog.raft.consensus.entries import HEADER_BYTES
 from raftlog.raft.server.commands.calls import Call
@@ -30,10 +30,11 @@ def without_secrets(
     if status != FAILED:
         name = command.name if command else ""
         return body, result_to_store(alias, name, result, has_secret_input=bool(secrets.removed))
-    if not secrets.removed:
-        return body, result
+    is_secret = bool(secrets.removed) or _has_secret_attribute(result)
     # An operator must be able to read why a scheduled call has failed, and its row has the arguments anyway.
-    return body, encrypt_failure(result) if not call.is_scheduled and may_encrypt(alias) else _unquoted(result, secrets)
+    if is_secret and not call.is_scheduled and may_encrypt(alias):
+        return body, encrypt_failure(result)
+    return body, _unquoted(result, secrets) if secrets.removed else result
 
 
 def has_secret_input(command: CommandFunction, call: CommandBody) -> bool:
@@ -58,6 +59,11 @@ def _body_without_secrets(command: CommandFunction | None, body: bytes, secrets:
 
 def _marked(command: CommandFunction | None, call: CommandBody) -> set[str]:
     return call.arguments.keys() - (command.arguments.names - command.arguments.sensitive if command else set())
+
+
+def _has_secret_attribute(result: bytes) -> bool:
+    state = read_failure(result).state
+    return bool(state) and any(mentions_secret(name.encode()) for name in attribute_names(state))
 
 
 def _unquoted(result: bytes, secrets: Secrets) -> bytes:

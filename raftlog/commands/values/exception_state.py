@@ -94,6 +94,11 @@ def rebuild(declared: type[Exception], state: bytes, text: str) -> Exception:
     return error
 
 
+def attribute_names(state: bytes) -> list[str]:
+    _path, _arguments, attributes = codec.decode(state)
+    return list(attributes)
+
+
 def with_plain_values(state: bytes, change: Callable[[Any], Any]) -> bytes:
     """Return the result of encode_state() with `change(value)` in place of each value that is not a container.
 
