@@ -1,5 +1,6 @@
 """Takes the secrets out of stored values, and out of texts that quote them (rule: secret arguments)."""
 
+import json
 import re
 from collections.abc import Collection, Iterator
 from functools import cached_property
@@ -56,7 +57,9 @@ def _is_secret(name: object, value: Any) -> bool:
 
 
 def has_placeholder(value: Any) -> bool:
-    return NOT_STORED in _scalars_in(value)
+    """Return whether a secret was removed from the value, or from a JSON text in it."""
+    texts = (part for part in _scalars_in(value) if isinstance(part, str | bytes))
+    return any(NOT_STORED in text if isinstance(text, str) else NOT_STORED.encode() in text for text in texts)
 
 
 class Secrets:
@@ -72,7 +75,22 @@ class Secrets:
             if isinstance(value, Record):
                 return Record(items, value.at_default, value.is_tuple, self.remove_from(value.attributes))
             return items
+        if isinstance(value, str):
+            return self._in_json(value) or value
+        if isinstance(value, bytes):
+            return self._in_json(value).encode() or value
         return type(value)(map(self.remove_from, value)) if type(value) in (list, tuple) else value
+
+    def _in_json(self, text: str | bytes) -> str:
+        """Return a JSON text, such as a request's body, without its secrets. Return "" if it is none, or has none."""
+        if text.lstrip()[:1] not in ("{", "[", b"{", b"["):
+            return ""
+        count = len(self.removed)
+        try:
+            cleaned = self.remove_from(json.loads(text))
+        except ValueError, RecursionError:
+            return ""
+        return json.dumps(cleaned) if len(self.removed) > count else ""
 
     def _item(self, value: Any, is_secret: bool) -> Any:
         if not is_secret or value is None or isinstance(value, bool):

@@ -4,6 +4,7 @@ The node of these tests has feature version 1, so it removes the secrets from a 
 """
 
 import functools
+import json
 import uuid
 from dataclasses import dataclass
 
@@ -90,6 +91,19 @@ def test_the_function_gets_the_secret_and_the_log_does_not(leader, declare):
 def test_a_name_is_recognized_at_any_depth(declare, name):
     given = {"name": [{name: SECRET, "other": 1}], "password": None}
     assert stored_arguments(declare(sign_up), given) == {"name": [{name: HIDDEN, "other": 1}], "password": None}
+
+
+@pytest.mark.parametrize("as_given", [str, str.encode], ids=["text", "bytes"])
+def test_a_name_is_recognized_inside_json(declare, as_given):
+    def body(token):
+        return {"name": as_given(json.dumps({"event": "login", "users": [{"access_token": token}]}))}
+
+    assert stored_arguments(declare(sign_up), body(SECRET)) == body(HIDDEN)
+
+
+@pytest.mark.parametrize("text", ['{"token":17}', '{ "note":"my password" }', "[password", b"{token\xff"], ids=repr)
+def test_a_text_without_a_secret_in_json_is_stored_as_it_is(declare, text):
+    assert stored_arguments(declare(sign_up), {"name": text}) == {"name": text}
 
 
 @pytest.mark.parametrize("name", ["session_id", "fencing_token", "tokenizer", "secretary", "passenger", "key"])
