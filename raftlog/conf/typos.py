@@ -19,7 +19,7 @@ from raftlog.conf.environment import PREFIX, Mistake
 # cluster, start another log, or leave the data without its backups or their encryption.
 _NEVER_EMPTY: Final = (
     *("ADDRESS", "CLUSTER", "DATABASE", "DATA_DIR", "MEMBERS", "NODE_ID", "SECRET_KEYS"),
-    *("BACKUP_ENCRYPTION_KEYS", "BACKUP_STORAGE"),
+    *("ARCHIVE_INTERVAL", "BACKUP_ENCRYPTION_KEYS", "BACKUP_INTERVAL", "BACKUP_STORAGE"),
 )
 _BOM: Final = "\ufeff"
 _QUOTES: Final = "\"'`\u201c\u201d\u2018\u2019"

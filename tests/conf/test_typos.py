@@ -28,6 +28,12 @@ def test_an_empty_variable_is_refused_if_its_default_does_harm(monkeypatch, key,
     assert f"RAFTLOG_{key} is empty" in problems()
 
 
+@pytest.mark.parametrize("key", ["BACKUP_INTERVAL", "ARCHIVE_INTERVAL"])
+def test_an_empty_interval_does_not_switch_backups_off(monkeypatch, key):
+    monkeypatch.setenv(f"RAFTLOG_{key}", "")
+    assert f"RAFTLOG_{key} is empty" in problems()
+
+
 def test_any_other_empty_variable_counts_as_unset(monkeypatch):
     monkeypatch.setenv("RAFTLOG_METRICS_TOKEN", "")
     assert conf.load_settings().metrics_token == ""

@@ -39,8 +39,10 @@ from raftlog.snapshots.progress import Progress
 from raftlog.snapshots.signing import signing_keys
 from raftlog.snapshots.space import require_space
 from raftlog.snapshots.unreplicated import inspect_database
+from raftlog.utils import clock
 
 OUTGOING: Final = "outgoing"  # directory in DATA_DIR for snapshots waiting to be uploaded
+LOCK_POLL: Final = 0.1  # seconds
 TIMEOUT: Final = 10.0  # seconds to wait for the node's response
 
 
@@ -105,25 +107,22 @@ def back_up_to_storage(
     keep: int | None,
     *,
     confirm_up_to_date: Callable[[], None],
+    lock_timeout: float = 0,
 ) -> StoredBackup:
     """Create a snapshot in DATA_DIR, move it to the storage, and keep the newest `keep` backups (all if None).
 
     `confirm_up_to_date` makes a fresh read, or raises StaleHost. It is called directly before the snapshot, because the
-    storage may be slow. Raises BackupError, SnapshotError, OSError, DatabaseError.
+    storage may be slow. `lock_timeout` is how many seconds to wait for another backup on this host. Raises BackupError,
+    SnapshotError, OSError, DatabaseError.
     """
     refuse_unencrypted(settings)  # the storage would only refuse after the snapshot has been made
     store = _own_store(settings, storage)
     directory = settings.data_dir / OUTGOING
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    try:
-        lock = RealFileSystem().lock(str(directory / "lock"))
-    except DirectoryInUse as error:
-        raise BackupInProgress(
-            f"another backup is in progress in {directory}: try again when it has finished"
-        ) from error
+    release = _lock(directory, lock_timeout)
     path = directory / "snapshot-new"
     with ExitStack() as stack:
-        stack.callback(lock.release)
+        stack.callback(release)
         stack.callback(remove_in_steps, path)
         for left in directory.glob("snapshot-*"):
             remove_in_steps(left)
@@ -142,6 +141,20 @@ def back_up_to_storage(
     newest = listing.snapshots[-1].last
     is_own = newest == stored.last or contains(newest)  # otherwise, the backup of a copy could displace this one
     return StoredBackup(header, stored.name, prune(store, listing, keep) if keep and is_own else [], listing)
+
+
+def _lock(directory: Path, timeout: float) -> Callable[[], None]:
+    """Return the function that releases the lock. Raises BackupInProgress."""
+    deadline = clock.monotonic() + timeout
+    while True:
+        try:
+            return RealFileSystem().lock(str(directory / "lock")).release
+        except DirectoryInUse as error:
+            if clock.monotonic() >= deadline:
+                raise BackupInProgress(
+                    f"another backup is in progress in {directory}: try again when it has finished"
+                ) from error
+        clock.sleep(LOCK_POLL)
 
 
 def _own_store(settings: Settings, storage: BackupStorage) -> BackupStore:

@@ -2,12 +2,14 @@
 
 Every node runs two threads, but only the leader's write. Every ARCHIVE_INTERVAL, *archive* stores the newly committed
 entries, which bounds the data lost if the whole cluster is destroyed. *backup* takes a snapshot once the latest one is
-older than BACKUP_INTERVAL, and deletes those in excess of BACKUP_KEEP. Each has its own connection to the storage.
+older than BACKUP_INTERVAL, and deletes those in excess of BACKUP_KEEP. Without BACKUP_INTERVAL, it takes only those
+that the archive needs as its start, and deletes nothing. Each thread has its own connection to the storage.
 
 Any voter also archives when it stops, because it cannot know whether there will be another leader.
 """
 
 import logging
+import math
 import re
 from collections.abc import Callable
 from contextlib import closing
@@ -39,6 +41,7 @@ PIECE_TIMEOUT: Final = 20.0  # seconds after which archiving is overdue, unless 
 MAX_KEPT_BYTES: Final = 4 << 30  # limit on log files retained only because they have not been archived
 NOTHING: Final = 1 << 62  # an index beyond every log
 POLL_INTERVAL: Final = 60.0  # seconds between checks for whether a backup is due
+BACKUP_TIMEOUT: Final = 86_400.0  # seconds after which a backup is overdue, if there is no BACKUP_INTERVAL
 _FILE_NAME: Final = re.compile(r"\S+\.(?:entries|raftlog|marker)")  # it differs in each attempt
 _ERRORS: Final = (RaftlogError, OSError, DatabaseError)
 
@@ -69,16 +72,24 @@ class BackupSchedule(Component):
         self._has_failed = {"archive": False, "backup": False}  # unlike `_problems`, never for a large log alone
         self._on_listing = on_listing
         self._refresh_member_keys = refresh_member_keys
+        # Seconds until the next attempt at the first backup, or 0 once this node has found or made one, as the leader.
+        self._first_backup_delay = settings.archive_interval
         self._archive_thread: NodeThread | None = None
         self._backup_thread: NodeThread | None = None
         if settings.archive_interval:
-            main = partial(self._repeat, "archive", settings.archive_interval, self.archive)
+            main = partial(self._repeat, "archive", lambda: settings.archive_interval, self.archive)
             self._archive_thread = self.add_thread("archive", main, max(settings.archive_interval, PIECE_TIMEOUT))
-        if settings.backup_interval:
-            interval = min(POLL_INTERVAL, settings.backup_interval)
-            main = partial(self._repeat, "backup", interval, self.back_up_if_due)
-            step_timeout = min(max(settings.backup_interval, POLL_INTERVAL), STEP_TIMEOUT)
-            self._backup_thread = self.add_thread("backup", main, step_timeout)
+        if settings.backup_interval or settings.archive_interval:
+            main = partial(self._repeat, "backup", self._poll_interval, self.back_up_if_due)
+            self._backup_thread = self.add_thread("backup", main, min(self._backup_timeout, STEP_TIMEOUT))
+
+    @property
+    def _backup_timeout(self) -> float:
+        return max(self._settings.backup_interval or BACKUP_TIMEOUT, POLL_INTERVAL)
+
+    def _poll_interval(self) -> float:
+        """The first backup is due with the first archived entries, which cannot be restored without it."""
+        return min(POLL_INTERVAL, self._settings.backup_interval or math.inf, self._first_backup_delay or math.inf)
 
     def status(self) -> dict[str, Any]:
         schedule = ScheduleStatus(
@@ -98,7 +109,7 @@ class BackupSchedule(Component):
         """Return whether a backup has not finished by the time that the next one is due."""
         if self._backup_thread is None:
             return False
-        return self._backup_thread.unchanged_for > max(self._settings.backup_interval, POLL_INTERVAL)
+        return self._backup_thread.unchanged_for > self._backup_timeout
 
     def _is_archive_stuck(self) -> bool:
         """A long round is not a failure while it keeps storing pieces, as after an outage or a large upload."""
@@ -175,8 +186,12 @@ class BackupSchedule(Component):
     def back_up_if_due(self, storage: BackupStorage) -> None:
         """Make a backup if this node leads and the newest one is old. Raises RaftlogError, OSError, DatabaseError."""
         store, settings = self._store_in(storage), self._settings
-        if store is None or not self._log.state().is_leader or not self._is_due(self._list(store)):
+        if store is None or not self._log.state().is_leader:
             return
+        if not self._is_due(self._list(store)):
+            self._first_backup_delay = 0
+            return
+        self._first_backup_delay = min(2 * self._first_backup_delay, POLL_INTERVAL)  # in case it fails
         try:
             made = back_up_to_storage(
                 settings,
@@ -184,18 +199,19 @@ class BackupSchedule(Component):
                 lambda index, term: self._describe(index),
                 self._log.contains,
                 self._stop_if_asked,
-                settings.backup_keep,
+                settings.backup_keep if settings.backup_interval else None,
                 confirm_up_to_date=self._confirm_up_to_date,
             )
         except BackupInProgress:
             return
+        self._first_backup_delay = 0
         self._on_listing(made.listing)
         index = made.header.index
         fields = log_fields("backup_made", index=index, about=made.name)
         logger.info("backup %s of entry %d; %d older files deleted", made.name, index, len(made.deleted), extra=fields)
 
     def _is_due(self, listing: Listing) -> bool:
-        now, interval = clock.wall_microseconds() / 1e6, self._settings.backup_interval
+        now, interval = clock.wall_microseconds() / 1e6, self._settings.backup_interval or math.inf
         # A backup from far in the future was made with a wrong clock, and must not suspend the schedule.
         recent = [file for file in listing.snapshots if abs(now - file.made_at.timestamp()) < interval]
         return listing.has_open_gap or all(self._log.contains(file.last) is False for file in recent)
@@ -217,11 +233,13 @@ class BackupSchedule(Component):
         self._on_listing(listing)
         return listing
 
-    def _repeat(self, what: str, interval: float, work: Callable[[BackupStorage], None], set_status: SetStatus) -> None:
+    def _repeat(
+        self, what: str, interval: Callable[[], float], work: Callable[[BackupStorage], None], set_status: SetStatus
+    ) -> None:
         """Body of both threads."""
         set_status(f"waiting for the next {what}")
         with closing(BackupStorage(self._settings, self._settings.backup_storage)) as storage:
-            while not self.stopping.wait(interval):
+            while not self.stopping.wait(interval()):
                 set_status(f"bringing the {what} up to date")
                 try:
                     self._refresh_member_keys()  # also on a follower, which may have to succeed a member with keys

@@ -81,7 +81,8 @@ def test_scheduled_backups_that_cannot_be_found_are_an_error_of_the_status(newes
 
 
 @pytest.mark.parametrize("hangs", [False, True])
-def test_an_archive_that_cannot_be_written_is_an_error_of_the_status(newest, shop, monkeypatch, request, hangs):
+def test_an_archive_that_cannot_be_written_is_an_error_of_the_status(newest, shop, store, monkeypatch, request, hangs):
+    store_backup(store, 3)
     node = FakeNode(dataclasses.replace(shop, archive_interval=0.01))
     released = threading.Event()
     request.addfinalizer(node.stop)
@@ -125,7 +126,7 @@ def test_an_archive_that_is_catching_up_is_an_error_only_while_a_piece_takes_too
     monkeypatch.setattr(archiver, "save_piece", save_slowly)
     monkeypatch.setattr(archiver, "PIECE_BYTES", 1)
     monkeypatch.setattr(archiver, "READ_BYTES", 1)
-    [thread] = node.schedule.threads
+    thread, _ = node.schedule.threads
     thread.set_status("bringing the archive up to date")
     node.schedule.archive(store.storage)
     assert is_error == [False, False, False, True, False]

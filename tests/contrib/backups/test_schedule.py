@@ -4,6 +4,7 @@ import dataclasses
 import io
 import itertools
 import threading
+from types import SimpleNamespace
 
 import pytest
 from django.core.files.storage import FileSystemStorage
@@ -157,13 +158,14 @@ def test_a_storage_that_is_down_at_the_start_shows_in_the_status_until_it_works(
     def fails(storage, **options):
         raise ConnectionError("no route to the object store")
 
+    store_backup(store, 5)
     with monkeypatch.context() as patched:
         patched.setattr(FileSystemStorage, "__init__", fails)
         node = FakeNode(dataclasses.replace(shop, archive_interval=0.01))
         node.schedule.start()
         request.addfinalizer(node.stop)
-        [warning] = wait_until(lambda: node.schedule.status()["warnings"])
-    assert "no route to the object store" in warning.text
+        wait_until(lambda: len(node.schedule.status()["warnings"]) == 2, "the archive and the first backup fail")
+        assert all("no route to the object store" in each.text for each in node.schedule.status()["warnings"])
     wait_until(lambda: not node.schedule.status()["warnings"])
     assert ranges(store.pieces()) == [(1, 5)]
 
@@ -238,3 +240,22 @@ def test_an_unforeseen_error_counts_as_a_failure_to_archive_until_a_retry_succee
     wait_until(lambda: not reported().cannot_archive)
     assert reported().archived_index == 5
     node.stop()
+
+
+def test_an_archive_without_a_backup_interval_gets_its_first_backup_and_no_other(shop, store, monkeypatch):
+    kept = []
+
+    def back_up(settings, storage, describe, contains, on_progress, keep, **keywords):
+        kept.append(keep)
+        store_backup(store, 5)
+        return SimpleNamespace(listing=store.listing(), header=position(5), name="first", deleted=[])
+
+    monkeypatch.setattr(schedule, "back_up_to_storage", back_up)
+    node = FakeNode(dataclasses.replace(shop, archive_interval=0.01))
+    node.schedule.start()
+    try:
+        wait_until(lambda: store.listing().snapshots, "the first backup is stored")
+    finally:
+        node.stop()
+    node.schedule.back_up_if_due(store.storage)
+    assert kept == [None]

@@ -78,6 +78,8 @@ from raftlog.snapshots.published import HOW_TO_KEEP_PRIVATE, why_path_is_publish
 NOT_LEADER: Final = 3
 SHOWN_TABLES: Final = 20  # --json lists them all
 
+LOCK_TIMEOUT = 60.0  # seconds to wait for a scheduled backup, such as the first one of a new cluster
+
 
 def add_arguments(parser: CommandParser) -> None:
     parser.add_argument("file", nargs="?", help="the backup file to write, show or verify")
@@ -150,6 +152,7 @@ def back_up(settings: Settings, options: dict[str, Any], output: Output) -> None
                     on_progress,
                     options["keep"],
                     confirm_up_to_date=partial(confirm_up_to_date, settings),
+                    lock_timeout=LOCK_TIMEOUT,
                 )
             refresh_status(settings)
             if listing.conflicts:
