@@ -7,8 +7,7 @@ excluded from snapshots and fingerprints.
 Snapshots, pruning and periods with the feed disabled leave gaps. The transaction that creates a gap also advances
 `began_after`, so that readers notice the gap.
 
-A restored or recovered cluster uses some of its predecessor's log indexes again. Its readers therefore get indexes that
-begin at the log time of its first entry, in microseconds, so that every index of a predecessor lies in a gap.
+Readers get positions instead of log indexes (positions.py), so that every position of a former cluster lies in a gap.
 
 The feed contains row keys and the names of changed columns, but no values. Readers fetch the values from the row.
 """
@@ -24,6 +23,7 @@ from raftlog.apply.administration import dialect_of
 from raftlog.apply.metadata.applied import CURRENT_ROW
 from raftlog.apply.transactions.table_schema import TableSchema
 from raftlog.apply.transactions.write_set import DELETE, INSERT, UPDATE, RowChanges
+lazy from raftlog.apply.metadata.positions import FEED_SHIFT
 
 # Operations on a table, beside INSERT, UPDATE and DELETE of its rows.
 TABLE: Final = 3  # rows changed, but there are too many to list or they have no key
@@ -46,10 +46,7 @@ FEED_TABLES: Final = (
 )
 # A single statement sees a consistent state of the database on both vendors.
 _READ: Final = f"""
-WITH newest AS (
-    SELECT replaced_at - replaced_index AS shift FROM raftlog_formercluster
-    WHERE cluster_id <> '' ORDER BY replaced_index DESC LIMIT 1
-), s AS (SELECT coalesce(max(shift), 0) AS shift FROM newest)
+WITH newest AS ({{shift}}), s AS (SELECT coalesce(max(shift), 0) AS shift FROM newest)
 SELECT a.cluster_id, s.shift, a.applied_index, f.began_after, c.last_index, c.changes
 FROM (SELECT cluster_id, applied_index FROM raftlog_appliedindex {CURRENT_ROW}) a
 CROSS JOIN s
@@ -251,7 +248,7 @@ class Stretch(NamedTuple):
     """A section of the feed, with all changes up to the index `upto`.
 
     The feed is complete after the index `began_after`, which is None if there is no feed. All indexes are those that
-    readers get, which differ from the log's after a restore.
+    readers get, which differ from the log's after a restore, a recovery or an adoption.
     """
 
     cluster_id: str
@@ -267,7 +264,7 @@ def read_feed(connection: BaseDatabaseWrapper, after: int, limit: int) -> Stretc
     Raises Django's database errors if the database doesn't exist or never belonged to a node.
     """
     with connection.cursor() as cursor:
-        cursor.execute(_READ, [after, limit])
+        cursor.execute(_READ.format(shift=FEED_SHIFT), [after, limit])
         rows = cursor.fetchall()
     cluster_id, shift, applied_index, began_after = rows[0][:4] if rows else ("", 0, 0, None)
     found = [(last_index, changes) for *_, last_index, changes in rows if last_index is not None]

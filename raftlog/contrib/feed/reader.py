@@ -43,6 +43,8 @@ FEED_TIMEOUT: Final = 10.0  # seconds that the feed may be missing before Change
 RETRY: Final = 0.2  # seconds between attempts to read an unavailable database
 # The polling interval in seconds. The interval grows from the first value to the second while nothing changes.
 SHORTEST_PAUSE, LONGEST_PAUSE = 0.01, 0.1
+# A position this far ahead is of a cluster that began later, and not of a host that has applied more.
+MAX_LAG: Final = 1_000_000
 _NEWEST: Final = 2**62  # an index beyond every entry, used to find the end of the feed
 
 
@@ -87,8 +89,8 @@ class Change:
         from_here: Whether this process made the change. This does not mean that the process has sent `post_save`, which
             `update()` and raw SQL do not. A command's changes are made by the leader's worker, and not by the command's
             caller.
-        entry_index: The index of the entry, which calls that have committed together share. After a restore or a
-            recovery, the feed's indexes are far higher than the log's.
+        entry_index: The index of the entry, which calls that have committed together share. After a restore, a
+            recovery or an adoption, the feed's indexes are far higher than the log's.
     """
 
     index: int
@@ -102,8 +104,8 @@ class Change:
 class FeedReset:
     """Changes up to `index` were missed. Rebuild anything derived from the feed from the current rows.
 
-    This happens if the feed had already discarded them, or after a snapshot, a restore or a recovery. The feed
-    continues after `index`.
+    This happens if the feed had already discarded them, or after a snapshot, a restore, a recovery or an adoption.
+    The feed continues after `index`.
     """
 
     index: int
@@ -293,7 +295,7 @@ class ChangeFeed(Iterator[Value], AsyncIterator[Value]):
         if self.index is None:
             self.index = stretch.applied_index
             return False
-        if self.index < began_after or before not in ("", self._cluster_id):
+        if not began_after <= self.index <= stretch.applied_index + MAX_LAG or before not in ("", self._cluster_id):
             self._unread.append(FeedReset(stretch.applied_index))
             return True
         connection = connections[self.settings.database]

@@ -40,7 +40,7 @@ from raftlog.operations.recovery.empty import move_aside
 from raftlog.operations.recovery.found_restores import load_restores, save_restores
 from raftlog.operations.recovery.losses import rows_that_no_member_has
 from raftlog.operations.recovery.new_cluster import open_directory
-from raftlog.operations.recovery.recover import Plan, execute_plan, make_plan
+from raftlog.operations.recovery.recover import Plan, applied_entry, execute_plan, make_plan
 from raftlog.operations.recovery.survivors import Survivor, SurvivorError, encode_report, read, read_directory
 from raftlog.operations.status.conditions import raft_step, steps_for_temporary_learner
 from raftlog.operations.status.sections import Step
@@ -102,7 +102,7 @@ def run(options: dict[str, Any], output: Output) -> None:
         output.line("Nothing was changed. Add --execute to perform the recovery.", style="bold")
     else:
         confirm(output, f"Create a new cluster that permanently excludes {', '.join(plan.lost)}?", options)
-        configuration = execute_plan(plan, settings)
+        configuration = execute_plan(plan, settings, applied_entry(settings, plan.survivor.cluster_id))
         answer |= {"done": True, "cluster_id": configuration.cluster_id}
         output.line(f"Done: the new cluster's id is {configuration.cluster_id}.", style="green")
     output.line("Then:")

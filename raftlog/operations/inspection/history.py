@@ -16,7 +16,9 @@ from django.db import connections
 from django.utils import timezone
 
 from raftlog.apply.failures import read_failure
+from raftlog.apply.metadata.applied import read_applied
 from raftlog.apply.metadata.former_clusters import read_former_clusters
+from raftlog.apply.metadata.positions import read_positions
 from raftlog.apply.metadata.rejections import read_rejections
 from raftlog.apply.transactions.write_set import SKIPPED, Actor, CallRecord, actor_of
 from raftlog.client import propose
@@ -50,7 +52,8 @@ class RecordedCall:
     """One call of a command, as `history()` yields it.
 
     Attributes:
-        index: The index of the call's entry, which calls that have committed together share.
+        index: The index of the call's entry, which calls that have committed together share. After a restore, a
+            recovery or an adoption, these indexes are far higher than the log's.
         position: The index and the call's number in that entry. Pass the position as `since` to resume after this call.
         time: The cluster's time when the call's entry was written. It has the same form as `context.now`, and may be a
             little later.
@@ -135,8 +138,9 @@ def history(
         An iterator of `RecordedCall`.
 
     Raises:
-        HistoryUnavailable: The entries from `since` on are no longer all kept, or `since` is beyond the end of the log.
-            Iterating raises this error too, if entries are missing further on.
+        HistoryUnavailable: The entries from `since` on are no longer all kept, or `since` belongs to another history,
+            such as the part that a restore has undone. Iterating raises this error too, if entries are missing
+            further on.
         PermanentError: The log or the archive cannot be read, for example because it is damaged.
         ReadNotConfirmed: This host cannot confirm that its database is up to date.
         InsideTransaction: Called inside `atomic()`. You may open transactions while you iterate.
@@ -152,19 +156,30 @@ def history(
         return _inline_history(inline.logged_calls(), since, after, names)
 
     settings = current_settings()
+    connection = connections[settings.database]
     with linearizable(), staleness.local_reads():
-        rejections = read_rejections(connections[settings.database], after[0], _NEWEST, only_calls=True)
-        former_clusters = read_former_clusters(connections[settings.database])
-    if after[0] > rejections.applied_index:
+        positions = read_positions(connection, read_applied(connection).cluster_id)
+        index = positions.index_of(after[0])
+        if index is None:
+            raise HistoryUnavailable(
+                f"since is at entry {after[0]}, which a restore, a recovery or an adoption has removed from the "
+                "history. Rebuild what you have derived from it"
+            )
+        rejections = read_rejections(connection, index, _NEWEST, only_calls=True)
+        former_clusters = read_former_clusters(connection)
+    last_index = positions.of_index(rejections.applied_index)
+    if index > rejections.applied_index:
         raise HistoryUnavailable(
-            f"since is at entry {after[0]}, but the log ends at {rejections.applied_index}. If the cluster has been "
+            f"since is at entry {after[0]}, but the log ends at {last_index}. If the cluster has been "
             "restored to an earlier time, rebuild what you have derived from the history"
         )
-    first_index = after[0] + 1 if isinstance(since, int) else after[0]
+    first_index = index + 1 if isinstance(since, int) else index
     start = since if since is None or isinstance(since, datetime.datetime) else first_index
-    calls = logged_calls(settings, rejections, former_clusters, start, lambda call: _has_happened(call, names))
+    calls = logged_calls(
+        settings, rejections, former_clusters, positions, start, lambda call: _has_happened(call, names)
+    )
     next(calls)  # raises if the start is not kept
-    return History(filter(None, calls), after, names, rejections.applied_index)
+    return History(filter(None, calls), after, names, last_index)
 
 
 def _position_of(since: Since) -> Position:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from raftlog.apply.batch import entries
+from raftlog.apply.metadata.positions import Positions
 from raftlog.apply.metadata.rejections import Rejections
 from raftlog.apply.transactions.write_set import CallRecord, Fragment, Fragments, decode_outline, decode_write_set
 from raftlog.conf import Settings
@@ -69,7 +70,12 @@ def _as_public_errors() -> Iterator[None]:
 
 
 def logged_calls(
-    settings: Settings, rejections: Rejections, former_clusters: dict[str, int], start: Start, is_wanted: IsWanted
+    settings: Settings,
+    rejections: Rejections,
+    former_clusters: dict[str, int],
+    positions: Positions,
+    start: Start,
+    is_wanted: IsWanted,
 ) -> Iterator[tuple[tuple[int, int], int, CallRecord] | None]:
     """Yield None once the start has been found, and then the position, log time and record of each call.
 
@@ -87,8 +93,9 @@ def logged_calls(
         for batch in kept.batches(first, last):
             for entry in entries(batch):
                 if entry.payload[0] in WRITE_SET_KINDS and entry.index not in rejections.reasons:
-                    for number, call in enumerate(_calls_of(kept, entry.index, entry.payload, is_wanted)):
-                        yield (entry.index, number), entry.log_time, call
+                    position = positions.of_index(entry.index)
+                    for number, call in enumerate(_calls_of(kept, entry.index, position, entry.payload, is_wanted)):
+                        yield (position, number), entry.log_time, call
 
 
 def _first_index(kept: KeptEntries, start: Start) -> int:
@@ -97,7 +104,7 @@ def _first_index(kept: KeptEntries, start: Start) -> int:
     return kept.index_at(start) if isinstance(start, datetime.datetime) else max(start, FIRST_WRITE)
 
 
-def _calls_of(kept: KeptEntries, index: int, payload: bytes, is_wanted: IsWanted) -> list[CallRecord]:
+def _calls_of(kept: KeptEntries, index: int, position: int, payload: bytes, is_wanted: IsWanted) -> list[CallRecord]:
     outline = decode_outline(payload)
     if outline is None:
         raise InvalidEntry(f"entry {index} cannot be decoded: install the version of raftlog that the nodes run")
@@ -105,11 +112,11 @@ def _calls_of(kept: KeptEntries, index: int, payload: bytes, is_wanted: IsWanted
         return []
     calls = outline.group.calls
     if outline.fragments is not None and any(not call.body and is_wanted(call) for call in calls):
-        return _calls_in_fragments(kept, index, outline.fragments)
+        return _calls_in_fragments(kept, index, position, outline.fragments)
     return calls
 
 
-def _calls_in_fragments(kept: KeptEntries, index: int, fragments: Fragments) -> list[CallRecord]:
+def _calls_in_fragments(kept: KeptEntries, index: int, position: int, fragments: Fragments) -> list[CallRecord]:
     """Return the calls with their large arguments, which only the last part of their transaction has."""
     pieces: dict[int, bytes] = {}
     oldest = kept.first_index()
@@ -121,7 +128,9 @@ def _calls_in_fragments(kept: KeptEntries, index: int, fragments: Fragments) -> 
         # A late copy of a piece may follow later pieces, so only decoding shows that none is missing.
         if 0 in pieces and (calls := _decode_pieces(pieces)) is not None:
             return calls
-    raise HistoryUnavailable(f"the fragments of entry {index} are no longer kept. Start after it, with since={index}")
+    raise HistoryUnavailable(
+        f"the fragments of entry {index} are no longer kept. Start after it, with since={position}"
+    )
 
 
 def _fragments_in(payloads: list[bytes]) -> Iterator[Fragment]:

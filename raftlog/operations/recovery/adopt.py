@@ -28,6 +28,7 @@ from raftlog.apply.state_machine import DatabaseStateMachine
 from raftlog.apply.transactions.table_schema import OWN_TABLES
 from raftlog.conf import Settings
 from raftlog.exceptions.storage import RecoveryError, StorageError
+from raftlog.operations.recovery.cluster_ids import new_cluster_id
 from raftlog.operations.recovery.empty import move_directory
 from raftlog.operations.recovery.new_cluster import open_directory
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
@@ -83,7 +84,7 @@ def adopt(settings: Settings) -> Configuration:
                 f"{settings.data_dir} already has a log, up to entry {storage.log.last_index}: run `raft init --adopt` "
                 "again to move it aside"
             )
-        storage.set_cluster_id(storage.metadata.cluster_id or uuid.uuid4().hex)
+        storage.set_cluster_id(storage.metadata.cluster_id or new_cluster_id(drill=False))
         metadata = storage.metadata
         server = Server(settings.address, metadata.incarnation)
         configuration = Configuration(

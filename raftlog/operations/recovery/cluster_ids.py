@@ -1,9 +1,10 @@
-"""Generates the ID of a restored or recovered cluster, and finds the ID and the origin of this host's cluster.
+"""Generates the ID of a restored, recovered or adopted cluster, and finds the ID and origin of this host's cluster.
 
 A restore drill is marked in its cluster ID, because the ID reaches every member that is added later, survives
 compaction, and appears in `raft status` (rule: restore drills).
 """
 
+import os
 import uuid
 from pathlib import Path
 from typing import Final
@@ -12,6 +13,7 @@ from django.db import DatabaseError, connections
 
 from raftlog.apply.administration import administration_of
 from raftlog.apply.metadata.former_clusters import ORIGIN_SQL, Origin
+from raftlog.apply.metadata.positions import ID_VERSION
 from raftlog.apply.transactions.table_schema import quoted
 from raftlog.conf import Settings
 from raftlog.exceptions.storage import StorageError
@@ -25,7 +27,7 @@ DRILL_NOTICE: Final = "this cluster is a restore drill, so it runs no scheduled 
 
 def new_cluster_id(*, drill: bool) -> str:
     """Return a random ID of 32 characters."""
-    digits = uuid.uuid4().hex
+    digits = uuid.UUID(bytes=os.urandom(16), version=ID_VERSION).hex
     return DRILL_PREFIX + digits[len(DRILL_PREFIX) :] if drill else digits
 
 

@@ -7,7 +7,10 @@ This code runs on a subcommand's main thread.
 """
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
+
+from django.db import DatabaseError
 
 from raftlog.conf import Settings
 from raftlog.operations.recovery.new_cluster import begin_new_cluster, open_directory
@@ -15,6 +18,7 @@ from raftlog.operations.recovery.survivors import Survivor, SurvivorError
 from raftlog.raft.consensus.configuration import Configuration
 from raftlog.raft.consensus.quorum import majority_of
 from raftlog.raft.log.raft_log import load_raft_log
+from raftlog.snapshots.unreplicated import inspect_database
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,9 +112,19 @@ def _majorities(configuration: Configuration, names: set[str]) -> list[bool]:
     ]
 
 
-def execute_plan(plan: Plan, settings: Settings) -> Configuration:
+def applied_entry(settings: Settings, cluster_id: str) -> tuple[int, int]:
+    """Return the index and term of that cluster's last entry in this host's database, or zeros if there is none."""
+    with suppress(DatabaseError):
+        found = inspect_database(settings.database)
+        if found.cluster_id == cluster_id:
+            return found.applied_index, found.applied_term
+    return 0, 0
+
+
+def execute_plan(plan: Plan, settings: Settings, applied: tuple[int, int] = (0, 0)) -> Configuration:
     """Start the new cluster in this node's data directory and return its configuration. The node must be stopped.
 
+    `applied` is the index and term of the last entry that this host's database has applied, if that is known.
     Raises DirectoryInUse, StorageError, and SurvivorError if the directory has changed since the plan was made.
     """
     with open_directory(settings) as storage:
@@ -118,11 +132,13 @@ def execute_plan(plan: Plan, settings: Settings) -> Configuration:
         survivor = plan.survivor
         if (log.last_term, log.last_index) != survivor.rank or storage.metadata.incarnation != survivor.incarnation:
             raise SurvivorError("the data directory has changed since it was inspected: run the command again")
+        index, term = applied
+        is_in_log = log.base.index < index <= log.last_index and log.term_at(index) == term
         return begin_new_cluster(
             storage,
             survivor.cluster_id,
             settings.address,
             last_term=log.last_term,
             last_log_time=log.last_log_time,
-            shared_index=log.base.index,  # the lost majority may have replaced any later entry
+            shared_index=index if is_in_log else log.base.index,  # the lost majority may have replaced any later entry
         )

@@ -178,6 +178,13 @@ def test_since_zero_begins_with_the_first_entry(node):
     assert not any(isinstance(each, FeedReset) for each in changes_after(0))
 
 
+def test_a_position_of_a_cluster_that_began_later_gives_a_reset(node):
+    """The restore was a mistake, and the old cluster continues."""
+    Article.objects.create(title="ale")
+    node.settle()
+    assert changes_after(1_800_000_000_000_000) == [FeedReset(node.machine.last_applied)]
+
+
 def test_the_feed_is_not_read_inside_a_transaction(node):
     feed = changes(0)
     with transaction.atomic(), pytest.raises(InsideTransaction, match="outside atomic"):

@@ -3,6 +3,7 @@
 import datetime
 import enum
 import re
+import uuid
 from pathlib import Path
 
 import pytest
@@ -22,6 +23,7 @@ from raftlog.contrib.backups.store import BackupStore
 from raftlog.exceptions import HistoryUnavailable, InsideTransaction, PermanentError
 from raftlog.operations.inspection import kept_entries
 from raftlog.operations.inspection.committed_log import LogPosition
+from raftlog.operations.recovery.cluster_ids import new_cluster_id
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.log_base import LogBase
@@ -294,6 +296,46 @@ def test_the_history_continues_across_restores_without_the_calls_that_they_undid
     files.compact()  # only the undone entries have these indexes now
     with pytest.raises(HistoryUnavailable, match=f"entry {last + 1} is no longer kept"):
         names()
+
+
+def begin_cluster(leader, new_id, shared_index):
+    leader.log_time += SECOND
+    members = {"a": Server("ws://a")}, ("a",)
+    begun = Configuration(new_id, *members, recovered_from=CLUSTER, shared_index=shared_index)
+    leader.propose([encode_configuration(begun)], 60, lambda outcomes: None)
+    leader.settle()
+
+
+def test_a_position_that_a_restore_has_undone_is_refused_however_long_the_log_grows(five_calls, leader):
+    *_, e = five_calls
+    begin_cluster(leader, new_cluster_id(drill=False), e.index)
+    for name in "fgh":
+        add_item.propose(name=name)
+    calls = raftlog.history(e.position)
+    f, g, _ = calls
+    assert (names(f.position), names(g.index), names(calls.last_index)) == (["g", "h"], ["h"], [])
+    of_sibling = f.index - SECOND  # an earlier restore of the same backup
+    for undone in (e.index + 1, e.index + 3, (e.index + 3, 0), of_sibling):
+        with pytest.raises(HistoryUnavailable, match="has removed from the history"):
+            raftlog.history(undone)
+
+
+def test_a_position_that_a_recovery_may_have_replaced_is_refused(five_calls, leader):
+    *_, d, e = five_calls
+    begin_cluster(leader, new_cluster_id(drill=False), d.index)
+    with pytest.raises(HistoryUnavailable, match="has removed from the history"):
+        raftlog.history(e.position)
+    [kept] = raftlog.history(d.position)
+    assert (kept.arguments, names(kept.position)) == (e.arguments, [])
+
+
+def test_a_cluster_that_an_earlier_release_has_restored_keeps_its_positions(five_calls, leader):
+    begin_cluster(leader, uuid.uuid4().hex, five_calls[-1].index)
+    add_item.propose(name="f")
+    leader.settle()
+    saved = leader.machine.last_applied
+    add_item.propose(name="g")
+    assert names(saved) == ["g"]
 
 
 def test_the_entries_of_a_copy_are_not_in_the_history(five_calls, files):

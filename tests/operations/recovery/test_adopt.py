@@ -1,6 +1,7 @@
 """A stock database becomes the first state of a cluster, and a stock database again."""
 
 import sqlite3
+import uuid
 from contextlib import closing
 
 import pytest
@@ -12,6 +13,7 @@ from django.test import override_settings
 from raftlog import conf
 from raftlog.apply.metadata.changes import read_feed
 from raftlog.apply.metadata.position import check_position
+from raftlog.apply.metadata.positions import read_positions
 from raftlog.client.node_log import log_replaced
 from raftlog.client.transaction_log import InlineLog
 from raftlog.exceptions.apply import DatabaseNotAdopted
@@ -112,8 +114,26 @@ def test_the_change_feed_does_not_claim_to_have_the_adopted_rows(databases, sett
     with default_database(ours):
         adopt(settings)
         with local_reads():  # no node runs
-            assert read_feed(connection, after=0, limit=1).began_after == 1
+            stretch = read_feed(connection, after=0, limit=1)
+            assert 0 < stretch.began_after == stretch.applied_index
         connection.close()
+
+
+@pytest.mark.parametrize("is_earlier_release", [False, True])
+def test_positions_of_a_lost_log_are_not_those_of_the_new_one(databases, settings, monkeypatch, is_earlier_release):
+    """The readers of a cluster that an earlier release has adopted have saved its plain indexes."""
+    if is_earlier_release:
+        monkeypatch.setattr("raftlog.operations.recovery.adopt.new_cluster_id", lambda drill: uuid.uuid4().hex)
+    _, ours = databases
+    with default_database(ours):
+        adopt(settings)
+        with local_reads():
+            stretch = read_feed(connection, after=30, limit=1)
+            positions = read_positions(connection, stretch.cluster_id)
+        connection.close()
+    assert positions.of_index(1) == stretch.applied_index
+    assert positions.index_of(0) == 0
+    assert (positions.index_of(30), stretch.began_after > 30) == ((30, False) if is_earlier_release else (None, True))
 
 
 @pytest.fixture

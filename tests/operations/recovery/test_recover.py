@@ -156,6 +156,11 @@ def check(settings, position):
         storage.close()
 
 
+@pytest.mark.parametrize(("applied", "shared"), [((5, 3), 5), ((5, 4), 0), ((6, 3), 0)])
+def test_what_the_survivor_has_applied_is_shared_with_the_old_cluster(settings, directory, applied, shared):
+    assert execute_plan(make_plan(survivors.read(directory), []), settings, applied).shared_index == shared
+
+
 def test_the_log_continues_as_that_of_a_cluster_of_one(settings, directory):
     plan = make_plan(survivors.read(directory), [])
     assert (plan.survivor.last_index, plan.survivor.last_term, plan.later_term) == (5, 3, 4)
