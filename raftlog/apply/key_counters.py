@@ -2,17 +2,43 @@
 
 A counter is a table's row in sqlite_sequence, or a PostgreSQL sequence. Each engine's `key_counters` module implements
 this interface.
+
+A restore keeps the used keys in the definition of a view. Unlike the rows of a table, that is replicated by a single
+statement, which every release can apply.
 """
 
+import re
 from abc import ABC, abstractmethod
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, Final, NamedTuple
+from urllib.parse import parse_qsl, urlencode
 
 from raftlog.apply.administration import engine_module
 from raftlog.apply.transactions.write_set import WriteSet
 
 type Counters = dict[str, int]  # a counter's name -> the last key that it has issued
+
+USED_KEYS_VIEW: Final = "raftlog_usedkeys"
+_VIEW_QUERY: Final = re.compile(r"SELECT '([^']*)'(?:::text)? AS used_keys\b")
+
+
+class Counter(NamedTuple):
+    """A counter that exists in a database."""
+
+    name: str
+    identity: int = 0  # tells it from a dropped one of the same name, if one statement can replace a counter
+
+
+def view_query(counters: Counters) -> str:
+    """Return the query of USED_KEYS_VIEW."""
+    return f"SELECT '{urlencode(counters)}' AS used_keys"
+
+
+def counters_in(definitions: Iterable[str]) -> Counters:
+    """Return the counters in those of these statements that have a view_query()."""
+    found = filter(None, map(_VIEW_QUERY.search, definitions))
+    return {name: int(key) for match in found for name, key in parse_qsl(match[1])}
 
 
 class KeyCounters(ABC):
@@ -20,6 +46,12 @@ class KeyCounters(ABC):
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
+        self.kept: Counters = {}  # by earlier restores, in everything that has been read or followed
+        self.renamed: set[str] = set()  # counters that may have continued under another name
+
+    def _keep(self, definitions: Iterable[str]) -> None:
+        for name, key in counters_in(definitions).items():
+            self.kept[name] = max(self.kept.get(name, 0), key)
 
     @abstractmethod
     def read_database(self) -> Counters:
@@ -38,7 +70,19 @@ class KeyCounters(ABC):
 
     @abstractmethod
     def raising(self, counters: Counters, base: int) -> WriteSet:
-        """Return the write set for the entry after `base` that raises those of these counters that exist."""
+        """Return the write set for the entry after `base` that keeps these counters, and raises those that exist."""
+
+    @abstractmethod
+    def read_kept(self, cursor: Any) -> Counters:
+        """Return the counters that restores have kept in the cursor's database."""
+
+    @abstractmethod
+    def existing(self, cursor: Any) -> set[Counter]:
+        """Return the counters of the cursor's database."""
+
+    @abstractmethod
+    def continue_after(self, counter: Counter, key: int) -> None:
+        """Make an existing counter issue only higher keys, through the connection, so that this is replicated."""
 
 
 def key_counters_of(connection: Any) -> KeyCounters:

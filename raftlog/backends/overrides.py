@@ -14,6 +14,8 @@ from django.db.transaction import TransactionManagementError
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES
 from raftlog.conf import current_settings
+lazy from raftlog.apply.key_counters import USED_KEYS_VIEW
+lazy from raftlog.backends.used_keys import NewCounters
 
 
 class OwnTablesHidden(BaseDatabaseIntrospection):
@@ -21,7 +23,7 @@ class OwnTablesHidden(BaseDatabaseIntrospection):
 
     @override
     def get_table_list(self, cursor: Any) -> list[Any]:
-        return [table for table in super().get_table_list(cursor) if table.name not in OWN_TABLES]
+        return [table for table in super().get_table_list(cursor) if table.name not in (*OWN_TABLES, USED_KEYS_VIEW)]
 
 
 class ReadOnlyShell(BaseDatabaseClient):
@@ -71,9 +73,13 @@ class _LockCheckingCompiler(SQLCompiler):
 
 
 class LockingSchemaEditor(BaseDatabaseSchemaEditor):
-    """Holds the cluster's write lock while the editor is open, even across transactions (rule: schema entries)."""
+    """Holds the cluster's write lock while the editor is open, even across transactions (rule: schema entries).
+
+    New counters are raised after each statement, because the next operation may insert rows (rule: used keys).
+    """
 
     connection: Any
+    _new_counters: NewCounters | None = None
 
     @override
     def __enter__(self) -> Any:
@@ -81,6 +87,8 @@ class LockingSchemaEditor(BaseDatabaseSchemaEditor):
             self.connection.ensure_connection()
             self.connection.local_transaction.lock_schema()
         try:
+            if not self.collect_sql:
+                self._new_counters = NewCounters(self.connection)
             return super().__enter__()
         except BaseException:
             self._unlock_schema()
@@ -89,9 +97,24 @@ class LockingSchemaEditor(BaseDatabaseSchemaEditor):
     @override
     def __exit__(self, *exc_info: Any) -> None:
         try:
+            if exc_info[0] is None and not self.connection.needs_rollback:
+                self._skip_used_keys()  # RunPython may have created a table with a cursor
+        except BaseException as error:
+            super().__exit__(type(error), error, error.__traceback__)
+            raise
+        else:
             super().__exit__(*exc_info)
         finally:
             self._unlock_schema()
+
+    @override
+    def execute(self, sql: Any, params: Any = ()) -> None:
+        super().execute(sql, params)
+        self._skip_used_keys()
+
+    def _skip_used_keys(self) -> None:
+        if self._new_counters is not None:
+            self._new_counters.skip_used_keys()
 
     def _unlock_schema(self) -> None:
         if not self.collect_sql and self.connection.connection is not None:

@@ -1,8 +1,9 @@
 """Stops a node from serving once a restore has replaced its cluster (rule: replaced clusters).
 
-A restore records the incarnation of the data directory that it moves aside. A node asks for that record at the logged
-address of each voter to which it is not connected. The request uses an authenticated client connection, because a node
-of another cluster refuses a peer before either side has proved that it has the secret.
+A restore records the incarnation of the data directory that it moves aside, and the cluster IDs and incarnations in its
+backup. A node asks for that record at the logged address of each voter to which it is not connected. The request uses
+an authenticated client connection, because a node of another cluster refuses a peer before either side has proved that
+it has the secret.
 """
 
 import logging
@@ -32,7 +33,7 @@ TIMEOUT: Final = 2.0  # seconds for an answer. At startup, a host that is down m
 
 class ReplacedIncarnations(msgspec.Struct, frozen=True):
     cluster_id: str  # of the answering node
-    incarnations: Sequence[str]  # of the data directories that restores on its host have moved aside
+    incarnations: Sequence[str]  # of the data directories that restores on its host have replaced, and cluster IDs
 
 
 class GetReplacedIncarnations(NodeRequest[ReplacedIncarnations], frozen=True, tag="replaced_incarnations"):
@@ -84,7 +85,8 @@ class RestoreCheck(Component):
         )
         known = {cluster_id, *(each.new_cluster_id for each in self._restores)}
         for voter, answer in answers.items():
-            if voters[voter].incarnation in answer.incarnations and answer.cluster_id not in known:
+            is_replaced = voters[voter].incarnation in answer.incarnations or cluster_id in answer.incarnations
+            if is_replaced and answer.cluster_id not in known:
                 return FoundRestore(voter, cluster_id, answer.cluster_id)
         return None
 

@@ -58,6 +58,12 @@ def test_only_a_restore_over_the_voter_at_its_recorded_address_counts(stops):
     assert stops({"ws://a": restored_over("a")})
 
 
+def test_a_restore_of_this_clusters_backup_counts_although_it_has_found_no_directory(stops):
+    assert not stops({"ws://a": ReplacedIncarnations("new", ["another"])})
+    assert not stops({"ws://copy": ReplacedIncarnations("new", ["old"])})
+    assert stops({"ws://a": ReplacedIncarnations("new", ["old"])})
+
+
 def test_a_joining_node_ignores_the_configurations_from_before_the_restore(stops):
     assert not stops({"ws://a": restored_over("a")}, SERVERS | {"b": Server("ws://b", "0" * 32)})
 

@@ -90,8 +90,10 @@ def test_new_behaviour_begins_everywhere_once_the_last_member_is_upgraded_and_ol
 
         backup = str(tmp_path / "backup.raftlog")
         a.manage("raft", "backup", backup)
+        backed_up = stored(a)
+        cluster.kill("abc")
         with pytest.raises(RaftlogError, match=TOO_OLD):
             d.manage("raft", "restore", backup, "--replace", "--yes")
         install(d, NEW)
         d.manage("raft", "restore", backup, "--replace", "--yes")
-        assert stored(d) == stored(a)
+        assert stored(d) == backed_up

@@ -1,4 +1,4 @@
-"""A restored cluster runs beside the old one, by mistake or as a drill. On real processes, with both engines."""
+"""A restored cluster replaces the old one, or runs beside it. On real processes, with both engines."""
 
 import contextlib
 import json
@@ -24,6 +24,27 @@ from benchmarks.site.models import Row
 from raftlog.models import ScheduledCall
 """
 MAKE_DUE = "assert ScheduledCall.objects.update(run_after=1) == 1"
+MODEL = """
+from django.db import connection, models
+
+class Voucher(models.Model):
+    class Meta:
+        app_label = "later"
+"""
+RELEASE = f"""{MODEL}
+with connection.schema_editor() as editor:
+    editor.create_model(Voucher)
+    print(Voucher.objects.create().pk, Voucher.objects.create().pk)
+"""
+# SQLite rebuilds the table for this field, and would continue after its highest row.
+REBUILD = f"""{MODEL}
+Voucher.objects.all().delete()
+field = models.IntegerField(default=1)
+field.contribute_to_class(Voucher, "value")
+with connection.schema_editor() as editor:
+    editor.add_field(Voucher, field)
+print(Voucher.objects.create().pk)
+"""
 
 
 @pytest.fixture(params=VENDORS)
@@ -65,15 +86,23 @@ def assert_out_of_service(host):
             host.shell(IMPORTS + code)
 
 
-def test_old_members_stop_serving_until_the_operator_decides(cluster, tmp_path):
+@pytest.mark.parametrize("is_emptied", [False, True])
+def test_old_members_stop_serving_until_the_operator_decides(cluster, tmp_path, is_emptied):
     a, b, c = cluster
     cluster.begin("--run-syncdb")
     write(a, "1")
     a.manage("raft", "backup", str(tmp_path / "file"))
     a.stop()
     write(b, "2")
-    a.manage("raft", "restore", str(tmp_path / "file"), "--replace", "--move-aside", "all")
-    a.start()
+    restore = ["raft", "restore", str(tmp_path / "file"), "--replace", "--move-aside", "all"]
+    with pytest.raises(RaftlogError, match="second cluster"):
+        a.manage(*restore)
+    cluster.kill("bc")
+    if is_emptied:
+        a.manage("raft", "recover", "--rejoin", "--move-aside", "all")
+    a.manage(*restore)
+    for host in cluster:
+        host.start()
     cluster.wait_for(lambda found: all(has_stopped_serving(found[name]) for name in "bc"), TIMEOUT, "b and c notice")
     assert_out_of_service(b)
     assert_out_of_service(c)
@@ -143,3 +172,24 @@ def test_deleted_rows_are_fetched_from_a_drill_while_the_site_keeps_running(clus
     follow("fetch-rows", cluster, words, on="b")
     follow("load-rows", cluster, words)
     assert rows(production) == "deleted later lost updated"
+
+
+def test_a_host_that_has_joined_the_restored_cluster_skips_the_used_keys(cluster, tmp_path):
+    a, b, c = cluster
+    cluster.begin("--run-syncdb")
+    a.manage("raft", "backup", str(tmp_path / "file"))
+    assert a.shell(RELEASE) == "1 2"
+    cluster.wait_all_applied(TIMEOUT)
+    cluster.kill("abc")
+    a.manage("raft", "restore", str(tmp_path / "file"), "--replace", "--move-aside", "all")
+    for host in (b, c):
+        host.manage("raft", "recover", "--rejoin", "--move-aside", "all")
+    cluster.start()
+    cluster.wait_for(lambda found: all(found.values()), TIMEOUT, "all nodes are up")
+    a.manage("raft", "add")
+
+    assert b.shell(RELEASE) == "3 4"
+    a.manage("raft", "transfer", "c")
+    assert int(c.shell(f"{MODEL}\nprint(Voucher.objects.create().pk)")) > 4
+    assert int(c.shell(REBUILD)) > 2
+    a.manage("raft", "check-replicas")

@@ -1,31 +1,38 @@
 """Reads and raises PostgreSQL's sequences. apply.key_counters.KeyCounters documents the methods.
 
-A sequence is named as in an entry: with its schema, and quoted where necessary.
+A sequence is named as in an entry: with its schema, and quoted where necessary. It keeps its name if its table is
+renamed, so in a database it also counts under the name that it would have in a new table.
 """
 
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from raftlog.apply.administration import administration_of
-from raftlog.apply.key_counters import Counters, KeyCounters
-from raftlog.apply.transactions.write_set import SequencePositions, WriteSet
-from raftlog.backends.postgresql.snapshot.sql_dump import sequence_positions
-
-_USED_SEQUENCES: Final = (
-    "SELECT format('%I.%I', schemaname, sequencename), last_value FROM pg_sequences "
-    "WHERE schemaname !~ '^(pg_|raftlog$|raftlog_replaced_)' "
-    "AND last_value IS NOT NULL AND increment_by > 0 AND NOT cycle"
+from raftlog.apply.key_counters import USED_KEYS_VIEW, Counter, Counters, KeyCounters, counters_in, view_query
+from raftlog.apply.transactions.write_set import (
+    HAS_STATEMENTS,
+    SequencePositions,
+    Statement,
+    StatementResult,
+    WriteSet,
 )
+from raftlog.backends.postgresql.snapshot.sql_dump import sequence_positions
+from raftlog.sql.files import load_sql
+
+_SQL: Final = load_sql(__name__, view=USED_KEYS_VIEW)
+# No server has this version, so hosts compare the names of the view's objects, and not their digests.
+_ANY_SERVER: Final = 0
 
 
 class DatabaseKeyCounters(KeyCounters):
     def read_database(self) -> Counters:
         with administration_of(self.connection).querying() as query:
-            return dict(query(_USED_SEQUENCES))
+            self._keep(sql for (sql,) in query(_SQL["view_definition"]))
+            return dict(query(_SQL["used_sequences"]))
 
     def read_backup(self, path: Path, size: int) -> Counters:
-        positions = sequence_positions(path, size)
+        positions = sequence_positions(path, size, on_view=lambda sql: self._keep([sql]))
         return {name: _last_key(last, is_called) for name, last, is_called in positions if not _is_own(name)}
 
     def follow(self, write_set: WriteSet) -> Iterator[tuple[str, int]]:
@@ -33,13 +40,35 @@ class DatabaseKeyCounters(KeyCounters):
             if isinstance(step, SequencePositions):
                 for name, last, is_called in step.positions:
                     yield name, _last_key(last, is_called)
+            elif isinstance(step, Statement):
+                self._keep([step.sql])
 
     def raising(self, counters: Counters, base: int) -> WriteSet:
         """Without a base, an entry moves a sequence only forward once any entry has written (rule: sequences).
 
-        Until then the sequences are those of the backup, and the caller passes only higher values.
+        Until then the sequences are those of the backup, and the caller passes no lower values.
         """
-        return WriteSet.of_steps([SequencePositions([(name, key, True) for name, key in counters.items()])])
+        with administration_of(self.connection).querying() as query:
+            [(view,)] = query(_SQL["view_name"])
+        names = (f"view {view}", f"column {view}.used_keys", f"query of {view}", f"owner and privileges of {view}")
+        result = StatementResult(_ANY_SERVER, dict.fromkeys(names, b"exists"), [], [], [])
+        keeping = Statement(f"CREATE OR REPLACE VIEW {view} AS {view_query(counters)}", [], result=result)
+        positions = SequencePositions([(name, key, True) for name, key in counters.items()])
+        return WriteSet.of_steps([keeping, positions], flags=HAS_STATEMENTS)
+
+    def read_kept(self, cursor: Any) -> Counters:
+        cursor.execute(_SQL["view_definition"])
+        return counters_in(sql for (sql,) in cursor.fetchall())
+
+    def existing(self, cursor: Any) -> set[Counter]:
+        cursor.execute(_SQL["sequences"])
+        return {Counter(name, oid) for name, oid in cursor.fetchall()}
+
+    def continue_after(self, counter: Counter, key: int) -> None:
+        with self.connection.cursor() as cursor:
+            cursor.execute(_SQL["lagging_sequence"], {"oid": counter.identity, "key": key})
+            for name, last in cursor.fetchall():
+                cursor.execute("SELECT setval(%s, %s)", [name, last])
 
 
 def _last_key(last: int, is_called: bool) -> int:

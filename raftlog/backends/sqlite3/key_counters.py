@@ -1,5 +1,6 @@
 """Reads and raises SQLite's auto-increment counters. apply.key_counters.KeyCounters documents the methods."""
 
+import re
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
@@ -9,7 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.apply.administration import Query, administration_of
-from raftlog.apply.key_counters import Counters, KeyCounters
+from raftlog.apply.key_counters import USED_KEYS_VIEW, Counter, Counters, KeyCounters, counters_in, view_query
 from raftlog.apply.transactions.table_schema import is_replicated
 from raftlog.apply.transactions.write_set import (
     FAST_PATH,
@@ -27,6 +28,7 @@ from raftlog.apply.transactions.write_set import (
 from raftlog.backends.sqlite3.connection.side import file_uri
 from raftlog.backends.sqlite3.tables.counters import LAST_KEY
 from raftlog.exceptions.storage import SnapshotError
+from raftlog.operations.moving.sequences import continue_after
 
 # SQLite creates sqlite_sequence together with the first table that needs it, which the restored database may lack.
 _CREATE_COUNTERS: Final = (
@@ -40,6 +42,9 @@ _ADD_COUNTER: Final = (
 )
 # follow() recognizes this statement in archives by its text.
 _RAISE_COUNTER: Final = "UPDATE main.sqlite_sequence SET seq = max(seq, :key) WHERE name = :name"
+_COUNTED_TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND sql LIKE '%AUTOINCREMENT%'"
+_VIEW_DEFINITION: Final = f"SELECT sql FROM sqlite_master WHERE type = 'view' AND name = '{USED_KEYS_VIEW}'"
+_RENAME: Final = re.compile(r'^\s*ALTER\s+TABLE\s+"?([^"]+?)"?\s+RENAME\s+TO\b', re.IGNORECASE)
 
 
 class DatabaseKeyCounters(KeyCounters):
@@ -47,10 +52,18 @@ class DatabaseKeyCounters(KeyCounters):
         super().__init__(connection)
         self._counters: Counters = {}  # after the backups and entries so far
         self._key_columns: dict[bytes, tuple[int, ...]] = {}  # their positions, by the digest of a table schema
+        self._tables: set[str] = set()  # with a counter, in the databases and backups so far
 
     def read_database(self) -> Counters:
         with administration_of(self.connection).querying() as query:
-            return _read_counters(query)
+            return self._read(query)
+
+    def _read(self, query: Query) -> Counters:
+        self._keep(sql for (sql,) in query(_VIEW_DEFINITION))
+        if tables := {name for (name,) in query(_COUNTED_TABLES)}:
+            self.renamed |= self._tables - tables  # a dropped table looks the same
+            self._tables |= tables
+        return _read_counters(query)
 
     def read_backup(self, path: Path, size: int) -> Counters:
         try:
@@ -59,7 +72,7 @@ class DatabaseKeyCounters(KeyCounters):
                 def query(sql: str) -> list[Any]:
                     return backup.execute(sql).fetchall()
 
-                counters = _read_counters(query)
+                counters = self._read(query)
                 encoded = _rows_if_exists(query, "encoded", "raftlog_columnnames")
         except sqlite3.Error as error:
             raise SnapshotError(f"the counters in {path} cannot be read: {error}. Use another backup") from error
@@ -88,16 +101,30 @@ class DatabaseKeyCounters(KeyCounters):
                     yield self._advance(step.table, step.value or 0)
                 case Statement(parameters={"name": str(table), "key": int(key)}) if step.sql == _RAISE_COUNTER:
                     yield self._advance(table, key)
+                case Statement():
+                    self._keep([step.sql])
+                    self.renamed.update(_RENAME.findall(step.sql))
 
     def raising(self, counters: Counters, base: int) -> WriteSet:
         """Statements compare each counter when they are applied, whereas a SequenceSet could lower it."""
         steps: list[Step] = [Statement(sql, []) for sql in _CREATE_COUNTERS]
+        steps.append(Statement(f"DROP VIEW IF EXISTS main.{USED_KEYS_VIEW}", []))
+        steps.append(Statement(f"CREATE VIEW main.{USED_KEYS_VIEW} AS {view_query(counters)}", []))
         for table, key in counters.items():
             steps.append(Statement(_ADD_COUNTER, {"name": table}))
             steps.append(Statement(_RAISE_COUNTER, {"name": table, "key": key}))
         # A new schema version of a table rejects keys that were allocated from its old counter (rule: keys in order).
         altered = [Altered(table, None, is_unchanged=True) for table in counters]
         return msgspec.structs.replace(WriteSet.of_steps(steps, flags=HAS_STATEMENTS), base=base, altered=altered)
+
+    def read_kept(self, cursor: Any) -> Counters:
+        return counters_in(sql for (sql,) in cursor.execute(_VIEW_DEFINITION).fetchall())
+
+    def existing(self, cursor: Any) -> set[Counter]:
+        return {Counter(name) for (name,) in cursor.execute(_COUNTED_TABLES).fetchall()}
+
+    def continue_after(self, counter: Counter, key: int) -> None:
+        continue_after(self.connection.alias, counter.name, key)
 
     def _add_schemas(self, column_names: list[ColumnNames]) -> None:
         self._key_columns.update((each.digest, each.key) for each in column_names)

@@ -2,8 +2,8 @@
 
 The data directory is created as if the log had been compacted up to the snapshot. The archived entries are appended up
 to the goal, followed by a configuration with this node as the only voter. A sole voter commits its whole log, so the
-node applies these entries at startup like any others. A last entry raises the counters of primary keys that have been
-used since (rule: used keys).
+node applies these entries at startup like any others. A last entry records the primary keys that have been used since,
+and raises their counters (rule: used keys).
 
 The new cluster ID is written to the directory's metadata first and to the log last. A node refuses to start if the two
 differ, so an interrupted restore is never mistaken for a complete one.

@@ -43,8 +43,7 @@ class LaterFiles(NamedTuple):
 
 
 class UsedKeys(NamedTuple):
-    counters: Counters  # those that may be ahead of the restored state's
-    missing: Counters  # those of them that the restored state lacks, and that therefore cannot be raised
+    counters: Counters  # those that may be ahead of the restored state's, and those that earlier restores have kept
     has_database: bool  # whether the replaced database continues the restored state, and so shows the latest keys
     known_until: int  # the log time up to which the backup and the storage show them
     problems: list[str]  # what could not be read
@@ -61,9 +60,7 @@ def find_used_keys(
         if later is not None:
             search.read_storage(later, restored)
     has_database = search.read_database(header, restored)
-    counters = search.counters_to_raise()
-    missing = {name: key for name, key in counters.items() if name not in search.existing}
-    return UsedKeys(counters, missing, has_database, search.known_until, search.problems)
+    return UsedKeys(search.counters_to_raise(), has_database, search.known_until, search.problems)
 
 
 class _Search:
@@ -77,23 +74,30 @@ class _Search:
         self._fragments = FragmentStore(temporary.cursor(), "", "?")
         self._restored: Counters = {}  # those of the backup that no restored entry moves
         self._highest: Counters = {}  # after the restored state
-        self.existing: set[str] = set()  # the tables and counters of the restored state
+        self._existing: set[str] = set()  # the tables and counters of the restored state
         self.known_until = 0
         self.problems: list[str] = []
 
     def counters_to_raise(self) -> Counters:
-        return {name: key for name, key in sorted(self._highest.items()) if key > self._restored.get(name, 0)}
+        kept = self._engine.kept
+        # Any counter that the restored state lacks may be a renamed one, whose old name is in use until `migrate`.
+        later = [key for name, key in self._highest.items() if name not in self._existing and key > kept.get(name, 0)]
+        self._add((name, max(later, default=0)) for name in self._engine.renamed & self._existing)
+        self._add((name, max(key, self._restored.get(name, 0))) for name, key in kept.items())
+        highest = sorted(self._highest.items())
+        return {name: key for name, key in highest if name in kept or key > self._restored.get(name, 0)}
 
     def read_restored(self, path: Path, header: SnapshotHeader, entries: Iterable[EntryBatch]) -> LogPosition:
         """Return the last entry that is restored."""
         self._restored = self._engine.read_backup(path, header.database_bytes)
-        self.existing = {*header.rows, *self._restored}
+        self._existing = {*header.rows, *self._restored}
         last = LogPosition.of_base(header.base)
         for batch in entries:
             for name, _ in self._follow(batch):
                 self._restored.pop(name, None)
-                self.existing.add(name)
+                self._existing.add(name)
             last = LogPosition.in_batch(batch, batch.last_index)
+        self._engine.renamed.clear()  # these renames are restored
         self.known_until = last.log_time or header.created_at
         return last
 

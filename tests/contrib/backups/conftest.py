@@ -4,13 +4,29 @@ import pytest
 
 from raftlog.apply.metadata.former_clusters import Origin
 from raftlog.conf import load_settings
-from raftlog.contrib.backups import archiver, newest
+from raftlog.contrib.backups import archiver, newest, old_cluster
 from raftlog.contrib.backups.storage import BackupStorage
 from raftlog.contrib.backups.store import BackupStore
+from raftlog.exceptions.proposals import NodeUnavailable
 from tests.contrib.backups.fakes import CLUSTER_ID
 from tests.operations.recovery.conftest import replicated
 
 __all__ = ["replicated"]
+
+
+@pytest.fixture(autouse=True)
+def answers(monkeypatch):
+    """The status or error that a restore gets from each address. The addresses in these backups are made up."""
+    by_address = {}
+
+    def fetch_status(settings, address, timeout):
+        answer = by_address.get(address, ConnectionRefusedError())
+        if isinstance(answer, Exception):
+            raise NodeUnavailable("cannot connect") from answer
+        return answer
+
+    monkeypatch.setattr(old_cluster, "fetch_status", fetch_status)
+    return by_address
 
 
 @pytest.fixture

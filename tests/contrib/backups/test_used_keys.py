@@ -2,8 +2,6 @@
 
 import io
 import json
-import re
-from datetime import UTC, datetime
 
 import msgspec
 import pytest
@@ -13,94 +11,21 @@ from django.db import connection, connections
 from raftlog.apply.key_counters import key_counters_of
 from raftlog.apply.port import port_of
 from raftlog.apply.transactions import fragments
-from raftlog.apply.transactions.write_set import FAST_PATH, SequencePositions, encode_write_set
-from raftlog.conf import load_settings
-from raftlog.contrib.backups.archive import Piece, save_piece
+from raftlog.apply.transactions.write_set import FAST_PATH, encode_write_set
+from raftlog.backends.postgresql.catalog.definitions import Tracker
 from raftlog.contrib.backups.make import back_up_to_file
-from raftlog.contrib.backups.names import StoredSnapshot, new_id
-from raftlog.contrib.backups.storage import BackupStorage
-from raftlog.contrib.backups.store import BackupStore
-from raftlog.operations.inspection.committed_log import LogPosition
-from raftlog.operations.recovery.empty import empty_database
 from raftlog.operations.recovery.new_cluster import open_directory
 from raftlog.raft.consensus.entries import FRAGMENT
 from raftlog.raft.consensus.log_base import LogBase
-from raftlog.snapshots.signing import signing_keys
-from tests.apply.log import CLUSTER, START, apply_all, batch, inserting, opened
-from tests.apply.machines import new_machine
+from tests.apply.log import CLUSTER, inserting
 from tests.apply.warehouse.models import Item
 from tests.contrib.backups.fakes import overwrite
-from tests.contrib.backups.restored import MEMBERS, start
+from tests.contrib.backups.site import FROM_STORAGE, REPLACE, site
+from tests.marks import LONG_POSTGRESQL
 
-REPLACE = ("--replace", "--move-aside", "all")
-FROM_STORAGE = ("--storage", "backups", *REPLACE)
+__all__ = ["site"]  # the fixture
+
 WARNING = "may be issued again"
-
-
-class Site:
-    """A host whose first backup has the item with the key 1."""
-
-    def __init__(self, directory):
-        self.settings, self.directory = load_settings(), directory
-        self.store = BackupStore(BackupStorage(self.settings, "backups"), "raftlog", CLUSTER)
-        self.log = opened()
-        self.insert(1)
-        self.first_backup, self.first_index = self.back_up(), len(self.log.payloads)
-
-    def inserting(self, key):
-        write_set = inserting(Item(pk=key, name=f"item {key}", stock=0), base=len(self.log.payloads))
-        if connection.vendor == "postgresql":
-            write_set.steps.append(SequencePositions([("public.warehouse_item_id_seq", key, True)]))
-        return write_set
-
-    def insert(self, key):
-        self.log.add(self.inserting(key))
-
-    def apply(self):
-        machine = new_machine("default")
-        apply_all(machine, self.log.payloads[machine.last_applied :])
-        machine.close()
-        connection.close()
-
-    def back_up(self):
-        self.apply()
-        path = self.directory / f"backup-{len(self.log.payloads)}"
-
-        def describe(index, term):
-            return LogBase(index=index, term=term, log_time=START, configuration_index=1, configuration=MEMBERS)
-
-        header = back_up_to_file("default", path, describe, lambda done, total: None)
-        with path.open("rb") as file:
-            self.store.save(StoredSnapshot(LogPosition.of_base(header.base), datetime.now(UTC), new_id()), file)
-        return str(path)
-
-    def archive(self):
-        entries = batch(self.log.payloads[self.first_index :], self.first_index + 1)
-        piece = Piece(CLUSTER, LogPosition(self.first_index, 1, START), [entries])
-        return save_piece(self.store, piece, signing_keys(self.settings.secret_keys)[0])
-
-    def lose_database(self):
-        empty_database(self.settings, "lost")
-
-    def restore(self, *arguments):
-        output = io.StringIO()
-        call_command("raft", "restore", *map(str, arguments), stdout=output, stderr=io.StringIO())
-        return output.getvalue()
-
-    def last_key(self):
-        """Apply the restored log, and return the key after which the items continue."""
-        start(self.settings)
-        counters = key_counters_of(connection).read_database()
-        connection.close()
-        return counters["warehouse_item" if connection.vendor == "sqlite" else "public.warehouse_item_id_seq"]
-
-
-@pytest.fixture
-def site(replicated, settings, tmp_path):
-    storage = {"BACKEND": "django.core.files.storage.FileSystemStorage", "OPTIONS": {"location": tmp_path / "store"}}
-    settings.STORAGES = {"backups": storage}
-    settings.RAFTLOG = {"CLUSTER": "raftlog", "NODE_ID": "a", "DATA_DIR": tmp_path / "data"}
-    return Site(tmp_path)
 
 
 def test_keys_continue_after_those_of_the_replaced_database(site):
@@ -184,14 +109,75 @@ def test_a_restore_that_is_interrupted_and_repeated_keeps_the_keys(site, monkeyp
     assert site.last_key() == 7
 
 
-def test_a_table_that_the_restored_state_lacks_is_named(site):
+def create(table):
     key = "integer PRIMARY KEY AUTOINCREMENT" if connection.vendor == "sqlite" else "serial PRIMARY KEY"
+    return f"CREATE TABLE {table} (id {key})"
+
+
+def release(*statements):
+    """Change the database that will be replaced."""
     with port_of(connections["default"]).applying(), connection.cursor() as cursor:
-        cursor.execute(f"CREATE TABLE later (id {key})")
-        cursor.execute("INSERT INTO later DEFAULT VALUES")
+        for statement in statements:
+            cursor.execute(statement)
     connection.close()
-    assert re.search(r"The restored state has no \S*later\S* \(up to 1\),", site.restore(site.first_backup, *REPLACE))
-    assert site.last_key() == 1
+
+
+def first_key_after(*statements, table="later"):
+    """Run a migration, which ends by inserting a row, and return that row's key."""
+    with connection.schema_editor() as editor, connection.cursor() as cursor:
+        for statement in statements:
+            editor.execute(statement)
+        cursor.execute(f"INSERT INTO {table} DEFAULT VALUES RETURNING id")
+        [(key,)] = cursor.fetchall()
+    connection.close()
+    return key
+
+
+@pytest.mark.parametrize("restores", [1, 2])
+@pytest.mark.parametrize("is_renamed_before", [False, True])
+@pytest.mark.parametrize("is_renamed_after", [False, True])
+def test_a_table_that_is_created_or_renamed_again_reuses_no_key(site, restores, is_renamed_before, is_renamed_after):
+    def creating(is_renamed, name):
+        return [create(name), f"ALTER TABLE {name} RENAME TO later"] if is_renamed else [create("later")]
+
+    release(*creating(is_renamed_before, "one"), *["INSERT INTO later DEFAULT VALUES"] * 3)
+    for _ in range(restores):
+        site.restore(site.first_backup, *REPLACE)
+        assert site.last_key() == 1
+    assert "raftlog_usedkeys" not in connection.introspection.table_names(include_views=True)
+    assert first_key_after(*creating(is_renamed_after, "another")) == 4
+
+
+@pytest.mark.parametrize("replicated", [LONG_POSTGRESQL], indirect=True)
+def test_the_view_of_the_used_keys_has_the_objects_that_its_entry_expects(site, monkeypatch):
+    """Otherwise a node would hold that entry."""
+    found, differences = [], Tracker.differences
+    monkeypatch.setattr(Tracker, "differences", lambda *arguments: found.append(differences(*arguments)) or found[-1])
+    release(create("later"), "INSERT INTO later DEFAULT VALUES")
+    site.restore(site.first_backup, *REPLACE)
+    site.last_key()
+    assert found == [[]]
+
+
+def test_a_backup_keeps_the_used_keys(site):
+    release(create("later"), "INSERT INTO later DEFAULT VALUES")
+    site.restore(site.first_backup, *REPLACE)
+    site.last_key()
+    header = back_up_to_file("default", site.directory / "second", LogBase, lambda done, total: None)
+    counters = key_counters_of(connection)
+    counters.read_backup(site.directory / "second", header.database_bytes)
+    assert counters.kept["later" if connection.vendor == "sqlite" else "public.later_id_seq"] == 1
+
+
+@pytest.mark.parametrize("replicated", ["sqlite"], indirect=True)  # a sequence of PostgreSQL keeps its name
+def test_a_table_reuses_no_key_under_its_old_name(site):
+    release(create("earlier"))
+    site.insert(2)
+    backup = site.back_up()
+    release("ALTER TABLE earlier RENAME TO later", *["INSERT INTO later DEFAULT VALUES"] * 3)
+    site.restore(backup, *REPLACE)
+    site.last_key()
+    assert first_key_after(table="earlier") == 4
 
 
 def test_a_damaged_later_file_gives_a_warning_but_does_not_prevent_the_restore(site):

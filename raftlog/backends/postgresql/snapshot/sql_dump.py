@@ -22,7 +22,7 @@ from raftlog.backends.postgresql.apply.copying import copying_into
 from raftlog.backends.postgresql.apply.materialized_views import populated_views, refilling
 from raftlog.backends.postgresql.catalog.computed import SEARCH_EVERY_SCHEMA
 from raftlog.backends.postgresql.own_objects.setup import SET_CANONICAL
-from raftlog.backends.postgresql.snapshot import privileges
+from raftlog.backends.postgresql.snapshot import populating, privileges
 from raftlog.snapshots.progress import Progress
 from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import TokenKind, Words, postgresql_tokens
@@ -77,6 +77,7 @@ def load(
     with path.open("rb") as file, _decompressed(file, size) as dump, contextlib.ExitStack() as until_loaded:
         copy_rows = partial(_copy_rows, dump, lambda: on_progress(file.tell(), size))
         has_begun_project_rows = False
+        views: set[str] = set()  # the materialized ones that have rows in the dump
         functions: list[str] = []  # the ones that have a search_path only while the dump is loaded
         for kind, name, sql in _objects(dump):
             if kind == PREAMBLE.encode():
@@ -87,10 +88,9 @@ def load(
                     are_schemas_open = False
                 privileges.restore_grants(connection, sql)
             elif name == _VIEW_ROWS.encode() and sql.endswith(_COPY_END):
-                connection.execute(SET_CANONICAL.encode())
                 view = sql.removeprefix(b"COPY ").removesuffix(_COPY_END).decode()
-                with connection.cursor() as cursor, refilling(cursor, view) as copy:
-                    copy_rows(copy)
+                views.add(view)
+                _fill_view(connection, view, dump, copy_rows)
             elif kind == b"TABLE DATA" and sql.endswith(_COPY_END):
                 if not has_begun_project_rows and name != EXTENSION_ROWS.encode():
                     has_begun_project_rows = True
@@ -98,12 +98,14 @@ def load(
                     # that they may call need one of their own.
                     functions = [function for (function,) in connection.execute(_SQL["functions_without_path"])]
                     _alter_functions(connection, functions, "SET search_path FROM CURRENT")
+                    populating.populate_all(connection)
                     tables = [oid for (oid,) in connection.execute(_SQL["project_tables"])]
                     until_loaded.enter_context(check_constraints.suspended(connection.cursor(), tables))
                 with connection.cursor() as cursor, _copying(cursor, sql.decode()) as copy:
                     copy_rows(copy)
             else:
                 _create(connection, kind, name, sql, project_role)
+    populating.keep_only(connection, views)
     if are_schemas_open:
         privileges.reset_schemas(connection)
     yield
@@ -111,13 +113,17 @@ def load(
     connection.execute("RESET search_path")
 
 
-def sequence_positions(path: Path, size: int) -> Iterator[tuple[str, int, bool]]:
-    """Yield the name, last value and is_called of each sequence of the dump in the first `size` bytes of `path`."""
+def sequence_positions(path: Path, size: int, on_view: Callable[[str], None]) -> Iterator[tuple[str, int, bool]]:
+    """Yield the name, last value and is_called of each sequence of the dump in the first `size` bytes of `path`.
+
+    `on_view` gets the definition of each view.
+    """
     with path.open("rb") as file, _decompressed(file, size) as dump:
         for kind, _, sql in _objects(dump):
             if kind == b"TABLE DATA" and sql.endswith(_COPY_END):
-                for _ in _rows(dump):
-                    pass
+                _skip_rows(dump)
+            elif kind == b"VIEW":
+                on_view(sql.decode())
             elif kind == b"SEQUENCE SET":
                 for name, last, is_called in _SETVAL.findall(sql):
                     yield name.decode().replace("''", "'"), int(last), is_called == b"true"
@@ -143,6 +149,25 @@ def _copy_rows(dump: io.BufferedReader[Any], on_block: Callable[[], object], cop
         on_block()
 
 
+def _fill_view(
+    connection: psycopg.Connection[Any],
+    view: str,
+    dump: io.BufferedReader[Any],
+    copy_rows: Callable[[psycopg.Copy], None],
+) -> None:
+    connection.execute(SET_CANONICAL.encode())
+    if not populating.ensure_populated(connection, view):
+        _skip_rows(dump)
+        return
+    with connection.cursor() as cursor, refilling(cursor, view) as copy:
+        copy_rows(copy)
+
+
+def _skip_rows(dump: io.BufferedReader[Any]) -> None:
+    for _ in _rows(dump):
+        pass
+
+
 def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: bytes, project_role: str) -> None:
     if kind == b"SCHEMA":
         sql = sql.replace(b"CREATE SCHEMA", b"CREATE SCHEMA IF NOT EXISTS", 1)
@@ -165,8 +190,8 @@ def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: 
         privileges.create_extension(connection, sql, project_role)
     elif kind == b"COMMENT" and name.startswith(b"EXTENSION "):  # only the extension's owner may set the comment
         connection.execute(re.sub(rb"COMMENT ON EXTENSION [^']*'(?:[^']|'')*';", b"", sql, count=1))
-    elif kind == b"MATERIALIZED VIEW DATA":  # the view's query runs as the view's owner, to whom policies may apply
-        connection.execute(b"SET row_security = on;" + sql)
+    elif kind == b"MATERIALIZED VIEW DATA":
+        populating.try_refresh(connection, sql)
     else:
         connection.execute(sql)
 

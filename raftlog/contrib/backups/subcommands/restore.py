@@ -2,8 +2,8 @@
 
 The new cluster has a different ID, so it rejects nodes of the old cluster and does not have what they wrote
 after the backup. When the node starts, it applies the archived entries like any other log. The other hosts then
-join with empty data directories and databases, through `raft add`. A node of the old cluster stops serving when it
-finds that one of its voters was restored with --replace.
+join with empty data directories and databases, through `raft add`. The restore is refused while a member of the old
+cluster is running. One that is started later stops serving when it finds the restored cluster at a voter's address.
 
 To practise on a spare host, pass --drill. The new cluster then runs no scheduled calls and writes no backups.
 
@@ -49,6 +49,7 @@ from raftlog.contrib.backups.discarded_writes import discarded_writes
 from raftlog.contrib.backups.download import fetch_entries, fetch_snapshot, fetched_entries
 from raftlog.contrib.backups.errors import BackupError
 from raftlog.contrib.backups.histories import history_to_restore
+from raftlog.contrib.backups.old_cluster import identities_of, refuse_running_members, restored_configurations
 from raftlog.contrib.backups.plan import Goal, RestorePlan, UnreachableGoal, plan_restore
 from raftlog.contrib.backups.restore import (
     Entries,
@@ -112,18 +113,25 @@ def run(options: dict[str, Any], output: Output) -> None:
             "single backup without an archive."
         )
     keys = None if options["unsigned"] else signing_keys(settings.backup_secrets)
+    if not options["drill"]:
+        refuse_running_members(settings)  # before a long download
     with source(settings, goal, keys, options, output) as (path, entries, later):
         if keys is not None:
             check_signature(path, keys)
         with output.progress("verify") as on_progress:
             refuse_unusable(settings, path, entries, on_progress)
         header = read_header(path)
+        replaced: tuple[str, ...] = ()
+        if not options["drill"]:
+            configurations = restored_configurations(header, entries())
+            refuse_running_members(settings, configurations)
+            identities = (*incarnations_to_replace(settings, header), *identities_of(configurations))
+            replaced = tuple(dict.fromkeys(identities))
         with output.progress("find the used keys", counts=()) as on_progress:
             used = find_used_keys(settings, path, entries(), later, on_progress)
         warnings = show_consequences(settings, used, output)
         if options["replace"]:
             output.line("Checking the old database for rows that would be lost")
-        replaced = () if options["drill"] else incarnations_to_replace(settings, header)
         make_room(settings, header, entries, options, output)
         with output.progress("restore") as on_progress:
             made = restore(
@@ -197,12 +205,6 @@ def show_consequences(settings: Settings, used: UsedKeys, output: Output) -> lis
         output.line("New rows will get higher primary keys than those that are known to have been used.")
     warnings = [f"Some used keys may be unknown: {problem.rstrip('.')}." for problem in used.problems]
     holder = f"a row of {others}" if others else "a link or another system"
-    if used.missing:
-        listed = ", ".join(f"{name} (up to {key})" for name, key in used.missing.items())
-        warnings.append(
-            f"The restored state has no {listed}, so a migration that creates or renames the table issues those keys "
-            f"again. If {holder} holds such a key, remove that reference before you start the site."
-        )
     if not used.has_database:
         warnings.append(
             f"Primary keys that were issued after {utc(used.known_until)} may be issued again, because this host has "

@@ -11,6 +11,7 @@ from django.db import IntegrityError, connections, transaction
 
 from raftlog.apply.administration import administration_of
 from raftlog.backends.postgresql.snapshot import database as module
+from raftlog.backends.postgresql.snapshot import populating
 from raftlog.backends.postgresql.snapshot.scratch import scratch_database
 from raftlog.client.node_log import log_for
 from raftlog.exceptions.database import TransactionConflict
@@ -394,6 +395,37 @@ def test_the_digest_names_computed_values_and_materialized_views_that_differ(dat
     rows = {each["table"]: [row["node"] for row in each["rows"]] for each in found["differences"]}
     assert {"id": "1", "name": "later"} in rows["mark (computed)"]
     assert [row["bare"] for row in rows["place (computed)"]] == ["Nîmes"]
+
+
+def restore_failing_view(database, tmp_path, query):
+    """Return the views that are not populated afterwards."""
+    database.run(f"CREATE MATERIALIZED VIEW shares AS {query}")
+    database.run("CREATE MATERIALIZED VIEW doubled AS SELECT 2 * share AS share FROM shares")
+    database.run("CREATE MATERIALIZED VIEW unfilled AS TABLE parent WITH NO DATA")
+    database.run("UPDATE parent SET rank = 0")
+    snapshot_of(tmp_path / "snapshot")
+    snapshots.install_snapshot(ALIAS, tmp_path / "snapshot")
+    return {name for (name,) in database.run("SELECT matviewname::text FROM pg_matviews WHERE NOT ispopulated")}
+
+
+FAILS_WITH_ROWS = "SELECT 100 / rank AS share FROM parent"
+FAILS_ALWAYS = "SELECT 100 / count(*) AS share FROM parent WHERE rank > 0"
+
+
+@pytest.mark.parametrize(("query", "is_superuser"), [(FAILS_WITH_ROWS, False), (FAILS_ALWAYS, True)])
+def test_a_view_whose_query_fails_by_now_is_restored_with_its_rows(
+    database, tmp_path, monkeypatch, query, is_superuser
+):
+    monkeypatch.setitem(populating._SQL, "may_mark", f"SELECT {is_superuser}")
+    assert restore_failing_view(database, tmp_path, query) == {"unfilled"}
+    assert database.run("SELECT shares.share, doubled.share FROM shares, doubled") == [(100, 200)]
+
+
+def test_a_view_that_cannot_be_populated_does_not_prevent_the_restore(database, tmp_path, monkeypatch, caplog):
+    monkeypatch.setitem(populating._SQL, "may_mark", "SELECT false")
+    assert restore_failing_view(database, tmp_path, FAILS_ALWAYS) == {"shares", "doubled", "unfilled"}
+    assert "public.shares has no rows" in caplog.text
+    assert names(database) == ["first"]
 
 
 def test_settings_that_only_a_newer_pg_dump_knows_are_skipped(database, tmp_path, monkeypatch):
