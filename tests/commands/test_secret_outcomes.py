@@ -57,11 +57,15 @@ def in_json() -> str:
     return json.dumps({"cookie": SECRET})
 
 
+def in_pairs() -> list:
+    return [("Vary", "Accept"), ("Set-Cookie", SECRET)]
+
+
 def issue_token() -> tuple[int, str]:
     return 3, SECRET
 
 
-@pytest.mark.parametrize("function", [in_dict, in_dataclass, in_json, issue_token])
+@pytest.mark.parametrize("function", [in_dict, in_dataclass, in_json, in_pairs, issue_token])
 def test_the_caller_and_a_repeat_get_a_result_that_is_stored_nowhere(upgraded, declare, function):
     keyed = declare(function, name=f"test.{function.__name__}").using(idempotency_key="k")
     assert [keyed.propose(), keyed.propose(), raftlog.outcome(idempotency_key="k")] == [function()] * 3

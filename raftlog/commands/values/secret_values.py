@@ -40,10 +40,20 @@ def is_secret_result(function: str, encoded: bytes) -> bool:
     """Return whether the function's name, or a name inside its result, says that the result has a secret."""
     if not (_may_name_secret(function) or mentions_secret(encoded)):
         return False
-    result, secrets = codec.decode(encoded), Secrets()
-    secrets.remove_from({function: result.value if isinstance(result, codec.TypedResult) else result})
+    decoded, secrets = codec.decode(encoded), Secrets()
+    result = decoded.value if isinstance(decoded, codec.TypedResult) else decoded
+    secrets.remove_from({function: result})
     in_json = _JSON_KEY.findall(encoded.decode("latin-1"))  # such as the body of a recorded response
-    return bool(secrets.removed) or any(map(_may_name_secret, in_json))
+    return bool(secrets.removed) or any(map(_may_name_secret, in_json)) or _has_secret_pair(result)
+
+
+def _has_secret_pair(value: Any) -> bool:
+    """Headers are often pairs of a name and a value. Arguments are not searched so, because that would remove more."""
+    if isinstance(value, dict):
+        return any(map(_has_secret_pair, value.values()))
+    if type(value) not in (list, tuple):
+        return False
+    return (len(value) == 2 and _is_secret(*value)) or any(map(_has_secret_pair, value))
 
 
 def _may_name_secret(text: str) -> bool:

@@ -34,11 +34,9 @@ def record_update(changes: Changes, update: Row, start: int, table_schema: SQLit
     """Add an update that began at position `start`, after the changes that it overwrites, and before any others."""
     _, table, assigned, values = update
     width = len(values) // 2
-    old, new = values[:width], values[width:]
+    old, new, key_of = values[:width], values[width:], table_schema.key_of
     for position, (operation, other_table, _, other_values) in changes.rows_from(start):
-        if (operation, other_table) == (INSERT, table) and table_schema.key_of(other_values) == table_schema.key_of(
-            old
-        ):
+        if (operation, other_table) == (INSERT, table) and key_of(other_values) == key_of(old):
             old = other_values  # a BEFORE trigger has replaced the row
         if (operation, other_table) != (UPDATE, table):
             continue
