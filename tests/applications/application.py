@@ -35,7 +35,6 @@ class Application:
     # A pattern for the writes that it is documented to lose when a node is killed. That is an expected failure.
     known_losses: str = ""
     lost_by: str = ""  # the part of the application that loses those writes
-    django: str = "django==5.2.20"
     uses_postgresql: bool = False  # instead of SQLite, on the server of tests/services.py
     uses_redis: bool = False  # all hosts share one server, whose port is in the variable REDIS_PORT
 

@@ -13,6 +13,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
+import django
+
 from raftlog.testing.processes import ProcessCluster, ending_with_caller, free_ports
 from tests import services
 from tests.applications.application import Application
@@ -84,8 +86,10 @@ def install(application: Application, directory: Path) -> None:
     venv, project = directory / "venv", directory / "project"
     uv = [sys.executable, "-m", "uv", "--quiet"]
     subprocess.run([*uv, "venv", "--allow-existing", "--python", sys.executable, venv], check=True)
-    wanted = [*application.requirements, application.django, *SHARED_REQUIREMENTS, "-r", ROOT / "pyproject.toml"]
-    subprocess.run([*uv, "pip", "install", "--python", venv, *wanted], check=True)
+    overrides = directory / "overrides.txt"  # some of the applications ask for a Django that raftlog does not run on
+    overrides.write_text(f"django=={django.__version__}\n")
+    wanted = [*application.requirements, *SHARED_REQUIREMENTS, "-r", ROOT / "pyproject.toml"]
+    subprocess.run([*uv, "pip", "install", "--python", venv, "--overrides", overrides, *wanted], check=True)
     if not project.exists():
         project.mkdir()
         if application.start_project:

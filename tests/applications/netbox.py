@@ -68,7 +68,6 @@ def visit(client, name):
 APPLICATION = Application(
     name="NetBox",
     requirements=["netbox==4.7.3"],
-    django="django==6.1.2",
     uses_postgresql=True,
     uses_redis=True,
     settings=SETTINGS,
