@@ -7,7 +7,7 @@ import signal
 import subprocess
 import threading
 
-from raftlog.testing.processes import ending_with_caller, free_ports, is_free
+from raftlog.testing.processes import ending_with_caller, free_ports
 from tests.hosts import TIMEOUT
 from tests.waiting import wait_until
 
@@ -15,10 +15,11 @@ CONTROL_SEQUENCE = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|\r")
 
 
 def consecutive_ports(count):
-    """Return the first of so many free ports."""
-    while not all(map(is_free, range(first := free_ports(1)[0], first + count))):
-        pass
-    return first
+    """Return the first of so many free ports. All of them are taken in turn, so that no other test is given one."""
+    while True:
+        ports = free_ports(count)
+        if ports == list(range(ports[0], ports[0] + count)):
+            return ports[0]
 
 
 class Playground:
