@@ -9,7 +9,7 @@ INSTALLED_APPS += ["django.contrib.sites", "django.contrib.humanize", "rest_fram
 ROOT_URLCONF = "helpdesk_urls"
 SITE_ID = 1
 HELPDESK_TEAMS_MODE_ENABLED = False
-EMAIL_BACKEND = "django.core.mail.backends.dummy.EmailBackend"
+MAILERS = {"default": {"BACKEND": "django.core.mail.backends.dummy.EmailBackend"}}
 """
 URLS = """
 from django.contrib import admin
