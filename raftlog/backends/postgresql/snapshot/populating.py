@@ -1,7 +1,8 @@
 """Marks the materialized views of a dump as populated, so that they can take the dump's rows.
 
-PostgreSQL does that only when a view's query succeeds, which it may not with the present rows. Each query is therefore
-tried before the tables have rows, and again afterwards. It needs to succeed once, and its result is discarded.
+PostgreSQL does that only when a view's query succeeds. With the present rows, the query may fail or never end. A
+superuser therefore sets the flag in the catalog, and runs no query. Any other role tries each query before the tables
+have rows, and again afterwards if one has failed. It needs to succeed once, and its result is discarded.
 
 The functions run in the transaction that loads the dump.
 """
@@ -21,28 +22,26 @@ logger = logging.getLogger("raftlog.snapshots")
 _SQL: Final = load_sql(__name__)
 
 
-def try_refresh(connection: psycopg.Connection[Any], sql: bytes) -> None:
-    """Run a REFRESH, and ignore its failure. The query runs as the view's owner, to whom policies may apply."""
-    try:
-        with connection.transaction():
-            connection.execute(b"SET row_security = on;" + sql + b";SET row_security = off")
-    except psycopg.errors.QueryCanceled:
-        raise
-    except psycopg.Error as error:
-        logger.debug("a materialized view cannot be refreshed: %s", error.sqlstate)
+def populate_all(connection: psycopg.Connection[Any], tables: list[int]) -> None:
+    """Try the query of each view. Of the tables with these OIDs, only those of extensions have rows, and keep them."""
+    before = _with_rows(connection, tables)
+    for view in _waiting_for_query(connection):
+        _try_refresh(connection, f"REFRESH MATERIALIZED VIEW {view}".encode())
+    for table in _with_rows(connection, tables) - before:  # a function in a query has written to it
+        connection.execute(f"DELETE FROM ONLY {table}".encode())
 
 
-def populate_all(connection: psycopg.Connection[Any]) -> None:
-    """Try the query of each view that is not populated."""
-    for (view,) in connection.execute(_SQL["unpopulated_views"].encode()).fetchall():
-        try_refresh(connection, f"REFRESH MATERIALIZED VIEW {view}".encode())
+def try_again(connection: psycopg.Connection[Any], sql: bytes) -> None:
+    """Run a REFRESH of the dump if any view's query has yet to succeed, because that one may read this view."""
+    if _waiting_for_query(connection):
+        _try_refresh(connection, sql)
 
 
 def ensure_populated(connection: psycopg.Connection[Any], view: str) -> bool:
-    """Return whether the view can take rows. A superuser needs no query for that."""
+    """Return whether the view can take rows."""
     if view in populated_views(connection):
         return True
-    if connection.execute(_SQL["may_mark"].encode()).fetchall()[0][0]:
+    if _may_mark(connection):
         connection.execute(_SQL["mark_populated"].encode(), [view])
         return True
     logger.warning(
@@ -58,3 +57,28 @@ def keep_only(connection: psycopg.Connection[Any], views: Collection[str]) -> No
     for view in populated_views(connection):
         if view not in views:
             connection.execute(f"REFRESH MATERIALIZED VIEW {view} WITH NO DATA".encode())
+
+
+def _with_rows(connection: psycopg.Connection[Any], tables: list[int]) -> set[str]:
+    return {table for (table,) in connection.execute(_SQL["written_tables"].encode(), [tables]).fetchall()}
+
+
+def _may_mark(connection: psycopg.Connection[Any]) -> bool:
+    return bool(connection.execute(_SQL["may_mark"].encode()).fetchall()[0][0])
+
+
+def _waiting_for_query(connection: psycopg.Connection[Any]) -> list[str]:
+    if _may_mark(connection):
+        return []
+    return [view for (view,) in connection.execute(_SQL["unpopulated_views"].encode()).fetchall()]
+
+
+def _try_refresh(connection: psycopg.Connection[Any], sql: bytes) -> None:
+    """Run a REFRESH, and ignore its failure. The query runs as the view's owner, to whom policies may apply."""
+    try:
+        with connection.transaction():
+            connection.execute(b"SET row_security = on;" + sql + b";SET row_security = off")
+    except psycopg.errors.QueryCanceled:
+        raise
+    except psycopg.Error as error:
+        logger.debug("a materialized view cannot be refreshed: %s", error.sqlstate)

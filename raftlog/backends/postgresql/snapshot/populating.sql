@@ -9,6 +9,10 @@ WHERE relkind = 'm'
     AND NOT EXISTS (SELECT FROM pg_depend WHERE (classid, objid, deptype) = ('pg_class'::regclass, c.oid, 'e'))
 ORDER BY c.oid;
 
+-- name: written_tables
+-- The name of each of these tables that has ever had a row, in SQL.
+SELECT oid::regclass::text FROM unnest(%s::oid[]) AS tables (oid) WHERE pg_relation_size(oid) > 0;
+
 -- name: may_mark
 SELECT has_table_privilege('pg_catalog.pg_class', 'UPDATE');
 

@@ -98,8 +98,8 @@ def load(
                     # that they may call need one of their own.
                     functions = [function for (function,) in connection.execute(_SQL["functions_without_path"])]
                     _alter_functions(connection, functions, "SET search_path FROM CURRENT")
-                    populating.populate_all(connection)
                     tables = [oid for (oid,) in connection.execute(_SQL["project_tables"])]
+                    populating.populate_all(connection, tables)
                     until_loaded.enter_context(check_constraints.suspended(connection.cursor(), tables))
                 with connection.cursor() as cursor, _copying(cursor, sql.decode()) as copy:
                     copy_rows(copy)
@@ -191,7 +191,7 @@ def _create(connection: psycopg.Connection[Any], kind: bytes, name: bytes, sql: 
     elif kind == b"COMMENT" and name.startswith(b"EXTENSION "):  # only the extension's owner may set the comment
         connection.execute(re.sub(rb"COMMENT ON EXTENSION [^']*'(?:[^']|'')*';", b"", sql, count=1))
     elif kind == b"MATERIALIZED VIEW DATA":
-        populating.try_refresh(connection, sql)
+        populating.try_again(connection, sql)
     else:
         connection.execute(sql)
 

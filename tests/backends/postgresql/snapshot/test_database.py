@@ -409,16 +409,47 @@ def restore_failing_view(database, tmp_path, query):
 
 
 FAILS_WITH_ROWS = "SELECT 100 / rank AS share FROM parent"
+FAILS_WITHOUT_ROWS = "SELECT 100 / count(*) AS share FROM parent"
 FAILS_ALWAYS = "SELECT 100 / count(*) AS share FROM parent WHERE rank > 0"
 
 
-@pytest.mark.parametrize(("query", "is_superuser"), [(FAILS_WITH_ROWS, False), (FAILS_ALWAYS, True)])
+@pytest.mark.parametrize(
+    ("query", "is_superuser"), [(FAILS_WITH_ROWS, False), (FAILS_WITHOUT_ROWS, False), (FAILS_ALWAYS, True)]
+)
 def test_a_view_whose_query_fails_by_now_is_restored_with_its_rows(
     database, tmp_path, monkeypatch, query, is_superuser
 ):
     monkeypatch.setitem(populating._SQL, "may_mark", f"SELECT {is_superuser}")
     assert restore_failing_view(database, tmp_path, query) == {"unfilled"}
     assert database.run("SELECT shares.share, doubled.share FROM shares, doubled") == [(100, 200)]
+
+
+@pytest.mark.parametrize("is_superuser", [False, True])
+def test_a_restore_does_not_wait_for_the_query_of_a_view(database, tmp_path, monkeypatch, is_superuser):
+    """A recursive query never ends once the rows have a cycle."""
+    monkeypatch.setitem(populating._SQL, "may_mark", f"SELECT {is_superuser}")
+    query, began = "SELECT 100 AS share FROM parent, pg_sleep(30 * (1 - rank))", time.monotonic()
+    assert restore_failing_view(database, tmp_path, query) == {"unfilled"}
+    assert time.monotonic() - began < 30
+    assert database.run("SELECT shares.share, doubled.share FROM shares, doubled") == [(100, 200)]
+
+
+@pytest.mark.parametrize("is_superuser", [False, True])
+def test_a_restore_does_not_repeat_what_the_query_of_a_view_writes(database, tmp_path, monkeypatch, is_superuser):
+    monkeypatch.setitem(populating._SQL, "may_mark", f"SELECT {is_superuser}")
+    database.run("CREATE TABLE refreshed (id serial PRIMARY KEY)")
+    database.run(
+        "CREATE FUNCTION noted() RETURNS int LANGUAGE sql AS 'INSERT INTO public.refreshed DEFAULT VALUES RETURNING id'"
+    )
+    assert restore_failing_view(database, tmp_path, "SELECT noted() AS share") == {"unfilled"}
+    assert database.run("TABLE refreshed") == [(1,)]
+
+
+def test_trying_the_queries_of_views_keeps_the_rows_that_an_extension_has_brought(database):
+    with postgresql.connect(database.connection.settings_dict) as raw:
+        raw.execute("CREATE TEMPORARY TABLE brought AS SELECT 1")
+        populating.populate_all(raw, [oid for (oid,) in raw.execute("SELECT 'brought'::regclass::oid")])
+        assert raw.execute("TABLE brought").fetchall() == [(1,)]
 
 
 def test_a_view_that_cannot_be_populated_does_not_prevent_the_restore(database, tmp_path, monkeypatch, caplog):
