@@ -41,6 +41,7 @@ PIECE_TIMEOUT: Final = 20.0  # seconds after which archiving is overdue, unless 
 MAX_KEPT_BYTES: Final = 4 << 30  # limit on log files retained only because they have not been archived
 NOTHING: Final = 1 << 62  # an index beyond every log
 POLL_INTERVAL: Final = 60.0  # seconds between checks for whether a backup is due
+FIRST_POLL: Final = 1.0  # seconds until the first such check, if there is an archive
 BACKUP_TIMEOUT: Final = 86_400.0  # seconds after which a backup is overdue, if there is no BACKUP_INTERVAL
 _FILE_NAME: Final = re.compile(r"\S+\.(?:entries|raftlog|marker)")  # it differs in each attempt
 _ERRORS: Final = (RaftlogError, OSError, DatabaseError)
@@ -73,7 +74,7 @@ class BackupSchedule(Component):
         self._on_listing = on_listing
         self._refresh_member_keys = refresh_member_keys
         # Seconds until the next attempt at the first backup, or 0 once this node has found or made one, as the leader.
-        self._first_backup_delay = settings.archive_interval
+        self._first_backup_delay = min(FIRST_POLL, settings.archive_interval)
         self._archive_thread: NodeThread | None = None
         self._backup_thread: NodeThread | None = None
         if settings.archive_interval:
@@ -88,7 +89,7 @@ class BackupSchedule(Component):
         return max(self._settings.backup_interval or BACKUP_TIMEOUT, POLL_INTERVAL)
 
     def _poll_interval(self) -> float:
-        """The first backup is due with the first archived entries, which cannot be restored without it."""
+        """The first backup is due at once, because even a node that soon stops archives its entries."""
         return min(POLL_INTERVAL, self._settings.backup_interval or math.inf, self._first_backup_delay or math.inf)
 
     def status(self) -> dict[str, Any]:
@@ -187,6 +188,7 @@ class BackupSchedule(Component):
         """Make a backup if this node leads and the newest one is old. Raises RaftlogError, OSError, DatabaseError."""
         store, settings = self._store_in(storage), self._settings
         if store is None or not self._log.state().is_leader:
+            self._first_backup_delay = min(2 * self._first_backup_delay, settings.archive_interval)
             return
         if not self._is_due(self._list(store)):
             self._first_backup_delay = 0

@@ -259,3 +259,18 @@ def test_an_archive_without_a_backup_interval_gets_its_first_backup_and_no_other
         node.stop()
     node.schedule.back_up_if_due(store.storage)
     assert kept == [None]
+
+
+def test_the_first_backup_does_not_wait_for_a_long_archive_interval(shop, monkeypatch, request):
+    """A node that stops archives its entries, which would have no backup to start from."""
+    attempted = threading.Event()
+
+    def back_up(*arguments, **keywords):
+        attempted.set()
+        raise BackupError("only the attempt counts")
+
+    monkeypatch.setattr(schedule, "back_up_to_storage", back_up)
+    node = FakeNode(dataclasses.replace(shop, archive_interval=3600))
+    node.schedule.start()
+    request.addfinalizer(node.stop)
+    assert attempted.wait(schedule.POLL_INTERVAL / 4)
