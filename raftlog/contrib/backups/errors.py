@@ -19,5 +19,9 @@ class StaleHost(BackupError):
     """No backup was made, because this host's database may lack writes that the cluster has committed."""
 
 
+class ClusterNotBegun(BackupError):
+    """The database has yet to apply the first entry of its cluster, as during the replay of an archive."""
+
+
 class BackupInProgress(BackupError):
     """Another process or thread is making a backup on this host."""

@@ -14,7 +14,7 @@ from raftlog.conf import Settings
 from raftlog.contrib.backups.choose_store import StoredCluster
 from raftlog.contrib.backups.download import fetch_snapshot
 from raftlog.contrib.backups.encryption import refuse_unencrypted
-from raftlog.contrib.backups.errors import BackupError, BackupInProgress
+from raftlog.contrib.backups.errors import BackupError, BackupInProgress, ClusterNotBegun
 from raftlog.contrib.backups.histories import history_to_restore
 from raftlog.contrib.backups.names import StoredSnapshot
 from raftlog.contrib.backups.plan import Goal, plan_restore
@@ -164,7 +164,7 @@ def _own_store(settings: Settings, storage: BackupStorage) -> BackupStore:
     listing = store.listing()  # fails before the snapshot is made if the storage is unusable
     origin = database_origin(settings, cluster_id) if cluster_id else None
     if origin is None:
-        raise BackupError("the database does not belong to this host's cluster yet: start the node first")
+        raise ClusterNotBegun("the database does not belong to this host's cluster yet: start the node first")
     if listing.origin is None:
         store.record_origin(origin)
     return store

@@ -20,7 +20,7 @@ from django.db import Error as DatabaseError
 
 from raftlog.conf import Settings
 from raftlog.contrib.backups.archiver import Archiver
-from raftlog.contrib.backups.errors import BackupError, BackupInProgress, StaleHost
+from raftlog.contrib.backups.errors import BackupError, BackupInProgress, ClusterNotBegun, StaleHost
 from raftlog.contrib.backups.make import back_up_to_storage
 from raftlog.contrib.backups.report import PART, ScheduleStatus
 from raftlog.contrib.backups.storage import BackupStorage
@@ -204,7 +204,7 @@ class BackupSchedule(Component):
                 settings.backup_keep if settings.backup_interval else None,
                 confirm_up_to_date=self._confirm_up_to_date,
             )
-        except BackupInProgress:
+        except BackupInProgress, ClusterNotBegun:
             return
         self._first_backup_delay = 0
         self._on_listing(made.listing)

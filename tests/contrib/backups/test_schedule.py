@@ -274,3 +274,10 @@ def test_the_first_backup_does_not_wait_for_a_long_archive_interval(shop, monkey
     node.schedule.start()
     request.addfinalizer(node.stop)
     assert attempted.wait(schedule.POLL_INTERVAL / 4)
+
+
+def test_no_backup_is_due_while_a_restored_node_replays_the_archive(shop, store, monkeypatch):
+    monkeypatch.setattr("raftlog.contrib.backups.make.own_cluster_id", lambda settings: store.cluster_id)
+    monkeypatch.setattr("raftlog.contrib.backups.make.database_origin", lambda settings, cluster_id: None)
+    FakeNode(shop).schedule.back_up_if_due(store.storage)
+    assert not store.listing().snapshots
