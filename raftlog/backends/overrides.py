@@ -14,6 +14,7 @@ from django.db.transaction import TransactionManagementError
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES
 from raftlog.conf import current_settings
+from raftlog.django_internals.transactions import needs_rollback
 lazy from raftlog.apply.key_counters import USED_KEYS_VIEW
 lazy from raftlog.backends.used_keys import NewCounters
 
@@ -97,7 +98,7 @@ class LockingSchemaEditor(BaseDatabaseSchemaEditor):
     @override
     def __exit__(self, *exc_info: Any) -> None:
         try:
-            if exc_info[0] is None and not self.connection.needs_rollback:
+            if exc_info[0] is None and not needs_rollback(self.connection):
                 self._skip_used_keys()  # RunPython may have created a table with a cursor
         except BaseException as error:
             super().__exit__(type(error), error, error.__traceback__)
