@@ -78,11 +78,10 @@ class ReplicatedRouter:
         return in_alias if wanted else (False if in_alias else None)
 
     def _route(self, model: type[models.Model], hints: dict[str, Any], ask_routers: Callable[..., str]) -> str | None:
+        if not hints.get(WITHOUT_QUERY):
+            refuse_unmoved(model, self.is_replicated)
         if self.is_replicated(model):
-            alias = current_settings().database
-            if not hints.get(WITHOUT_QUERY):
-                refuse_unmoved(model, alias)
-            return alias
+            return current_settings().database
         instance = hints.pop("instance", None)
         if instance is not None and self.is_replicated(instance._meta.model):
             # If no router answered, Django would look for `address.owner` in the database of the address.

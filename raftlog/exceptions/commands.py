@@ -24,4 +24,4 @@ class NotMigrated(PermanentError):
 
 
 class NotMoved(NotSupportedError):
-    """A query uses a replicated model whose rows are still in `default`. Run `manage.py raft move`."""
+    """A query uses a model whose rows are still in the other database. Run `manage.py raft move`."""

@@ -12,11 +12,11 @@ from tests.hosts import HostCluster
 
 
 @contextlib.contextmanager
-def node_databases(**server):
+def node_databases(*, nodes="abc", **server):
     """Settings of the server, and the prefix under which the nodes' databases are made and dropped."""
     found = services.postgresql("public") | server
     prefix = f"raftlog_test_{os.getpid()}_node"
-    names = [f"{prefix}_{node}" for node in "abc"]
+    names = [f"{prefix}_{node}" for node in nodes]
     with connect({**found, "NAME": "postgres"}) as admin:
         for name in names:
             admin.execute(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")

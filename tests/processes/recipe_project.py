@@ -14,6 +14,7 @@ from tests.processes.postgresql_hosts import PostgresqlCluster
 from tests.recipes import recipe
 
 ROUTING = "docs/howto/routing.md"
+MOVING = "docs/howto/moving.md"
 # The engine, and whether the whole database is replicated, as in README, or an alias beside a stock `default`.
 SETUPS = [
     pytest.param((engine, alias), id=f"{engine}-{alias}")

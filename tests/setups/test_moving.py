@@ -4,7 +4,7 @@ import pytest
 
 from tests.marks import VENDORS
 from tests.operations.moving.project import stock_project
-from tests.processes.recipe_project import ROUTING, arguments
+from tests.processes.recipe_project import MOVING, arguments
 from tests.recipes import recipe
 
 pytestmark = pytest.mark.long("setups")
@@ -108,7 +108,7 @@ def test_the_app_keeps_its_rows_and_its_tests_pass(tmp_path, vendor, has_raftlog
         assert "db_constraint=False" in project.manage("check", code=1)
         project.define(AS_THE_HINT_SAYS)
         project.manage("makemigrations", "shop")
-        for line in recipe(ROUTING, "move").splitlines():
+        for line in recipe(MOVING, "move").splitlines():
             project.manage(*arguments(line), answer="yes\n")
 
         assert project.evaluate(ROWS) == before

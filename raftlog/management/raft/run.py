@@ -62,6 +62,7 @@ from raftlog.management.supervisor import NOT_STARTED
 from raftlog.node.node import Node
 from raftlog.node.run import keep_last_end, run_node
 from raftlog.node.temporary_identity import become_temporary
+from raftlog.operations.moving.shared_default import DefaultProbe
 from raftlog.operations.status.conditions import describe_condition
 from raftlog.raft.server.node_request import (
     handlers_of,
@@ -153,7 +154,7 @@ def serve(settings: conf.Settings, output: Output, on_listening: Callable[[Node]
         pages = LinkedPages(settings)
         site = pages.beside(site_application())
         loggers.ensure_output()
-        return run_node(settings, site, handlers_of(pages), on_ready=on_ready, on_waiting=output.line)
+        return run_node(settings, site, handlers_of(pages, DefaultProbe()), on_ready=on_ready, on_waiting=output.line)
     except DirectoryInUse:
         raise  # another node is running here, so there is no exit reason to record for `raft status`
     except (RaftlogError, OSError, DatabaseError) as error:

@@ -1,6 +1,7 @@
-"""Models that have become replicated after `migrate` had created their tables in `default`.
+"""Moves the rows of models whose router has changed its mind, between `default` and the replicated database.
 
-That change needs no migration, so nothing in Django moves the rows. The *old table* is the one in `default`, and the
-*new table* that of the same name in the replicated database. `migrate` records that a new table waits for its rows,
-the router refuses its queries meanwhile, and `raft move` fills it.
+That change needs no migration, so nothing in Django moves the rows. The *source* is the database that has them, in the
+*old table*. The *target* is the one that the router names, with the *new table* of the same name. Either database can
+be either. `migrate` creates the new table and marks it as waiting, the router refuses the model's queries meanwhile,
+and `raft move` fills it (rule: moving models).
 """

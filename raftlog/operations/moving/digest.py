@@ -13,7 +13,7 @@ _encode: Final = msgspec.msgpack.Encoder(enc_hook=str, order="deterministic").en
 
 
 class Digest:
-    """Its text is stored in the records of a move."""
+    """Its text is stored in the mark of a waiting table."""
 
     def __init__(self) -> None:
         self.count = 0

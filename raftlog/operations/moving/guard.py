@@ -1,25 +1,32 @@
-"""Refuses the routed queries of a model whose rows are still in `default`, so that no site serves the empty table."""
+"""Refuses the routed queries of a model whose rows are in the other database, so that no site serves the wrong table.
 
-from collections.abc import Iterator
+In the usual case, this host's copy of the replicated database shows that all is well. A replicated model then needs no
+connection to `default`, and a local one needs no node.
+"""
+
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
 from django.apps import apps
 from django.core.exceptions import SynchronousOnlyOperation
-from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections
+from django.db import DEFAULT_DB_ALIAS
 from django.db.models import Model
 from django.utils.asyncio import async_unsafe
 
-from raftlog.apply.administration import administration_of
+from raftlog.conf import current_settings
 from raftlog.conf.platforms import IS_WINDOWS
 from raftlog.django_internals.testing import is_testing
 from raftlog.exceptions.commands import NotMoved
-from raftlog.operations.moving import records
-from raftlog.operations.moving.tables import is_movable, tables_of, tables_of_default
+from raftlog.operations.moving.location import LocalCopy, Route, Side
+from raftlog.operations.moving.tables import is_movable
+
+type IsReplicated = Callable[[type[Model]], bool]
 
 _is_suspended: Final = ContextVar("raftlog_move_guard_is_suspended", default=False)
-_usable: Final[set[type[Model]]] = set()  # no table begins to wait again, so each process asks once
+# Each process asks once. A later move renames the table, so this process's queries then fail by themselves.
+_usable: Final[set[type[Model]]] = set()
 
 
 @contextmanager
@@ -29,53 +36,76 @@ def suspended() -> Iterator[None]:
         yield
 
 
-def refuse_unmoved(model: type[Model], alias: str) -> None:
-    """Raise NotMoved if a table of this replicated model waits for `raft move`."""
+def refuse_unmoved(model: type[Model], is_replicated: IsReplicated) -> None:
+    """Raise NotMoved if a table of this model waits for `raft move`."""
     if model in _usable or _is_suspended.get() or not apps.ready or is_testing():
         return
     is_current = getattr(model._meta, "apps", None) is apps  # not a migration's, or DatabaseCache's imitation of one
-    if not is_current or alias == DEFAULT_DB_ALIAS or IS_WINDOWS:
+    replicated = current_settings().database
+    if not is_current or replicated == DEFAULT_DB_ALIAS or IS_WINDOWS:
         return
+    route = Route.to(replicated) if is_replicated(model) else Route.to(DEFAULT_DB_ALIAS, LocalCopy)
     try:
-        waiting = _waiting_tables(model, alias)
+        waiting = _waiting_tables(model, route, is_replicated)
     except SynchronousOnlyOperation:  # the query itself runs in a thread, and asks the router again
         return
     if waiting:
         raise NotMoved(
-            f"{model._meta.label} is now replicated in {alias!r}, but the rows of {waiting[0]} have not been moved "
-            "there from 'default'. Run `manage.py raft move`."
+            f"The router sends {model._meta.label} to {route.target.alias!r}, but the rows of {waiting[0]} have not "
+            f"been moved there from {route.source.alias!r}. Run `manage.py raft move`."
         )
     _usable.add(model)
 
 
 @async_unsafe
-def _waiting_tables(model: type[Model], alias: str) -> list[str]:
-    if tables := _tables_of(model):
-        _usable.update(_usable_by_local_copy(alias))
-    return [] if model in _usable else [table for table in tables if _is_waiting(alias, table)]
+def _waiting_tables(model: type[Model], route: Route, is_replicated: IsReplicated) -> list[str]:
+    if not (tables := _tables_of(model)):
+        return []
+    copy = LocalCopy(current_settings().database)
+    if copy.tables:
+        _usable.update(each for each in _all_models() if _is_settled(copy, each, is_here=is_replicated(each)))
+    elif not is_replicated(model):
+        recorded = route.target.records.tables()
+        _usable.update(
+            each for each in _all_models() if not is_replicated(each) and recorded.isdisjoint(_tables_of(each))
+        )
+    return [] if model in _usable else [table for table in tables if _must_wait(route, table)]
+
+
+def _all_models() -> list[type[Model]]:
+    return apps.get_models(include_auto_created=True)
 
 
 def _tables_of(model: type[Model]) -> list[str]:
     return [each._meta.db_table for each in (model, *model._meta.get_parent_list()) if is_movable(each)]
 
 
-def _usable_by_local_copy(alias: str) -> list[type[Model]]:
-    """Use a separate connection, which needs no leader and leaves the caller's transaction as it is.
+def _is_settled(copy: LocalCopy, model: type[Model], *, is_here: bool) -> bool:
+    """Return whether the copy leaves no doubt that the model's rows are in it or, unless `is_here`, have never been.
 
-    A stale copy is good enough, because `migrate` records that a table waits before it creates that table.
+    A stale copy is good enough, because `migrate` marks a new table as waiting before it creates that table, and a move
+    renames the old table before it fills the new one.
     """
-    administration = administration_of(connections[alias])
-    try:
-        with administration.querying() as query:
-            tables = {name for _, name in administration.project_tables(query)}
-            names = query(f"SELECT name FROM django_migrations WHERE app = '{records.APP}'")
-    except DatabaseError:  # _is_waiting() decides, or raises what the query would
-        return []
-    tables -= {record.table for (name,) in names if (record := records.Record.parse(name)).state == records.WAITING}
-    return [model for model in apps.get_models(include_auto_created=True) if tables.issuperset(_tables_of(model))]
+    tables, recorded = _tables_of(model), copy.records
+    if not is_here:
+        return not any(
+            table in copy.tables or table in recorded.finished or table in recorded.leaving for table in tables
+        )
+    return all(
+        table in copy.tables and table not in recorded.waiting and not _has_left(copy, table) for table in tables
+    )
 
 
-def _is_waiting(alias: str, table: str) -> bool:
-    if record := records.read(alias).get(table):
-        return records.is_waiting(alias, table, record)
-    return table not in tables_of(alias) and table in tables_of_default(alias)
+def _has_left(side: Side, table: str) -> bool:
+    latest = side.records.finished.get(table)
+    return table in side.records.leaving or (latest is not None and not latest.has_arrived_in(side.alias))
+
+
+def _must_wait(route: Route, table: str) -> bool:
+    source, target = route
+    if target.is_waiting(table) or table in target.records.leaving:
+        return True
+    has_left = _has_left(target, table)
+    if source.alias == DEFAULT_DB_ALIAS and table in target.tables and not has_left:
+        return False
+    return route.holder_of(table) is source or (has_left and not source.tables)  # the source may be unreadable

@@ -17,9 +17,10 @@ from raftlog.conf import current_settings
 from raftlog.django_internals.handlers import wrapping_queries
 from raftlog.django_internals.migrations import database_operations
 from raftlog.django_internals.testing import is_testing
-from raftlog.operations.moving import guard, new_tables, records
+from raftlog.operations.moving import guard, new_tables
+from raftlog.operations.moving.location import LocalCopy, Route
 from raftlog.operations.moving.skipped_migrations import refuse_skipped_changes
-from raftlog.operations.moving.tables import has_rows, labels_of, left_behind
+from raftlog.operations.moving.tables import labels_of
 from raftlog.sql.writes import may_write
 
 
@@ -29,15 +30,19 @@ def around_migrate() -> Iterator[None]:
     with guard.suspended(), ExitStack() as stack:
 
         def begin(*, sender: Any, using: str, apps: Apps, plan: list[tuple[Migration, bool]], **kwargs: Any) -> None:
-            if sender.label != "raftlog" or is_testing():
+            replicated = current_settings().database
+            if sender.label != "raftlog" or is_testing() or using not in (DEFAULT_DB_ALIAS, replicated):
                 return
-            alias = current_settings().database
             if using == DEFAULT_DB_ALIAS:
-                refuse_skipped_changes(alias, plan, apps)
-                stack.enter_context(_seeding_once_written(alias))
-            elif using == alias:
-                stream = (kwargs.get("stdout") or sys.stdout) if kwargs["verbosity"] else None
-                stack.enter_context(_preparing(alias, _with_old_table(alias, plan), apps, stream))
+                refuse_skipped_changes(Route.to(replicated, LocalCopy), plan, apps)
+            refuse_skipped_changes(Route.to(DEFAULT_DB_ALIAS, LocalCopy), plan, apps)
+            if using == DEFAULT_DB_ALIAS:
+                route = Route.to(using, LocalCopy)  # migrating `default` needs no leader
+                stack.enter_context(_seeding_once_written(replicated))
+            else:
+                route = Route.to(using)
+            stream = (kwargs.get("stdout") or sys.stdout) if kwargs["verbosity"] else None
+            stack.enter_context(_preparing(route, _with_old_table(route, plan), apps, stream))
 
         pre_migrate.connect(begin)
         stack.callback(pre_migrate.disconnect, begin)
@@ -53,23 +58,24 @@ def _seeding_once_written(alias: str) -> Iterator[None]:
         nonlocal has_written
         if not has_written and may_write(sql, connections[alias]):
             has_written = True
-            stack.enter_context(new_tables.seeding(alias, []))  # only the tables that are recorded as waiting
+            stack.enter_context(new_tables.seeding(Route.to(alias), []))  # only the tables that are marked as waiting
         return execute(sql, *arguments)
 
     with ExitStack() as stack, wrapping_queries(connections[alias], begin_at_write):
         yield
 
 
-def _with_old_table(alias: str, plan: list[tuple[Migration, bool]]) -> list[type[Model]]:
-    """Only a new table needs `default`, because it would be served without its old rows. Raises CommandError."""
+def _with_old_table(route: Route, plan: list[tuple[Migration, bool]]) -> list[type[Model]]:
+    """Only a new table needs the source, because it would be served without its old rows. Raises CommandError."""
     try:
-        return left_behind(alias)
+        return route.left_behind()
     except OperationalError as error:
+        alias = route.target.alias
         for migration, is_backwards in plan:
             if not is_backwards and _creates_table(migration, alias):
                 raise CommandError(
-                    f"{migration} creates a table in {alias!r} whose rows may still be in 'default', which cannot be "
-                    f"read ({str(error).strip()}). Run this command again once it can."
+                    f"{migration} creates a table in {alias!r} whose rows may still be in {route.source.alias!r}, "
+                    f"which cannot be read ({str(error).strip()}). Run this command again once it can."
                 ) from error
         return []
 
@@ -82,24 +88,24 @@ def _creates_table(migration: Migration, alias: str) -> bool:
 
 
 @contextmanager
-def _preparing(alias: str, old: list[type[Model]], migrated: Apps, stream: TextIO | None) -> Iterator[None]:
-    with new_tables.seeding(alias, old) as waiting:
+def _preparing(route: Route, old: list[type[Model]], migrated: Apps, stream: TextIO | None) -> Iterator[None]:
+    alias = route.target.alias
+    with new_tables.seeding(route, old) as waiting:
         created = new_tables.create_missing(alias, waiting, migrated)
         _notify(stream, new_tables.describe_skipped_sql(alias, created))
         yield
-    _notify(stream, _reminder(alias, old))
+    _notify(stream, _reminder(route.refreshed(), old))
 
 
-def _reminder(alias: str, models: list[type[Model]]) -> str:
+def _reminder(route: Route, old: list[type[Model]]) -> str:
     """Old rows count even if the project has written to the new table, because nothing shows that it copied them."""
-    old = {model._meta.db_table: model for model in models}
-    waiting = {table for table, each in records.read(alias).items() if each.state == records.WAITING} if old else set()
-    found = [model for table, model in old.items() if table in waiting or has_rows(DEFAULT_DB_ALIAS, table)]
+    waiting = route.target.records.waiting if old else {}
+    found = [model for model in old if model._meta.db_table in waiting or route.source.has_rows(model._meta.db_table)]
     if not found:
         return ""
     return (
-        f"These models are now replicated in {alias!r}, but their tables and rows are still in 'default', where they "
-        f"are no longer read: {labels_of(found)}. Run `manage.py raft move`."
+        f"The router sends these models to {route.target.alias!r}, but their tables and rows are still in "
+        f"{route.source.alias!r}, where they are no longer read: {labels_of(found)}. Run `manage.py raft move`."
     )
 
 

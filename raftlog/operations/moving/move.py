@@ -1,77 +1,130 @@
-"""Carries out the plan of `raft move`.
+"""Carries out a plan of `raft move`, in three transactions (rule: moving models).
 
-The rows and the records are one replicated transaction, which commits before `default` renames the old tables. After
-an interruption, therefore, either nothing has changed, or only the renaming remains.
+1. The source renames the old tables, and records that they are leaving.
+2. The target stores the rows, and records the move as finished.
+3. The source records that too.
+
+After an interruption, the records tell which steps remain.
 """
 
 from collections.abc import Callable, Collection
+from typing import Final
 
 from django.apps import apps
 from django.core.management.base import CommandError
-from django.db import DEFAULT_DB_ALIAS, DataError, IntegrityError, connections, transaction
-from django.db.models import Max, Model, QuerySet
+from django.db import DEFAULT_DB_ALIAS, IntegrityError, connections, transaction
+from django.db.models import Model
 
+from raftlog.conf import current_settings
 from raftlog.operations.moving import new_tables, old_tables, records
 from raftlog.operations.moving.digest import Digest
+from raftlog.operations.moving.location import Route, Side
 from raftlog.operations.moving.plan import Action, TableMove, plan_move
-from raftlog.operations.moving.records import MOVED, Record
-from raftlog.operations.moving.rows import TableRows
+from raftlog.operations.moving.records import FINISHED, Record, State
+from raftlog.operations.moving.refusals import ENGINES
+from raftlog.operations.moving.rows import RefusedValue, TableRows
 from raftlog.operations.moving.sequences import continue_after, last_key
-from raftlog.operations.moving.tables import lock
+from raftlog.operations.moving.tables import fetch, lock, quoted
+
+_OVERLAP: Final = "Another `raft move` is at work on these tables. Run this command again once it has ended."
 
 type OnProgress = Callable[[int, int, str], object]  # rows done, rows in all, and the step
 
 
-def create_new_tables(alias: str, models: list[type[Model]]) -> list[type[Model]]:
-    """Do what `migrate` would, because a model becomes replicated without a migration. Returns the created models."""
-    with new_tables.seeding(alias, models) as waiting:
-        return new_tables.create_missing(alias, waiting, apps)
+def resume_interrupted() -> dict[str, list[str]]:
+    """Finish each move whose rows have arrived, and return those tables by their target.
+
+    Cancel the other moves if the router has since returned to their source.
+    """
+    finished = {}
+    for alias in (DEFAULT_DB_ALIAS, current_settings().database):
+        route = Route.to(alias)
+        source = route.source
+        if not source.records.leaving:
+            continue
+        arrived = _arrivals(route)
+        wanted = {model._meta.db_table for model in route.routed_models()} | arrived.keys()
+        old_tables.finish_leaving(source, arrived.values())
+        old_tables.cancel_leaving(
+            source, [each for each in source.records.leaving.values() if each.table not in wanted]
+        )
+        if arrived:
+            finished[alias] = sorted(arrived)
+    return finished
+
+
+def _arrivals(route: Route) -> dict[str, Record]:
+    """Return the target's records of the attempts that the source has not finished."""
+    finished = route.target.records.finished
+    return {
+        table: finished[table]
+        for table, leaving in route.source.records.leaving.items()
+        if table in finished and finished[table].detail == leaving.detail
+    }
+
+
+def create_new_tables(route: Route, models: list[type[Model]]) -> list[type[Model]]:
+    """Do what `migrate` would, because a model changes its database without a migration. Returns the created models."""
+    absent = [model for model in models if model._meta.db_table not in route.target.tables]
+    if not absent:
+        return []
+    with new_tables.seeding(route, absent) as waiting:
+        return new_tables.create_missing(route.target.alias, waiting, apps)
 
 
 def move_tables(
-    alias: str, models: list[type[Model]], kept: Collection[type[Model]], on_progress: OnProgress
-) -> dict[str, tuple[TableMove, str]]:
-    """Return what was done with each model, and its old table's new name, by label. Raises CommandError."""
-    with transaction.atomic(using=DEFAULT_DB_ALIAS):
-        try:
-            moves = _fill_new_tables(alias, models, kept, on_progress)
-        except (DataError, IntegrityError) as error:
-            raise CommandError(
-                f"{alias!r} refuses a row: {error}\nCorrect it in 'default', and run this command again. No rows were "
-                "moved."
-            ) from error
-        names = old_tables.retire({move.table for move in moves})
-    return {move.model._meta.label: (move, names[move.table]) for move in moves}
-
-
-def release(alias: str, models: list[type[Model]]) -> None:
-    """Let the project use new tables whose old tables are gone."""
-    for model in models:
-        records.delete(alias, model._meta.db_table)
+    target: str, models: list[type[Model]], kept: Collection[type[Model]], on_progress: OnProgress
+) -> dict[TableMove, str | None]:
+    """Return what was done with each table, and its old table's new name, if it has one. Raises CommandError."""
+    tables, route = {model._meta.db_table for model in models}, Route.to(target)
+    old_tables.begin_leaving(route, [table for table in tables if route.source.table_with_rows(table)])
+    source = Side(route.source.alias)
+    leaving = {table: record for table, record in source.records.leaving.items() if table in tables}
+    try:
+        moves, arrivals = _fill_new_tables(Route(source, Side(target)), models, kept, on_progress)
+    except (RefusedValue, IntegrityError) as error:
+        old_tables.cancel_leaving(source, leaving.values())
+        raise CommandError(f"{target!r} refuses a row, so no rows were moved:\n{error}") from error
+    if not Side(source.alias).records.leaving.items() >= leaving.items():
+        raise CommandError(_OVERLAP)
+    old_tables.finish_leaving(source, arrivals)
+    return {move: source.retired_name(leaving[move.table]) if move.table in leaving else None for move in moves}
 
 
 def _fill_new_tables(
-    alias: str, models: list[type[Model]], kept: Collection[type[Model]], on_progress: OnProgress
-) -> list[TableMove]:
+    route: Route, models: list[type[Model]], kept: Collection[type[Model]], on_progress: OnProgress
+) -> tuple[list[TableMove], list[Record]]:
+    """Nothing may have asked `route.target` yet, because its tables are not locked."""
+    alias = route.target.alias
     with transaction.atomic(using=alias), connections[alias].cursor() as cursor:
         for model in models:
-            lock(DEFAULT_DB_ALIAS, model._meta.db_table)
             lock(alias, model._meta.db_table)
-        moves = plan_move(alias, models, kept)  # again, because there may have been writes since the confirmation
-        copies = [move for move in moves if move.action is Action.COPY]
+        if _arrivals(route):
+            raise CommandError(_OVERLAP)
+        plan = plan_move(route, models, kept)  # again, because there may have been writes since the confirmation
+        if plan.conflicts:
+            raise CommandError("\n".join(plan.conflicts))
+        copies = [move for move in plan.moves if move.action is Action.COPY]
         progress = _Progress(2 * sum(move.old_rows for move in copies), on_progress)
         for move in copies:
-            cursor.execute(f"DELETE FROM {cursor.db.ops.quote_name(move.table)}")
-        digests = {move.table: _copy(alias, move, progress) for move in copies}
-        for move in copies:  # only now, because a trigger of one table may write to another
-            _compare(alias, move, digests[move.table], progress)
-        recorded = records.read(alias)
-        for move in moves:
-            _carry_sequence(alias, move.model)
-            if move.table in digests or move.table not in recorded or recorded[move.table].state != MOVED:
-                records.write(alias, Record(MOVED, digests.get(move.table, str(Digest())), move.table))
+            if move.new_rows:
+                cursor.execute(f"DELETE FROM {quoted(alias, move.table)}")
+        digests = {move: _copy(route, move, progress) for move in copies}
+        for move, digest in digests.items():  # only now, because a trigger of one table may write to another
+            _compare(route, move, digest, progress)
+        connections[alias].check_constraints([move.table for move in copies])  # unlike the commit, this names the row
+        for move in plan.moves:
+            _carry_sequence(route, move.model)
+        arrivals = [_arrival(route, move.table) for move in plan.moves]
+        records.replace(alias, {move.table for move in plan.moves}, [*FINISHED, State.WAITING], arrivals)
         progress.step("committing")
-    return moves
+    return plan.moves, arrivals
+
+
+def _arrival(route: Route, table: str) -> Record:
+    leaving = route.source.records.leaving.get(table)
+    number = max(side.records.number_of(table) for side in route) + 1
+    return Record(records.arrival_in(route.target.alias), number, leaving.detail if leaving else "kept", table)
 
 
 class _Progress:
@@ -87,33 +140,38 @@ class _Progress:
         self._on_progress(self._done, self._total, self._text)
 
 
-def _copy(alias: str, move: TableMove, progress: _Progress) -> str:
+def _copy(route: Route, move: TableMove, progress: _Progress) -> str:
     """Return the digest of the old rows."""
-    rows, digest, label = TableRows(move.model, alias), Digest(), move.model._meta.label
-    progress.step(f"copying {label}")
-    for batch in rows.read(DEFAULT_DB_ALIAS) if move.old_rows else ():
-        digest.add(rows.comparable(batch))
-        try:
-            rows.insert(alias, batch)
-        except (DataError, IntegrityError) as error:
-            raise type(error)(f"{label}: {error}") from error  # PostgreSQL may not name the table
-        progress.advance(len(batch))
+    source, digest = route.source.alias, Digest()
+    rows, old_table = TableRows(move.model, source, route.target.alias), route.source.table_with_rows(move.table)
+    assert old_table is not None
+    progress.step(f"copying {move.model._meta.label}")
+    with transaction.atomic(using=source):
+        for stored in rows.stored(source, old_table):
+            values = rows.values(source, stored)
+            rows.insert(values)
+            rows.add_to(digest, values)
+            progress.advance(len(values))
     return str(digest)
 
 
-def _compare(alias: str, move: TableMove, expected: str, progress: _Progress) -> None:
-    label = move.model._meta.label
+def _compare(route: Route, move: TableMove, expected: str, progress: _Progress) -> None:
+    label, alias = move.model._meta.label, route.target.alias
     progress.step(f"comparing {label}")
-    if TableRows(move.model, alias).digest(alias, progress.advance) != expected:
-        raise CommandError(
-            f"The copy of {label} differs from its old rows, so no rows were moved. Either a trigger in {alias!r} has "
-            "changed it, or that database cannot store a value exactly, as SQLite cannot store NaN."
+    if TableRows(move.model, route.source.alias, alias).digest(alias, move.table, progress.advance) != expected:
+        raise RefusedValue(
+            f"The copy of {label} differs from its old rows. A trigger in {alias!r} may have changed it."
         )
 
 
-def _carry_sequence(alias: str, model: type[Model]) -> None:
-    if (field := model._meta.auto_field) is None:
+def _carry_sequence(route: Route, model: type[Model]) -> None:
+    source, target = route
+    table, field = model._meta.db_table, model._meta.auto_field
+    if field is None or connections[target.alias].vendor not in ENGINES:
         return
-    table = model._meta.db_table
-    highest = QuerySet(model, using=alias).aggregate(highest=Max(field.name))["highest"] or 0
-    continue_after(alias, table, max(highest, last_key(DEFAULT_DB_ALIAS, table)))
+    old_table = source.table_with_rows(table)
+    sql = f"SELECT max({quoted(target.alias, str(field.column))}) FROM {quoted(target.alias, table)}"
+    highest = fetch(target.alias, sql)[0][0] or 0
+    with transaction.atomic(using=source.alias):  # outside of one, PostgreSQL's follower would answer
+        issued = last_key(source.alias, old_table) if old_table else 0
+    continue_after(target.alias, table, max(highest, issued))

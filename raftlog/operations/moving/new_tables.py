@@ -1,59 +1,75 @@
-"""Prepares the new tables: records that they wait, creates the missing ones, and notes what migrations put in them."""
+"""Prepares the new tables: marks them as waiting, creates the missing ones, and notes what migrations put in them."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 from django.apps import apps
 from django.apps.registry import Apps
-from django.db import DEFAULT_DB_ALIAS, connections
+from django.db import connections
 from django.db.migrations import RunSQL
 from django.db.migrations.loader import MigrationLoader
 from django.db.models import Model
 
 from raftlog.django_internals.migrations import database_operations
-from raftlog.operations.moving import records
-from raftlog.operations.moving.digest import digest_of_table
-from raftlog.operations.moving.records import MIGRATING, WAITING, Record
-from raftlog.operations.moving.sequences import last_key
-from raftlog.operations.moving.tables import has_rows, tables_of
+from raftlog.operations.moving import old_tables, records
+from raftlog.operations.moving.digest import count_in, digest_of_table
+from raftlog.operations.moving.location import Route, Side
+from raftlog.operations.moving.records import MIGRATING, Record, State
 
 
 @contextmanager
-def seeding(alias: str, with_old_table: list[type[Model]]) -> Iterator[set[str]]:
+def seeding(route: Route, with_old_table: list[type[Model]]) -> Iterator[set[str]]:
     """Count what the block writes to the waiting tables as the rows of migrations. Yields the names of those tables."""
     old = {model._meta.db_table for model in with_old_table}
-    waiting = _mark_waiting(alias, old)
+    marks = _mark_waiting(route, old)
     try:
-        yield waiting
+        yield {mark.table for mark in marks}
     finally:
-        for table in sorted(waiting & tables_of(alias)) if waiting else ():
-            if table in old and not has_rows(alias, table) and _was_never_used(table):
-                records.delete(alias, table)
-            else:
-                records.write(alias, Record(WAITING, digest_of_table(alias, table), table))
+        if marks:
+            _note_seeds(route.refreshed(), marks, old)
 
 
-def _mark_waiting(alias: str, old: set[str]) -> set[str]:
-    """Another host's `default` may have an old table that this host's lacks, so the records count too."""
-    recorded, waiting = records.read(alias), set()
-    for table in sorted(old | recorded.keys()):
-        record = recorded.get(table)
-        if not records.is_waiting(alias, table, record):
-            if record is not None and record.state == WAITING:
-                records.delete(alias, table)  # or the table would wait again once the project has emptied it
-        elif record is not None or table not in tables_of(alias) or has_rows(DEFAULT_DB_ALIAS, table):
-            records.write(alias, Record(WAITING, MIGRATING, table))
-            waiting.add(table)
-    return waiting
+def _note_seeds(route: Route, marks: list[Record], old: set[str]) -> None:
+    source, target = route
+    # A move on another host may have finished meanwhile.
+    created = [mark for mark in marks if mark.table in target.tables and mark.table in target.records.waiting]
+    seeded = [mark._replace(detail=digest_of_table(target.alias, mark.table)) for mark in created]
+
+    def is_needed(mark: Record) -> bool:
+        """Nobody needs to wait for a table that has never had a row."""
+        table = mark.table
+        return bool(count_in(mark.detail)) or table not in old or source.was_used(table) or route.is_forgotten(table)
+
+    records.replace(target.alias, {mark.table for mark in seeded}, [State.WAITING], list(filter(is_needed, seeded)))
 
 
-def _was_never_used(old_table: str) -> bool:
-    return not has_rows(DEFAULT_DB_ALIAS, old_table) and not last_key(DEFAULT_DB_ALIAS, old_table)
+def _mark_waiting(route: Route, old: set[str]) -> list[Record]:
+    """Another host's `default` may have an old table that this host's lacks, so the earlier marks count too."""
+    target = route.target
+    tables = sorted((old | target.records.waiting.keys()) - target.records.leaving.keys())
+    marks = [
+        Record(State.WAITING, target.records.number_of(table) + 1, MIGRATING, table)
+        for table in tables
+        if target.is_waiting(table) or (table in old and _begins_to_wait(route, table))
+    ]
+    # A mark that the project's rows have ended goes, or the table would wait again once the project has emptied it.
+    records.replace(target.alias, tables, [State.WAITING], marks)
+    return marks
 
 
-def create_missing(alias: str, tables: set[str], migrated: Apps) -> list[type[Model]]:
+def _begins_to_wait(route: Route, table: str) -> bool:
+    source, target = route
+    if table not in target.tables:
+        return True
+    if table in target.records.waiting or not (route.holder_of(table) is source or route.is_forgotten(table)):
+        return False
+    # Without a move on record, the project may have used the new table and emptied it.
+    return not (target.has_rows(table) if route.latest_move(table) else target.was_used(table))
+
+
+def create_missing(alias: str, waiting: set[str], migrated: Apps) -> list[type[Model]]:
     """Create the tables that the applied migrations, whose models `migrated` has, skipped. Returns their models."""
-    if not tables or not (absent := tables - tables_of(alias)):
+    if not waiting or not (absent := waiting - Side(alias).tables):
         return []
     unmigrated = MigrationLoader(None).unmigrated_apps  # `migrated` has their models without the relations
     missing = [
@@ -63,6 +79,7 @@ def create_missing(alias: str, tables: set[str], migrated: Apps) -> list[type[Mo
     ]
     if missing:
         with connections[alias].schema_editor() as editor:
+            old_tables.free_names(alias, absent)
             for model in missing:
                 editor.create_model(model)
     return missing

@@ -1,17 +1,16 @@
-"""Decides what `raft move` does with each old table, or refuses if rows would be lost."""
+"""Decides what `raft move` does with each table, or why it must stop."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from enum import Enum
 from typing import NamedTuple
 
-from django.core.management.base import CommandError
-from django.db import DEFAULT_DB_ALIAS
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.models import Model
 
-from raftlog.operations.moving import records
-from raftlog.operations.moving.records import MOVED, Record
-from raftlog.operations.moving.rows import TableRows
-from raftlog.operations.moving.tables import columns_of, count_rows, labels_of, tables_of
+from raftlog.operations.moving import refusals
+from raftlog.operations.moving.location import Route
+from raftlog.operations.moving.rows import RefusedValue, TableRows
+from raftlog.operations.moving.tables import count_rows
 
 
 class Action(Enum):
@@ -30,72 +29,114 @@ class TableMove(NamedTuple):
         return self.model._meta.db_table
 
 
-def plan_move(alias: str, models: list[type[Model]], kept: Collection[type[Model]]) -> list[TableMove]:
-    """Plan for models that have an old table, and keep the new rows of those in `kept`. Raises CommandError."""
-    recorded, existing = records.read(alias), tables_of(alias)
-    moves, conflicts = [], []
+class Plan(NamedTuple):
+    """The moves in one direction."""
+
+    route: Route
+    moves: list[TableMove]
+    conflicts: list[str]  # about the models that are not among `moves`, because rows could be lost
+
+    def copied(self) -> list[type[Model]]:
+        """Return the models whose rows or counters are copied."""
+        return [move.model for move in self.moves if move.action is Action.COPY]
+
+
+def models_to_move(route: Route) -> list[type[Model]]:
+    """Return the models of the target that have an old table, that wait for one, or on which the records disagree."""
+
+    def is_unsettled(table: str) -> bool:
+        return route.has_old_table(table) or route.target.is_waiting(table) or bool(_disagreement(route, table))
+
+    return [model for model in route.routed_models() if is_unsettled(model._meta.db_table)]
+
+
+def plan_move(route: Route, models: list[type[Model]], kept: Collection[type[Model]]) -> Plan:
+    """Plan for these models, and keep the new rows of those in `kept`."""
+    plan = Plan(route, [], [])
     for model in models:
-        table = model._meta.db_table
-        old_rows, new_rows = count_rows(DEFAULT_DB_ALIAS, table), count_rows(alias, table) if table in existing else 0
+        table, old_table = model._meta.db_table, route.source.table_with_rows(model._meta.db_table)
+        old_rows = count_rows(route.source.alias, old_table) if old_table else 0
+        new_rows = count_rows(route.target.alias, table) if table in route.target.tables else 0
         move = TableMove(model, Action.KEEP, old_rows, new_rows)
-        action = Action.KEEP if model in kept else _safe_action(alias, move, recorded.get(table))
-        if action is None:
-            conflicts.append(move)
+        if model in kept:
+            plan.moves.append(move)
+        elif conflict := _conflict(route, move):
+            keep = f"To continue with the rows in {route.target.alias!r}, pass --keep {model._meta.label}"
+            plan.conflicts.append(f"{conflict} {keep}")
         else:
-            moves.append(move._replace(action=action))
-    if conflicts:
-        raise CommandError(_describe_conflicts(alias, conflicts))
-    return moves
+            is_replaced = route.target.is_waiting(table) or (old_rows and not new_rows)
+            plan.moves.append(move._replace(action=Action.COPY) if is_replaced else move)
+    return plan
 
 
-def _safe_action(alias: str, move: TableMove, record: Record | None) -> Action | None:
-    """Return None if each table has rows that the project may still need."""
-    if move.new_rows and record is not None and records.has_only_seeded_rows(alias, record):
-        return _copy(move)
-    if not move.old_rows:
-        return Action.KEEP
-    if not _differing_columns(move) and _is_copied(alias, move, record):
-        return Action.KEEP
-    return None if move.new_rows else _copy(move)
-
-
-def _is_copied(alias: str, move: TableMove, record: Record | None) -> bool:
-    """Return whether an interrupted run or a script has copied exactly these old rows."""
-    rows, copies = TableRows(move.model, alias), set()
-    if record is not None and record.state == MOVED:
-        copies.add(record.digest)
-    if move.new_rows == move.old_rows:
-        copies.add(rows.digest(alias))
-    return bool(copies) and rows.digest(DEFAULT_DB_ALIAS) in copies
-
-
-def _copy(move: TableMove) -> Action:
-    if move.old_rows and (differing := _differing_columns(move)):
-        raise CommandError(
-            f"The table {move.table} in 'default' differs from {move.model._meta.label} in these columns: "
-            f"{', '.join(differing)}. Alter that table to match the model, for example in `manage.py dbshell`, and "
-            "run this command again. Nothing was changed."
+def _conflict(route: Route, move: TableMove) -> str:
+    """Return why the move could lose rows that the project needs, or ""."""
+    source, target = route
+    label = move.model._meta.label
+    if disagreement := _disagreement(route, move.table):
+        return f"The databases disagree on {label}: {disagreement}. If one was restored, restore a later backup of it."
+    if not source.table_with_rows(move.table):
+        return (
+            f"{source.alias!r} has no old table for {label} on this host. Run this command on the host that has the "
+            "rows, or give a table whose name ends in _moved its former name."
         )
-    return Action.COPY
+    if move.old_rows and move.new_rows and not target.is_waiting(move.table) and not _is_copied(route, move):
+        return (
+            f"{label} has {move.new_rows:,} rows in {target.alias!r} that differ from its {move.old_rows:,} in "
+            f"{source.alias!r}. To get the latter, save what you need of the former and delete them with "
+            f"`.using({target.alias!r})`."
+        )
+    return ""
 
 
-def _differing_columns(move: TableMove) -> list[str]:
-    own = {str(field.column) for field in move.model._meta.local_concrete_fields}
-    return sorted(columns_of(DEFAULT_DB_ALIAS, move.table).symmetric_difference(own))
+def _disagreement(route: Route, table: str) -> str:
+    """Describe how the records contradict each other or the tables, or return "".
+
+    A move that only the database with the rows has recorded is in order, because 0.2.0 recorded none in `default`.
+    """
+    latest = route.latest_move(table)
+    if latest is None:
+        return ""
+    holder, other = route if latest.has_arrived_in(route.source.alias) else reversed(route)
+    if holder.records.number_of(table) < latest.number:
+        is_renamed_back = other.table_with_rows(table) and not holder.table_with_rows(table)
+        return "" if is_renamed_back else f"only {other.alias!r} records that its rows were moved to {holder.alias!r}"
+    if holder is route.target and holder.table_with_rows(table) and other.has_rows(table):
+        return f"its rows were moved to {holder.alias!r}, but {other.alias!r} has some too"
+    return ""
 
 
-def _describe_conflicts(alias: str, conflicts: list[TableMove]) -> str:
-    lines = [
-        f"  {move.model._meta.label}: {move.new_rows:,} in {alias!r}, {move.old_rows:,} in 'default'"
-        for move in conflicts
-    ]
-    labels = labels_of(move.model for move in conflicts).replace(",", "")
-    return "\n".join(
-        [
-            f"These models already have rows in {alias!r} that differ from the old ones, so nothing was changed:",
-            *lines,
-            f"To keep those rows and copy none of the old ones, pass --keep {labels}",
-            f"To get the old rows instead, save what you need of the new ones, delete them with `.using({alias!r})`, "
-            "and run this command again.",
-        ]
-    )
+def _is_copied(route: Route, move: TableMove) -> bool:
+    """Return whether a script has copied exactly the old rows."""
+    source, target = route
+    old_table = source.table_with_rows(move.table) or move.table
+    if move.new_rows != move.old_rows or next(_reasons_against_reading(route, move.model), None):
+        return False
+    rows = TableRows(move.model, source.alias, target.alias)
+    try:
+        return rows.digest(source.alias, old_table) == rows.digest(target.alias, move.table)
+    except RefusedValue:
+        return False
+
+
+def _reasons_against_reading(route: Route, model: type[Model]) -> Iterator[str]:
+    if connections[DEFAULT_DB_ALIAS].vendor not in refusals.ENGINES:
+        yield from refusals.of_engines(route)
+    else:
+        yield from refusals.of_model(route, model)
+        yield from refusals.of_columns(route, model)
+
+
+def reasons_against(plan: Plan, *, is_dry_run: bool) -> list[str]:
+    """Return what the move would lose or break. The move itself finds a refused value while it copies."""
+    route, reasons = plan.route, list(plan.conflicts)
+    for model in plan.copied():
+        if unreadable := list(_reasons_against_reading(route, model)):
+            reasons += unreadable
+        elif is_dry_run:
+            reasons += refusals.of_values(route, model)
+        else:
+            reasons += refusals.of_constraints(route, model)
+    reasons += refusals.of_dependents(route, [move.table for move in plan.moves])
+    reasons += refusals.of_cascades(route, plan.copied())
+    return list(dict.fromkeys(reasons))

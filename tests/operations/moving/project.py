@@ -6,6 +6,7 @@ import os
 import subprocess
 import sys
 import textwrap
+from functools import partial
 
 from tests.hosts import TIMEOUT
 from tests.processes.postgresql_databases import node_databases
@@ -40,8 +41,9 @@ from shop.models import *
 
 
 class Project:
-    def __init__(self, directory, default, replicated):
-        self.directory, self._replicated = directory, replicated
+    def __init__(self, directory, default, replicated, another_database):
+        self.directory, self._default, self._replicated = directory, default, replicated
+        self.another_database = another_database  # (vendor, name) -> the settings of a stock database
         self.write("shop/__init__.py", "")
         self.write("shop/migrations/__init__.py", "")
         self.write("project_settings.py", SETTINGS.format(default=default))
@@ -72,6 +74,9 @@ class Project:
         data_dir = str(self.directory / "raft")
         self.append("project_settings.py", RAFTLOG.format(replicated=self._replicated, data_dir=data_dir))
         self.replicate(*labels)
+
+    def remove_raftlog(self):
+        self.write("project_settings.py", SETTINGS.format(default=self._default))
 
     def replicate(self, *labels):
         self.write("routers.py", ROUTER.format(labels=labels))
@@ -104,11 +109,17 @@ class Project:
 @contextlib.contextmanager
 def stock_project(directory, old="sqlite", new="sqlite"):
     """`old` and `new` are the vendors of `default` and of the replicated database."""
-    with node_databases() if "postgresql" in (old, new) else contextlib.nullcontext(({}, "")) as (server, prefix):
+    with (
+        node_databases(nodes="abcd") if "postgresql" in (old, new) else contextlib.nullcontext(({}, "")) as (
+            server,
+            prefix,
+        )
+    ):
 
         def database(package, vendor, name):
             if vendor == "sqlite":
                 return {"ENGINE": f"{package}.backends.sqlite3", "NAME": str(directory / f"{name}.sqlite3")}
             return server | {"ENGINE": f"{package}.backends.postgresql", "NAME": f"{prefix}_{name}"}
 
-        yield Project(directory, database("django.db", old, "a"), database("raftlog", new, "b"))
+        stock = partial(database, "django.db")
+        yield Project(directory, stock(old, "a"), database("raftlog", new, "b"), stock)

@@ -134,7 +134,7 @@ def test_a_table_that_a_script_has_filled_works_even_once_it_is_emptied(project)
     assert project.evaluate(NAMES) == []
 
 
-@pytest.mark.parametrize("step", ["_compare", "old_tables.retire"])
+@pytest.mark.parametrize("step", ["_compare", "old_tables.finish_leaving"])
 def test_an_interrupted_move_can_be_repeated(project, step):
     kill = "lambda *args: os._exit(9)"
     project.run(f"import os, raftlog.operations.moving.move as m\nm.{step} = {kill}\ncall_command(*{MOVE})", code=9)
@@ -182,7 +182,7 @@ def test_a_host_without_the_old_table_waits_for_the_move_too(project):
     project.manage("migrate")
 
     assert "raft move" in project.run("Hook.objects.count()", code=1)
-    assert "has no old table for shop.Hook" in project.manage(*MOVE, code=1)
+    assert "has no old table for shop.Hook on this host" in project.manage(*MOVE, code=1)
     assert project.evaluate(NAMES, after=f"call_command(*{MOVE}, '--keep', 'shop.Hook')") == ["a", "b", "c"]
 
 
@@ -286,3 +286,34 @@ def test_a_playground_does_not_take_the_rows_of_a_real_database(tmp_path):
 
         assert "outside the playground" in project.manage(*MOVE, code=1)
         assert project.evaluate("Hook.objects.using('default').count()") == 1
+
+
+@pytest.mark.long("integration")
+def test_a_migrate_that_overlaps_the_move_does_not_undo_it(project):
+    receiver = f"""
+        def move_meanwhile(sender, using, **kwargs):
+            if using == "replicated" and sender.label == "shop":
+                subprocess.run([sys.executable, "-m", "django", *{MOVE}], check=True)
+
+        import subprocess, sys
+        models.signals.post_migrate.connect(move_meanwhile)
+        call_command("migrate")
+    """
+    project.run(receiver)
+
+    assert project.evaluate(NAMES) == ["a", "b", "d"]
+    assert "nothing to move" in project.manage(*MOVE)
+
+
+@pytest.mark.long("integration")
+def test_the_rows_of_an_interrupted_migrate_are_not_taken_for_the_projects(project):
+    project.run(
+        """
+        import os
+        models.signals.post_migrate.connect(lambda using, **kwargs: using == "replicated" and os._exit(9), weak=False)
+        call_command("migrate")
+    """,
+        code=9,
+    )
+
+    assert project.evaluate(NAMES, after=f"call_command(*{MOVE})") == ["a", "b", "d"]

@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.marks import VENDORS
 from tests.operations.moving.project import stock_project
 
 pytestmark = pytest.mark.processes
@@ -100,8 +101,13 @@ def test_values_and_sequences_are_kept_and_no_signal_is_sent(tmp_path, old, new)
 @pytest.mark.parametrize(
     ("old", "new", "values", "message"),
     [
-        ("postgresql", "sqlite", "ratio=float('nan')", "The copy of shop.Item differs"),
-        ("sqlite", "postgresql", "name='too long'", "shop.Item: value too long"),
+        ("postgresql", "sqlite", "ratio=float('nan')", "shop.Item with the primary key 1: ratio is NaN"),
+        (
+            "sqlite",
+            "postgresql",
+            "name='too long'",
+            "shop.Item with the primary key 1: name has 8 characters, and the limit is 3",
+        ),
     ],
 )
 def test_a_value_that_cannot_be_stored_changes_nothing(tmp_path, old, new, values, message):
@@ -119,3 +125,51 @@ def test_a_value_that_cannot_be_stored_changes_nothing(tmp_path, old, new, value
 
         assert project.evaluate("[Item.objects.using(each).count() for each in ('default', 'replicated')]") == [1, 0]
         assert "raft move" in project.run("Item.objects.count()", code=1)
+
+
+@pytest.mark.postgresql
+@pytest.mark.long("integration")
+@pytest.mark.parametrize(("old", "new"), [("postgresql", "sqlite"), ("sqlite", "postgresql")])
+def test_a_custom_field_neither_decodes_nor_encodes_its_values(tmp_path, old, new):
+    with stock_project(tmp_path, old, new) as project:
+        project.define("""
+            class Encrypted(models.BinaryField):
+                def from_db_value(self, value, *args):
+                    raise ValueError("the key is missing")
+
+                def get_prep_value(self, value):
+                    return b"encrypted " + value
+
+            class Item(models.Model):
+                secret = Encrypted()
+        """)
+        project.run("call_command('makemigrations'); call_command('migrate'); Item.objects.create(secret=b'x')")
+        project.add_raftlog("shop")
+
+        move = "call_command('migrate'); call_command('raft', 'move', '--noinput')"
+        assert project.evaluate("Item.objects.filter(secret=b'x').count()", after=move) == 1
+
+
+@pytest.mark.long("integration")
+@pytest.mark.parametrize("old", VENDORS)
+def test_a_batch_is_bounded_in_bytes(tmp_path, old):
+    with stock_project(tmp_path, old) as project:
+        project.define("class Item(models.Model):\n    text = models.TextField()")
+        project.run("""
+            call_command("makemigrations")
+            call_command("migrate")
+            Item.objects.bulk_create(Item(text="x" * (200_000 if n % 100 == 99 else 9)) for n in range(5000))
+        """)
+        project.add_raftlog("shop")
+        program = """
+            from django.db import transaction
+            from raftlog.operations.moving.rows import BATCH_BYTES, TableRows
+            with transaction.atomic():
+                stored = TableRows(Item, "default", "replicated").stored("default", "shop_item")
+                batches = [(len(rows), sum(len(row[1]) for row in rows)) for rows in stored]
+        """
+        batches, limit = project.evaluate("[batches, BATCH_BYTES]", after=program)
+
+        assert sum(count for count, _ in batches) == 5000
+        assert max(size for _, size in batches) <= limit
+        assert len(batches) < 15

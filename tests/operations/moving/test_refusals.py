@@ -1,0 +1,151 @@
+"""What a move would break is refused by name, by `--dry-run` before `migrate` and by the move itself."""
+
+import pytest
+
+from tests.marks import VENDORS
+from tests.operations.moving.project import stock_project
+
+pytestmark = [pytest.mark.processes, pytest.mark.long("integration")]
+
+MODELS = """
+class Product(models.Model):
+    stock = models.IntegerField(default=1)
+    {}
+"""
+MOVE = ("raft", "move", "--noinput")
+TRIGGERS = {
+    "sqlite": ["CREATE TRIGGER restock AFTER INSERT ON auth_user BEGIN UPDATE shop_product SET stock = 9; END"],
+    "postgresql": [
+        "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS "
+        "$$ BEGIN UPDATE shop_product SET stock = 9; RETURN NEW; END $$",
+        "CREATE TRIGGER restock AFTER INSERT ON auth_user FOR EACH ROW EXECUTE FUNCTION f()",
+    ],
+}
+
+
+def begin(project, extra="", *, sql=(), values=""):
+    project.define(MODELS.format(extra))
+    project.run(f"""
+        call_command("makemigrations")
+        call_command("migrate")
+        Product.objects.create({values})
+        for statement in {sql!r}:
+            connection.cursor().execute(statement)
+    """)
+    project.add_raftlog("shop")
+
+
+def refusals(project):
+    """Return what both runs say. The first changes nothing, and the second leaves the old table in use."""
+    before = project.manage("raft", "move", "--dry-run", code=1)
+    assert not (project.directory / "raft").exists()
+    project.manage("migrate")
+    after = project.manage(*MOVE, code=1)
+    project.replicate()
+    assert project.evaluate("Product.objects.count()") == 1
+    return before, after
+
+
+@pytest.mark.parametrize("old", VENDORS)
+def test_what_would_follow_the_old_table_is_named(tmp_path, old):
+    view = "CREATE VIEW total AS SELECT sum(stock) AS stock FROM shop_product"
+    table = "CREATE TABLE leftover (product bigint REFERENCES shop_product (id) ON DELETE CASCADE)"
+    with stock_project(tmp_path, old) as project:
+        begin(project, sql=[view, table, *TRIGGERS[old]])
+        for text in refusals(project):
+            assert all(name in text for name in ("The view total", "The trigger restock", "The foreign key leftover"))
+
+
+@pytest.mark.postgresql
+@pytest.mark.parametrize(
+    ("extra", "named"),
+    [
+        (
+            "class Meta: constraints = [models.UniqueConstraint(fields=['stock'], name='once', nulls_distinct=False)]",
+            "cannot enforce the constraint once of shop.Product",
+        ),
+        ("name = models.TextField(db_collation='C')", "shop.Product.name has a collation"),
+    ],
+    ids=["constraint", "collation"],
+)
+def test_what_sqlite_cannot_enforce_is_named(tmp_path, extra, named):
+    with stock_project(tmp_path, "postgresql") as project:
+        begin(project, extra)
+        assert named in project.manage("raft", "move", "--dry-run", code=1)
+
+
+@pytest.mark.postgresql
+def test_a_refused_value_is_named_with_its_row_and_column(tmp_path):
+    with stock_project(tmp_path, "sqlite", "postgresql") as project:
+        begin(project, values="pk=617, stock=2**31")
+        for text in refusals(project):
+            assert "shop.Product with the primary key 617: stock does not fit in 32 bits" in text
+
+
+def test_a_row_that_a_new_constraint_refuses_is_named(tmp_path):
+    with stock_project(tmp_path) as project:
+        begin(project, values="pk=617, stock=-1")
+        constraint = "models.CheckConstraint(condition=models.Q(stock__gte=0), name='not_negative')"
+        project.define(MODELS.format(f"class Meta: constraints = [{constraint}]"))
+        project.run("call_command('makemigrations'); call_command('migrate')")
+
+        assert "primary key 617: CHECK constraint failed: not_negative" in project.manage(*MOVE, code=1)
+
+
+@pytest.mark.parametrize("old", VENDORS)
+def test_a_unique_index_that_was_made_by_hand_is_not_lost(tmp_path, old):
+    index = "CREATE UNIQUE INDEX by_hand ON shop_product (stock)"
+    with stock_project(tmp_path, old) as project:
+        begin(project, sql=[index])
+        project.manage("migrate")
+
+        assert "The unique constraint by_hand of shop_product is missing" in project.manage(*MOVE, code=1)
+        project.run(f"connections['replicated'].cursor().execute({index!r}); call_command(*{MOVE})")
+
+
+@pytest.mark.parametrize("rule", ["DB_CASCADE", "DB_SET_NULL"])
+def test_replacing_the_rows_of_migrations_changes_no_other_model(tmp_path, rule):
+    seed = "migrations.RunPython(lambda apps, editor: apps.get_model('shop', {!r}).objects.create({}))"
+    with stock_project(tmp_path) as project:
+        project.define(MODELS.format(""))
+        project.manage("makemigrations", "shop")
+        project.add_migration("0002_seed", "0001_initial", seed.format("Product", "pk=1"))
+        project.manage("migrate")
+        project.add_raftlog("shop", "extras")
+        project.append("project_settings.py", "INSTALLED_APPS += ['extras']\n")
+        field = f"models.ForeignKey('shop.Product', models.{rule}, null=True)"
+        project.write("extras/models.py", f"from django.db import models\nclass Extra(models.Model):\n    of = {field}")
+        project.write("extras/migrations/__init__.py", "")
+        project.write(
+            "extras/migrations/0001_initial.py",
+            f"""
+            from django.db import migrations, models
+            class Migration(migrations.Migration):
+                dependencies = [("shop", "0002_seed")]
+                operations = [
+                    migrations.CreateModel("Extra", [("id", models.BigAutoField(primary_key=True)), ("of", {field})]),
+                    migrations.RunSQL("INSERT INTO extras_extra (of_id) VALUES (1)"),
+                ]
+            """,
+        )
+        for text in refusals(project):
+            assert "in shop.Product would change extras.Extra" in text
+
+
+def test_a_default_of_an_unknown_engine_is_refused(tmp_path):
+    with stock_project(tmp_path) as project:
+        begin(project)
+        project.manage("migrate")
+        other_engine = "connection.vendor, connection.display_name = 'mysql', 'MariaDB'\n"
+        program = f"{other_engine}call_command('raft', 'move', '--dry-run')"
+
+        assert "'default' is MariaDB, whose counters" in project.run(program, code=1)
+
+
+def test_the_last_lines_say_that_no_backup_has_the_rows(tmp_path):
+    with stock_project(tmp_path) as project:
+        begin(project)
+        assert "Nothing stands in the way" in project.manage("raft", "move", "--dry-run")
+        project.manage("migrate")
+
+        assert "and raftlog makes none" in " ".join(project.manage(*MOVE).split())
