@@ -60,6 +60,7 @@ nav:
   - Models and queries:
       - A whole site on three nodes: tutorial.md
       - Replicating some models: howto/routing.md
+      - Moving a model: howto/moving.md
       - Transactions: howto/transactions.md
       - Reads: howto/reads.md
       - Large tables: howto/large-tables.md

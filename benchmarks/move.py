@@ -1,6 +1,7 @@
-"""Time `raft move` beside bulk_create() of the same rows on the replicated alias, on three hosts.
+"""Time `raft move` in each direction, beside bulk_create() of the same rows in its target, on three hosts.
 
     python -m benchmarks.move --rows 1000000 --old postgresql --new sqlite3
+    python -m benchmarks.move --rows 5000 --row-bytes 200000
 
 PostgreSQL must run on this machine, where PGHOST and PGUSER say (by default 127.0.0.1 and postgres).
 """
@@ -27,6 +28,7 @@ DATABASE_ROUTERS = ["raftlog.routers.ReplicatedRouter"]
 RAFTLOG = json.loads(os.environ["RAFTLOG_OPTIONS"]) | {"DATABASE": "replicated"}
 """
 MODELS: Final = """
+import itertools, os
 from django.db import models, transaction
 from raftlog.models import ReplicatedModel
 
@@ -34,6 +36,7 @@ class Row(models.Model):
     name = models.CharField(max_length=40, db_index=True)
     size = models.IntegerField()
     changed = models.DateTimeField(auto_now=True)
+    text = models.TextField()
 
     class Meta:
         abstract = True
@@ -41,14 +44,18 @@ class Row(models.Model):
 class Created(Row, ReplicatedModel):
     pass
 
+class Local(Row):
+    pass
+
 class Moved(Row):
     pass
 
-def fill(model, alias, count):
+def fill(model, alias, count, row_bytes):
     with transaction.atomic(using=alias):
-        for start in range(0, count, 5000):
-            numbers = range(start, min(count, start + 5000))
-            model.objects.bulk_create(model(name=f"host-{n}.example.org", size=n) for n in numbers)
+        for numbers in itertools.batched(range(count), max(1, min(5000, 4_000_000 // (row_bytes + 1)))):
+            model.objects.bulk_create(
+                model(name=f"host-{n}.example.org", size=n, text=os.urandom(row_bytes // 2).hex()) for n in numbers
+            )
 """
 MEASURE: Final = """
 import json, resource, time
@@ -76,8 +83,8 @@ def database(package: str, engine: str, directory: Path, name: str) -> Iterator[
             server.execute(f"DROP DATABASE {name} WITH (FORCE)")
 
 
-def compare(directory: Path, rows: int, old: str, new: str) -> dict[str, list[float]]:
-    """Return the seconds and the peak memory in MiB of each way to fill a table."""
+def compare(directory: Path, rows: int, row_bytes: int, old: str, new: str) -> dict[str, dict[str, list[float]]]:
+    """Return the seconds and the peak memory in MiB of each way to fill a table, by its database."""
     (directory / "allocator/migrations").mkdir(parents=True)
     (directory / "allocator/migrations/__init__.py").touch()
     (directory / "allocator/models.py").write_text(MODELS)
@@ -100,24 +107,30 @@ def compare(directory: Path, rows: int, old: str, new: str) -> dict[str, list[fl
             return json.loads(printed.splitlines()[-1])
 
         host.manage("migrate")
-        measure(f"fill(Moved, 'default', {rows})")
-        (directory / "allocator/models.py").write_text(MODELS.replace("Moved(Row)", "Moved(Row, ReplicatedModel)"))
-        return {
-            "bulk_create()": measure(f"fill(Created, 'replicated', {rows})"),
-            "raft move": measure("call_command('raft', 'move', '--noinput')"),
-        }
+        measure(f"fill(Moved, 'default', {rows}, {row_bytes})")
+        results = {}
+        for alias, created, bases in ("replicated", "Created", "Row, ReplicatedModel"), ("default", "Local", "Row"):
+            (directory / "allocator/models.py").write_text(MODELS.replace("Moved(Row)", f"Moved({bases})"))
+            results[alias] = {
+                "bulk_create()": measure(f"fill({created}, {alias!r}, {rows}, {row_bytes})"),
+                "raft move": measure("call_command('raft', 'move', '--noinput')"),
+            }
+        return results
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rows", type=int, default=1_000_000)
+    parser.add_argument("--row-bytes", type=int, default=0, help="of an additional text in each row")
     for name, subject in ("old", "`default`"), ("new", "the replicated database"):
         parser.add_argument(f"--{name}", choices=["sqlite3", "postgresql"], default="sqlite3", help=f"of {subject}")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
-        results = compare(Path(directory), options.rows, options.old, options.new)
-    for name, (seconds, memory) in results.items():
-        print(f"{name:14} {seconds:7.1f} s {seconds / results['bulk_create()'][0]:5.2f} x {memory:6.0f} MiB")
+        results = compare(Path(directory), options.rows, options.row_bytes, options.old, options.new)
+    for alias, ways in results.items():
+        for name, (seconds, memory) in ways.items():
+            ratio = seconds / ways["bulk_create()"][0]
+            print(f"to {alias:11} {name:14} {seconds:7.1f} s {ratio:5.2f} x {memory:6.0f} MiB")
 
 
 if __name__ == "__main__":
