@@ -117,9 +117,11 @@ class Numeric(Native):
             return Decimal(stored)
         if isinstance(stored, str | bytes):
             raise ValueError("is not a number")
+        exact = _SQLITE_DIGITS.create_decimal_from_float(stored) if isinstance(stored, float) else Decimal(stored)
+        if not self.sizes:  # the field has no max_digits
+            return exact.normalize()
         digits, places = self.sizes
         try:
-            exact = _SQLITE_DIGITS.create_decimal_from_float(stored) if isinstance(stored, float) else Decimal(stored)
             return exact.quantize(Decimal(1).scaleb(-places), context=decimal.Context(prec=digits)) + 0
         except decimal.InvalidOperation:
             raise ValueError(f"has more than {digits} digits") from None

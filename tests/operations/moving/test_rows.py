@@ -173,3 +173,19 @@ def test_a_batch_is_bounded_in_bytes(tmp_path, old):
         assert sum(count for count, _ in batches) == 5000
         assert max(size for _, size in batches) <= limit
         assert len(batches) < 15
+
+
+@pytest.mark.postgresql
+@pytest.mark.long("integration")
+def test_a_decimal_without_max_digits_moves_there_and_back(tmp_path):
+    with stock_project(tmp_path, "sqlite", "postgresql") as project:
+        project.define("class Item(models.Model):\n    price = models.DecimalField()")
+        project.run("call_command('makemigrations'); call_command('migrate'); Item.objects.create(price='1.1')")
+        project.add_raftlog()
+
+        move = "call_command('migrate'); call_command('raft', 'move', '--noinput')"
+        price = "str(Item.objects.get(price='1.1').price)"
+        on_sqlite = project.evaluate(price)
+        for labels, expected in ((("shop",), "1.1"), ((), on_sqlite)):
+            project.replicate(*labels)
+            assert project.evaluate(price, after=move) == expected
