@@ -16,6 +16,7 @@ import re
 import uuid
 from decimal import Decimal
 from typing import Any, Final
+from zoneinfo import ZoneInfo
 
 from django.db.models import Field, GenericIPAddressField
 from django.utils import timezone
@@ -158,7 +159,15 @@ class DateTime(Column):
         stored = connection.ops.adapt_datetimefield_value(value)
         if connection.vendor == "sqlite" and self.read(stored, connection) != value:
             raise ValueError(f"is ambiguous in the time zone {connection.timezone_name}")
+        if connection.vendor == "postgresql" and timezone.is_naive(value) and _is_skipped(value, connection):
+            raise ValueError(f"does not exist in the time zone {connection.timezone_name}")
         return stored
+
+
+def _is_skipped(local: datetime.datetime, connection: Any) -> bool:
+    """Return whether the clocks were put forward over this time, which PostgreSQL would store as a later one."""
+    zone = ZoneInfo(connection.timezone_name or "UTC")
+    return local.replace(tzinfo=zone, fold=0).timestamp() > local.replace(tzinfo=zone, fold=1).timestamp()
 
 
 class Date(Column):

@@ -149,3 +149,13 @@ def test_the_last_lines_say_that_no_backup_has_the_rows(tmp_path):
         project.manage("migrate")
 
         assert "and raftlog makes none" in " ".join(project.manage(*MOVE).split())
+
+
+@pytest.mark.postgresql
+def test_a_local_time_that_does_not_exist_is_named(tmp_path):
+    with stock_project(tmp_path, "sqlite", "postgresql") as project:
+        project.append("project_settings.py", "USE_TZ, TIME_ZONE = False, 'Europe/Berlin'\n")
+        twice = "repeated = models.DateTimeField(default='2024-10-27 02:30')"
+        begin(project, f"{twice}; skipped = models.DateTimeField()", values="pk=617, skipped='2024-03-31 02:30'")
+        for text in refusals(project):
+            assert "primary key 617: skipped does not exist in the time zone Europe/Berlin" in text
