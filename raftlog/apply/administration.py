@@ -32,8 +32,11 @@ class Administration(ABC):
     # Inspection
 
     @abstractmethod
-    def querying(self) -> AbstractContextManager[Query]:
-        """Yield a function that runs queries on a separate connection, which changes nothing and creates no file."""
+    def querying(self, *, connect_timeout: int | None = None) -> AbstractContextManager[Query]:
+        """Yield a function that runs queries on a separate connection, which changes nothing and creates no file.
+
+        `connect_timeout` is the number of seconds to wait for a server, in place of the project's setting.
+        """
 
     @abstractmethod
     def project_tables(self, query: Query) -> list[tuple[str, str]]:

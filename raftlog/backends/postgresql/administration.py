@@ -45,8 +45,9 @@ class DatabaseAdministration(Administration):
     }
 
     @contextmanager
-    def querying(self) -> Iterator[Query]:
-        with self.connection.wrap_database_errors, connected(self.alias) as raw:
+    def querying(self, *, connect_timeout: int | None = None) -> Iterator[Query]:
+        overrides = {"connect_timeout": connect_timeout} if connect_timeout else {}
+        with self.connection.wrap_database_errors, connected(self.alias, **overrides) as raw:
             yield lambda sql: raw.execute(sql.encode()).fetchall()
 
     def project_tables(self, query: Query) -> list[tuple[str, str]]:

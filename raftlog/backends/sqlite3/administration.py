@@ -36,7 +36,7 @@ class DatabaseAdministration(Administration):
         return Path(follow_link(self.connection.settings_dict["NAME"]))
 
     @contextmanager
-    def querying(self) -> Iterator[Query]:
+    def querying(self, *, connect_timeout: int | None = None) -> Iterator[Query]:
         if not self._path.exists():  # the node has not created the file yet, or the database is in memory
             yield lambda sql: []
             return

@@ -24,6 +24,7 @@ from raftlog.operations.moving.sequences import last_key
 from raftlog.operations.moving.tables import count_rows, has_rows, is_movable
 from raftlog.utils.staleness import local_reads
 
+CONNECT_TIMEOUT: Final = 3  # seconds for which the first query of a local model may wait for the replicated server
 _NO_ENGINE: Final = "django.db.backends.dummy"  # Django allows an empty DATABASES["default"]
 
 
@@ -90,7 +91,7 @@ class LocalCopy(Side):
         """Use a separate connection, which creates no file and leaves the caller's transaction as it is."""
         administration = administration_of(connections[self.alias])
         try:
-            with administration.querying() as query:
+            with administration.querying(connect_timeout=CONNECT_TIMEOUT) as query:
                 names = query(f"SELECT name FROM django_migrations WHERE app = '{records.APP}' ORDER BY id")
                 return Records(name for (name,) in names), {name for _, name in administration.project_tables(query)}
         except DatabaseError:
