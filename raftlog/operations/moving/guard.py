@@ -11,7 +11,7 @@ from typing import Final
 
 from django.apps import apps
 from django.core.exceptions import SynchronousOnlyOperation
-from django.db import DEFAULT_DB_ALIAS
+from django.db import DEFAULT_DB_ALIAS, OperationalError, router
 from django.db.models import Model
 from django.utils.asyncio import async_unsafe
 
@@ -54,22 +54,34 @@ def refuse_unmoved(model: type[Model], is_replicated: IsReplicated) -> None:
             f"The router sends {model._meta.label} to {route.target.alias!r}, but the rows of {waiting[0]} have not "
             f"been moved there from {route.source.alias!r}. Run `manage.py raft move`."
         )
-    _usable.add(model)
+    if waiting is not None:
+        _usable.add(model)
 
 
 @async_unsafe
-def _waiting_tables(model: type[Model], route: Route, is_replicated: IsReplicated) -> list[str]:
+def _waiting_tables(model: type[Model], route: Route, is_replicated: IsReplicated) -> list[str] | None:
+    """Return None if neither database can tell, and the model is read from a third one."""
     if not (tables := _tables_of(model)):
         return []
     copy = LocalCopy(current_settings().database)
     if copy.tables:
         _usable.update(each for each in _all_models() if _is_settled(copy, each, is_here=is_replicated(each)))
     elif not is_replicated(model):
-        recorded = route.target.records.tables()
+        try:
+            recorded = route.target.records.tables()
+        except OperationalError:
+            if _is_read_from_default(model):
+                raise
+            return None
         _usable.update(
             each for each in _all_models() if not is_replicated(each) and recorded.isdisjoint(_tables_of(each))
         )
     return [] if model in _usable else [table for table in tables if _must_wait(route, table)]
+
+
+def _is_read_from_default(model: type[Model]) -> bool:
+    with suspended():
+        return router.db_for_read(model) == DEFAULT_DB_ALIAS
 
 
 def _all_models() -> list[type[Model]]:
