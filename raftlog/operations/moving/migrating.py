@@ -91,7 +91,7 @@ def _creates_table(migration: Migration, alias: str) -> bool:
 def _preparing(route: Route, old: list[type[Model]], migrated: Apps, stream: TextIO | None) -> Iterator[None]:
     alias = route.target.alias
     with new_tables.seeding(route, old) as waiting:
-        created = new_tables.create_missing(alias, waiting, migrated)
+        created = new_tables.create_missing(route, waiting, migrated)
         _notify(stream, new_tables.describe_skipped_sql(alias, created))
         yield
     _notify(stream, _reminder(route.refreshed(), old))

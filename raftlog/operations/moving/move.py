@@ -69,7 +69,7 @@ def create_new_tables(route: Route, models: list[type[Model]]) -> list[type[Mode
     if not absent:
         return []
     with new_tables.seeding(route, absent) as waiting:
-        return new_tables.create_missing(route.target.alias, waiting, apps)
+        return new_tables.create_missing(route, waiting, apps)
 
 
 def move_tables(

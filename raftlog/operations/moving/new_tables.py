@@ -67,8 +67,9 @@ def _begins_to_wait(route: Route, table: str) -> bool:
     return not (target.has_rows(table) if route.latest_move(table) else target.was_used(table))
 
 
-def create_missing(alias: str, waiting: set[str], migrated: Apps) -> list[type[Model]]:
+def create_missing(route: Route, waiting: set[str], migrated: Apps) -> list[type[Model]]:
     """Create the tables that the applied migrations, whose models `migrated` has, skipped. Returns their models."""
+    alias = route.target.alias
     if not waiting or not (absent := waiting - Side(alias).tables):
         return []
     unmigrated = MigrationLoader(None).unmigrated_apps  # `migrated` has their models without the relations
@@ -78,8 +79,11 @@ def create_missing(alias: str, waiting: set[str], migrated: Apps) -> list[type[M
         if model._meta.db_table in absent and model._meta.managed and not model._meta.proxy
     ]
     if missing:
+        # A model that was renamed since its last move is on record under its former table.
+        current = {model._meta.db_table for model in migrated.get_models(include_auto_created=True)}
+        former = {table for side in route for table in side.records.finished} - current
         with connections[alias].schema_editor() as editor:
-            old_tables.free_names(alias, absent)
+            old_tables.free_names(alias, absent | former)
             for model in missing:
                 editor.create_model(model)
     return missing

@@ -6,6 +6,7 @@ from contextlib import closing
 
 import pytest
 
+from tests.marks import VENDORS
 from tests.operations.moving.project import stock_project
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("integration")]
@@ -196,3 +197,19 @@ def test_an_old_row_does_not_keep_a_replicated_row_from_being_deleted(tmp_path, 
         project.run(migrate + STEPS)
 
         assert project.evaluate("Player.objects.get().team_id", after="Team.objects.all().delete()") == 1
+
+
+@pytest.mark.parametrize("old", VENDORS)
+def test_a_model_that_was_renamed_after_its_move_moves_back(tmp_path, old):
+    models = MODELS + "    class Meta: indexes = [models.Index(fields=['size'], name='by_size')]"
+    with stock_project(tmp_path, old) as project:
+        project.define(models)
+        project.run("call_command('makemigrations'); call_command('migrate'); Key.objects.create(name='a')")
+        project.add_raftlog("shop")
+        project.run(STEPS)
+        project.define(models.replace("Key", "Token"))
+        project.add_migration("0002_rename", "0001_initial", "migrations.RenameModel('Key', 'Token')")
+        project.manage("migrate")
+        project.replicate()
+
+        assert project.evaluate("Token.objects.get().name", after=STEPS) == "a"
