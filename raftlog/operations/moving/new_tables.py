@@ -52,9 +52,21 @@ def _mark_waiting(route: Route, old: set[str]) -> list[Record]:
         for table in tables
         if target.is_waiting(table) or (table in old and _begins_to_wait(route, table))
     ]
+    departures = _forgotten_departures(route, old.intersection(tables) - {mark.table for mark in marks})
     # A mark that the project's rows have ended goes, or the table would wait again once the project has emptied it.
-    records.replace(target.alias, tables, [State.WAITING], marks)
+    records.replace(target.alias, tables, [State.WAITING], [*marks, *departures])
     return marks
+
+
+def _forgotten_departures(route: Route, tables: set[str]) -> list[Record]:
+    """Return the moves that a restored target lacks. Without them, the guard would serve its outdated rows."""
+    source, target = route
+    return [
+        latest
+        for table in sorted(tables)
+        if (latest := route.latest_move(table)) and latest.has_arrived_in(source.alias)
+        if target.records.number_of(table) < latest.number
+    ]
 
 
 def _begins_to_wait(route: Route, table: str) -> bool:

@@ -213,3 +213,19 @@ def test_a_model_that_was_renamed_after_its_move_moves_back(tmp_path, old):
         project.replicate()
 
         assert project.evaluate("Token.objects.get().name", after=STEPS) == "a"
+
+
+def test_rows_that_a_restore_has_brought_back_are_not_served_when_the_router_returns(project, moved_directory):
+    project.replicate()
+    project.run(STEPS + "Key.objects.update(name='newer')")
+    shutil.rmtree(project.directory / "raft")
+    for path in project.directory.glob("b.sqlite3*"):
+        path.unlink()
+    shutil.copytree(moved_directory / "raft", project.directory / "raft")
+    copy_database(moved_directory / "b.sqlite3", project.directory / "b.sqlite3")
+    project.replicate("shop")
+    project.manage("migrate")
+
+    assert refuses_queries(project)
+    assert "differ from its 1 in 'default'" in project.manage(*MOVE, code=1)
+    assert project.evaluate(NAMES, after="Key.objects.using('replicated').all().delete()\n" + STEPS) == ["newer"]
