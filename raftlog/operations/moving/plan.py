@@ -137,6 +137,7 @@ def reasons_against(plan: Plan, *, is_dry_run: bool) -> list[str]:
             reasons += refusals.of_values(route, model)
         else:
             reasons += refusals.of_constraints(route, model)
+            reasons += refusals.of_checks(route, model)
     reasons += refusals.of_dependents(route, [move.table for move in plan.moves])
     reasons += refusals.of_cascades(route, plan.copied())
     return list(dict.fromkeys(reasons))

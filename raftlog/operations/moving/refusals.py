@@ -27,6 +27,7 @@ ENGINES: Final = ("sqlite", "postgresql")
 SHOWN_VALUES: Final = 10  # of each table
 _SQL: Final = load_sql(__name__)
 _COPY_YOURSELF: Final = "Copy the rows with a script of your own, and name the model after --keep"
+_UNNAMED: Final = "__unnamed_constraint_"  # how Django lists the check of a column on SQLite
 # Django's warnings that a database does not create a constraint.
 _UNENFORCED: Final = frozenset(f"models.W0{number}" for number in (27, 36, 38, 39, 44, 47))
 
@@ -87,6 +88,30 @@ def of_constraints(route: Route, model: type[Model]) -> Iterator[str]:
                 f"The unique constraint {name} of {table} is missing in {route.target.alias!r}. Create it there, or "
                 f"drop it in {route.source.alias!r}."
             )
+
+
+def of_checks(route: Route, model: type[Model]) -> Iterator[str]:
+    """The new table must exist. It misses the migrations that run while the router names the source."""
+    source, target = route
+    table, declared = model._meta.db_table, {constraint.name for constraint in model._meta.constraints}
+    old = _checks(source.alias, source.table_with_rows(table) or table, model)
+    for name in sorted(old - _checks(target.alias, table, model)) if old else ():
+        fix = (
+            "Drop that table, and run `manage.py migrate`"
+            if name in declared
+            else f"Add it to Meta.constraints, or drop it in {source.alias!r}"
+        )
+        yield f"The check constraint {name} of {table} is missing in {target.alias!r}. {fix}."
+
+
+def _checks(alias: str, table: str, model: type[Model]) -> set[str]:
+    """Return the names of the check constraints, except those that come with a field, whose names are generated."""
+    connection, declared = connections[alias], {constraint.name for constraint in model._meta.constraints}
+    of_fields = [[field.column] for field in model._meta.local_concrete_fields if field.db_check(connection)]
+    with connection.cursor() as cursor:
+        found = connection.introspection.get_constraints(cursor, table)
+    named = {name: each for name, each in found.items() if each["check"] and not name.startswith(_UNNAMED)}
+    return {name for name, each in named.items() if name in declared or each["columns"] not in of_fields}
 
 
 def _unique_constraints(alias: str, table: str) -> dict[str, frozenset[str]]:

@@ -159,3 +159,34 @@ def test_a_local_time_that_does_not_exist_is_named(tmp_path):
         begin(project, f"{twice}; skipped = models.DateTimeField()", values="pk=617, skipped='2024-03-31 02:30'")
         for text in refusals(project):
             assert "primary key 617: skipped does not exist in the time zone Europe/Berlin" in text
+
+
+@pytest.mark.postgresql
+def test_a_check_constraint_that_was_made_by_hand_is_not_lost(tmp_path):
+    with stock_project(tmp_path, "postgresql") as project:
+        by_hand = "ALTER TABLE shop_product ADD CONSTRAINT by_hand CHECK (stock > 0)"
+        size = "size = models.PositiveIntegerField(default=1)"  # with a check of its own
+        begin(project, size, sql=[by_hand])
+        project.manage("migrate")
+
+        assert "The check constraint by_hand of shop_product is missing" in project.manage(*MOVE, code=1)
+        constraint = "models.CheckConstraint(condition=models.Q(stock__gt=0), name='by_hand')"
+        project.define(MODELS.format(f"{size}\n    class Meta: constraints = [{constraint}]"))
+        project.manage("makemigrations")
+        project.run(f"call_command('migrate'); call_command(*{MOVE})")
+
+
+def test_a_new_table_that_has_missed_a_constraint_is_named(tmp_path):
+    with stock_project(tmp_path) as project:
+        begin(project)
+        project.manage("migrate")
+        project.replicate()
+        constraint = "models.CheckConstraint(condition=models.Q(stock__gt=0), name='in_stock')"
+        project.define(MODELS.format(f"class Meta: constraints = [{constraint}]"))
+        project.run("call_command('makemigrations'); call_command('migrate')")
+        project.replicate("shop")
+
+        assert "The check constraint in_stock of shop_product is missing" in project.manage(*MOVE, code=1)
+        project.run("connections['replicated'].cursor().execute('DROP TABLE shop_product')")
+        project.run(f"call_command('migrate'); call_command(*{MOVE})")
+        assert "CHECK constraint failed: in_stock" in project.run("Product.objects.create(stock=0)", code=1)
