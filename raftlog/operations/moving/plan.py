@@ -134,7 +134,7 @@ def reasons_against(plan: Plan, *, is_dry_run: bool) -> list[str]:
         if unreadable := list(_reasons_against_reading(route, model)):
             reasons += unreadable
         elif is_dry_run:
-            reasons += refusals.of_values(route, model)
+            reasons += list(refusals.of_values(route, model)) or refusals.of_keys(route, model, plan.copied())
         else:
             reasons += refusals.of_constraints(route, model)
             reasons += refusals.of_checks(route, model)

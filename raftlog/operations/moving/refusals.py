@@ -11,7 +11,7 @@ from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.migrations import RunPython, RunSQL
 from django.db.migrations.loader import MigrationLoader
-from django.db.models import Model
+from django.db.models import ForeignKey, Model
 from django.db.models.deletion import DatabaseOnDelete
 
 from raftlog.django_internals.migrations import database_operations
@@ -185,3 +185,16 @@ def of_values(route: Route, model: type[Model]) -> Iterator[str]:
     assert table is not None
     for text in islice(rows.refused_values(route.source.alias, table), SHOWN_VALUES):
         yield f"{text}. Correct it in {route.source.alias!r}."
+
+
+def of_keys(route: Route, model: type[Model], moving: Collection[type[Model]]) -> Iterator[str]:
+    """A key across the databases has no constraint, so its row may be gone when the move restores the constraint."""
+    source, target = route
+    rows, table = TableRows(model, source.alias, target.alias), source.table_with_rows(model._meta.db_table)
+    assert table is not None
+    there = target.tables - {each._meta.db_table for each in moving}
+    keys: list[Any] = [field for field in model._meta.local_concrete_fields if isinstance(field, ForeignKey)]
+    for field in keys:
+        if field.db_constraint and field.target_field.model._meta.db_table in there:
+            for text in islice(rows.dangling_keys(source.alias, table, field), SHOWN_VALUES):
+                yield f"{text}. Correct it in {source.alias!r}."

@@ -7,7 +7,7 @@ from itertools import batched, chain
 from typing import Any, Final
 
 from django.db import DatabaseError, DataError, IntegrityError, connections, reset_queries, transaction
-from django.db.models import Model
+from django.db.models import Field, ForeignKey, Model
 
 from raftlog.operations.moving.columns import Column, column_for
 from raftlog.operations.moving.digest import Digest
@@ -107,6 +107,22 @@ class TableRows:
                     self.parameters(self.values(alias, [row]))
                 except RefusedValue as error:
                     yield str(error)
+
+    def dangling_keys(self, alias: str, table: str, field: ForeignKey[Any, Any]) -> Iterator[str]:
+        """Describe each row whose foreign key has no row in the target. No value may be refused."""
+        at = [column.field for column in self._columns].index(field)
+        with transaction.atomic(using=alias):
+            for stored in self.stored(alias, table):
+                rows = [row for row in self.parameters(self.values(alias, stored)) if row[at] is not None]
+                if rows and not self._has_all(field.target_field, {row[at] for row in rows}):
+                    for row in rows:
+                        if not self._has_all(field.target_field, {row[at]}):
+                            yield f"{self._describe(row)}: {field.column} names no {field.related_model._meta.label}"
+
+    def _has_all(self, unique: Field[Any, Any], keys: set[Any]) -> bool:
+        table, column = quoted(self._target, unique.model._meta.db_table), quoted(self._target, str(unique.column))
+        start = f"SELECT count(*) FROM {table} WHERE {column} IN ".replace("%", "%%")
+        return bool(fetch(self._target, f"{start}({', '.join(['%s'] * len(keys))})", list(keys))[0][0] == len(keys))
 
     # Writing
 

@@ -190,3 +190,24 @@ def test_a_new_table_that_has_missed_a_constraint_is_named(tmp_path):
         project.run("connections['replicated'].cursor().execute('DROP TABLE shop_product')")
         project.run(f"call_command('migrate'); call_command(*{MOVE})")
         assert "CHECK constraint failed: in_stock" in project.run("Product.objects.create(stock=0)", code=1)
+
+
+@pytest.mark.parametrize("old", VENDORS)
+def test_a_key_whose_row_was_deleted_is_named_before_its_constraint_returns(tmp_path, old):
+    owner = "owner = models.ForeignKey('auth.User', models.DO_NOTHING, null=True, db_constraint={})"
+    with stock_project(tmp_path, old) as project:
+        project.define(MODELS.format(owner.format(False)))
+        project.add_raftlog("shop")
+        project.run("""
+            call_command("makemigrations")
+            call_command("migrate")
+            for pk, owner in ((615, None), (616, User.objects.create().pk), (617, 99)):
+                Product.objects.create(pk=pk, owner_id=owner)
+        """)
+        project.define(MODELS.format(owner.format(True)))
+        project.replicate()
+
+        text = project.manage("raft", "move", "--dry-run", code=1)
+
+        assert "shop.Product with the primary key 617: owner_id names no auth.User" in text
+        assert text.count("names no") == 1
