@@ -84,7 +84,7 @@ def move_tables(
         moves, arrivals = _fill_new_tables(Route(source, Side(target)), models, kept, on_progress)
     except (RefusedValue, IntegrityError) as error:
         old_tables.cancel_leaving(source, leaving.values())
-        raise CommandError(f"{target!r} refuses a row, so no rows were moved:\n{error}") from error
+        raise CommandError(f"{target!r} refuses a row, so no rows were moved to it:\n{error}") from error
     if not Side(source.alias).records.leaving.items() >= leaving.items():
         raise CommandError(_OVERLAP)
     old_tables.finish_leaving(source, arrivals)

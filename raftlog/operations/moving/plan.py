@@ -7,7 +7,7 @@ from typing import NamedTuple
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.models import Model
 
-from raftlog.operations.moving import refusals
+from raftlog.operations.moving import refusals, rules
 from raftlog.operations.moving.location import Route
 from raftlog.operations.moving.rows import RefusedValue, TableRows
 from raftlog.operations.moving.tables import count_rows
@@ -135,9 +135,9 @@ def reasons_against(plan: Plan, *, is_dry_run: bool) -> list[str]:
             reasons += unreadable
         elif is_dry_run:
             reasons += list(refusals.of_values(route, model)) or refusals.of_keys(route, model, plan.copied())
+            reasons += rules.missing_after_migrate(route, model)
         else:
-            reasons += refusals.of_constraints(route, model)
-            reasons += refusals.of_checks(route, model)
+            reasons += rules.missing(route, model)
     reasons += refusals.of_dependents(route, [move.table for move in plan.moves])
     reasons += refusals.of_cascades(route, plan.copied())
     return list(dict.fromkeys(reasons))

@@ -16,9 +16,9 @@ from django.db.models.deletion import DatabaseOnDelete
 
 from raftlog.django_internals.migrations import database_operations
 from raftlog.operations.moving.columns import column_for
-from raftlog.operations.moving.location import Route
+from raftlog.operations.moving.location import Route, Side
 from raftlog.operations.moving.rows import TableRows
-from raftlog.operations.moving.tables import differing_columns, fetch, has_rows, is_movable, quoted
+from raftlog.operations.moving.tables import differing_columns, fetch, has_rows, is_movable
 from raftlog.sql.files import load_sql
 from raftlog.sql.tokens import sqlite_tokens
 from raftlog.utils.staleness import local_reads
@@ -27,7 +27,6 @@ ENGINES: Final = ("sqlite", "postgresql")
 SHOWN_VALUES: Final = 10  # of each table
 _SQL: Final = load_sql(__name__)
 _COPY_YOURSELF: Final = "Copy the rows with a script of your own, and name the model after --keep"
-_UNNAMED: Final = "__unnamed_constraint_"  # how Django lists the check of a column on SQLite
 # Django's warnings that a database does not create a constraint.
 _UNENFORCED: Final = frozenset(f"models.W0{number}" for number in (27, 36, 38, 39, 44, 47))
 
@@ -77,52 +76,6 @@ def of_columns(route: Route, model: type[Model]) -> Iterator[str]:
             yield f"The table {name} in {side.alias!r} differs from {model._meta.label} in {columns}. {fix}."
 
 
-def of_constraints(route: Route, model: type[Model]) -> Iterator[str]:
-    """What a RunSQL or an administrator has added to the old table. The new table must exist."""
-    table = model._meta.db_table
-    old = _unique_constraints(route.source.alias, route.source.table_with_rows(table) or table)
-    new = _unique_constraints(route.target.alias, table) if old else {}
-    for name, columns in old.items():
-        if name not in new and not (columns and columns in new.values()):
-            yield (
-                f"The unique constraint {name} of {table} is missing in {route.target.alias!r}. Create it there, or "
-                f"drop it in {route.source.alias!r}."
-            )
-
-
-def of_checks(route: Route, model: type[Model]) -> Iterator[str]:
-    """The new table must exist. It misses the migrations that run while the router names the source."""
-    source, target = route
-    table, declared = model._meta.db_table, {constraint.name for constraint in model._meta.constraints}
-    old = _checks(source.alias, source.table_with_rows(table) or table, model)
-    for name in sorted(old - _checks(target.alias, table, model)) if old else ():
-        fix = (
-            "Drop that table, and run `manage.py migrate`"
-            if name in declared
-            else f"Add it to Meta.constraints, or drop it in {source.alias!r}"
-        )
-        yield f"The check constraint {name} of {table} is missing in {target.alias!r}. {fix}."
-
-
-def _checks(alias: str, table: str, model: type[Model]) -> set[str]:
-    """Return the names of the check constraints, except those that come with a field, whose names are generated."""
-    connection, declared = connections[alias], {constraint.name for constraint in model._meta.constraints}
-    of_fields = [[field.column] for field in model._meta.local_concrete_fields if field.db_check(connection)]
-    with connection.cursor() as cursor:
-        found = connection.introspection.get_constraints(cursor, table)
-    named = {name: each for name, each in found.items() if each["check"] and not name.startswith(_UNNAMED)}
-    return {name for name, each in named.items() if name in declared or each["columns"] not in of_fields}
-
-
-def _unique_constraints(alias: str, table: str) -> dict[str, frozenset[str]]:
-    """Return the columns of each, except the primary key. One with an expression has none."""
-    vendor = connections[alias].vendor
-    found: dict[str, list[str | None]] = {}
-    for name, column in fetch(alias, _SQL[f"{vendor}_unique"], [table if vendor == "sqlite" else quoted(alias, table)]):
-        found.setdefault(name, []).append(column)
-    return {name: frozenset() if None in columns else frozenset(map(str, columns)) for name, columns in found.items()}
-
-
 def of_dependents(route: Route, tables: Collection[str]) -> Iterator[str]:
     """What stays in the source, and would follow an old table to its new name or fail without it."""
     alias = route.source.alias
@@ -164,12 +117,14 @@ def of_cascades(route: Route, replaced: Collection[type[Model]]) -> Iterator[str
 
 
 def _may_have_rows(route: Route, model: type[Model]) -> bool:
-    """Before `migrate`, a data migration may yet add some."""
     target, table = route.target, model._meta.db_table
     with local_reads():
-        if table in target.tables and has_rows(target.alias, table):
-            return True
-        loader = MigrationLoader(connections[target.alias] if target.tables else None)
+        return (table in target.tables and has_rows(target.alias, table)) or has_code_to_run(target, model)
+
+
+def has_code_to_run(target: Side, model: type[Model]) -> bool:
+    """Return whether `migrate` has yet to run a data migration of the model's app, which may do anything."""
+    loader = MigrationLoader(connections[target.alias] if target.tables else None)
     return any(
         isinstance(operation, RunPython | RunSQL)
         for key, migration in loader.graph.nodes.items()

@@ -97,10 +97,36 @@ def test_a_unique_index_that_was_made_by_hand_is_not_lost(tmp_path, old):
     index = "CREATE UNIQUE INDEX by_hand ON shop_product (stock)"
     with stock_project(tmp_path, old) as project:
         begin(project, sql=[index])
+        assert "The unique constraint by_hand" in project.manage("raft", "move", "--dry-run", code=1)
         project.manage("migrate")
 
         assert "The unique constraint by_hand of shop_product is missing" in project.manage(*MOVE, code=1)
         project.run(f"connections['replicated'].cursor().execute({index!r}); call_command(*{MOVE})")
+
+
+@pytest.mark.parametrize("old", VENDORS)
+def test_a_trigger_of_the_old_table_is_not_lost(tmp_path, old):
+    with stock_project(tmp_path, old) as project:
+        begin(project, sql=[statement.replace("auth_user", "shop_product") for statement in TRIGGERS[old]])
+        for text in refusals(project):
+            assert "The trigger restock of shop_product is missing in 'replicated'" in text
+
+
+@pytest.mark.parametrize("old", VENDORS)
+def test_the_dry_run_expects_the_constraints_that_the_model_declares(tmp_path, old):
+    declared = """code = models.TextField(unique=True, db_column="other")
+    size = models.PositiveIntegerField(default=1)
+    class Meta:
+        unique_together = [("code", "stock")]
+        constraints = [
+            models.UniqueConstraint(fields=["size", "stock"], name="plain"),
+            models.UniqueConstraint(fields=["size"], condition=models.Q(stock=0), name="partial"),
+            models.UniqueConstraint(models.F("size") + 1, name="computed"),
+            models.CheckConstraint(condition=models.Q(size__gt=0), name="checked"),
+        ]"""
+    with stock_project(tmp_path, old) as project:
+        begin(project, declared)
+        assert "Nothing stands in the way" in project.manage("raft", "move", "--dry-run")
 
 
 @pytest.mark.parametrize("rule", ["DB_CASCADE", "DB_SET_NULL"])
@@ -167,6 +193,7 @@ def test_a_check_constraint_that_was_made_by_hand_is_not_lost(tmp_path):
         by_hand = "ALTER TABLE shop_product ADD CONSTRAINT by_hand CHECK (stock > 0)"
         size = "size = models.PositiveIntegerField(default=1)"  # with a check of its own
         begin(project, size, sql=[by_hand])
+        assert "The check constraint by_hand" in project.manage("raft", "move", "--dry-run", code=1)
         project.manage("migrate")
 
         assert "The check constraint by_hand of shop_product is missing" in project.manage(*MOVE, code=1)
