@@ -89,7 +89,7 @@ def try_out(settings: Settings, options: dict[str, Any], output: Output) -> None
     kept = find_kept(options["keep"], models)
     plans = [plan_move(routes[alias], found, kept) for alias, found in models.items()]
     show_or_refuse(settings, plans, output, is_dry_run=True)
-    output.line("Nothing stands in the way of this move." if plans else NOTHING_TO_MOVE)
+    output.line("Nothing prevents this move." if plans else NOTHING_TO_MOVE)
     output.result({"models": {each.model._meta.label: describe(plan, each) for plan in plans for each in plan.moves}})
 
 

@@ -228,7 +228,7 @@ class Address(Column):
 
 
 class JSON(Column):
-    """Its value stays text, because JSONField reads JSON's null and SQL's NULL alike."""
+    """Its value stays text, because JSONField reads both JSON's null and SQL's NULL as None."""
 
     def read(self, stored: Any, connection: Any) -> str:
         return str(stored)

@@ -126,7 +126,7 @@ def test_the_dry_run_expects_the_constraints_that_the_model_declares(tmp_path, o
         ]"""
     with stock_project(tmp_path, old) as project:
         begin(project, declared)
-        assert "Nothing stands in the way" in project.manage("raft", "move", "--dry-run")
+        assert "Nothing prevents" in project.manage("raft", "move", "--dry-run")
 
 
 @pytest.mark.parametrize("rule", ["DB_CASCADE", "DB_SET_NULL"])
@@ -171,7 +171,7 @@ def test_a_default_of_an_unknown_engine_is_refused(tmp_path):
 def test_the_last_lines_say_that_no_backup_has_the_rows(tmp_path):
     with stock_project(tmp_path) as project:
         begin(project)
-        assert "Nothing stands in the way" in project.manage("raft", "move", "--dry-run")
+        assert "Nothing prevents" in project.manage("raft", "move", "--dry-run")
         project.manage("migrate")
 
         assert "and raftlog makes none" in " ".join(project.manage(*MOVE).split())
