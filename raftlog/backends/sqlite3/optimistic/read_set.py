@@ -7,6 +7,7 @@ import sqlite3
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
+from operator import length_hint
 from typing import Final
 
 from raftlog.apply.transactions.row_ids import Key, encode_set, is_encoded_set
@@ -19,8 +20,9 @@ from raftlog.backends.sqlite3.schema.table_schema import Schema, SQLiteTable
 from raftlog.backends.sqlite3.sql.statements import EVERYTHING, Parameters, PlainInsertInfo, QueryInfo, StatementInfo
 from raftlog.sql.statements import StatementKind
 
-# Recorded statements are analysed once there are this many, so that a long read transaction needs little memory.
+# Recorded statements are analysed at either limit, so that a long transaction needs little memory.
 MAX_PENDING: Final = 512
+MAX_PENDING_BYTES: Final = 4 << 20  # of their texts and blobs
 MAX_ENCODED_BYTES: Final = 32 << 20  # of the keys that a transaction has read; enough for 3.7 million
 
 type _Execution = tuple[StatementInfo, Parameters]  # a statement, and the parameters of that run
@@ -65,6 +67,7 @@ class ReadSet:
         self.is_recording = True  # a transaction whose entry is certified against all rows needs no read set
         self._has_joins = False  # whether a query with a join or a subquery has run since before_change()
         self._pending: list[_Execution] = []  # not yet analysed
+        self._pending_bytes = 0
         self._reads = Reads()  # all analysed reads, including the ones before a rollback to a savepoint
         self._deferred: dict[str, list[_Execution]] = {}  # by table; see defer()
 
@@ -88,9 +91,11 @@ class ReadSet:
         if type(parameters) is list:
             parameters = tuple(parameters)  # the caller may change its list before the analysis
         self._pending.append((info, parameters))
+        values = parameters.values() if isinstance(parameters, dict) else parameters
+        self._pending_bytes += sum(map(length_hint, values))
         if isinstance(info, QueryInfo) and info.joins:
             self._has_joins = True
-        if len(self._pending) >= MAX_PENDING:
+        if len(self._pending) >= MAX_PENDING or self._pending_bytes > MAX_PENDING_BYTES:
             with self._internal:
                 self._schema.refresh()  # before the first write, the schema may be older than the snapshot
             self._analyse(follows_joins=True)
@@ -127,6 +132,7 @@ class ReadSet:
                 self._reads.tables |= found.tables
                 self._reads.rows |= found.rows
             self._pending = []
+            self._pending_bytes = 0
             self._reads.bound_memory()
             self._reads.tables = self._replicated(self._reads.tables)
 

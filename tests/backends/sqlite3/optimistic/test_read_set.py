@@ -3,6 +3,7 @@
 Rule: certification.
 """
 
+import sys
 from contextlib import ExitStack
 
 import pytest
@@ -12,6 +13,7 @@ from django.db import transaction
 
 from raftlog.apply.transactions.table_schema import MANY_VALUES
 from raftlog.backends.sqlite3.apply.versions import MAX_VERSIONED_ROWS
+from raftlog.backends.sqlite3.optimistic.read_set import MAX_PENDING_BYTES
 from raftlog.client.effects import Effects
 from raftlog.exceptions.database import TransactionConflict
 from tests.backends.sqlite3.people import INSERT, hosts
@@ -130,3 +132,17 @@ def test_different_users_are_got_or_created_at_once_and_the_same_one_once(auth):
     for found in users:
         assert not found.get_or_create(username="carl")[1]
         assert found.count() == 3
+
+
+def test_large_parameters_are_not_kept_until_the_commit_and_their_reads_still_count(hosts):
+    one, two = hosts
+    text = "x" * (MAX_PENDING_BYTES + 1)
+    references = sys.getrefcount(text)
+    one.run("BEGIN")
+    one.run("SELECT count(*) FROM person WHERE instr(%s, name)", text)
+    one.run(*NEW)
+    assert sys.getrefcount(text) == references
+
+    two.run(INSERT, 51, "x", 51, 1)
+    with pytest.raises(TransactionConflict):
+        one.connection.commit()
