@@ -17,7 +17,7 @@ from tests.seeds import FIRST_SEED
 from tests.startup import STARTUP
 from tests.tiers import is_left_out
 
-pytest_plugins = ["tests.tiers", "tests.warning_policy"]
+pytest_plugins = ["tests.lazy_names", "tests.tiers", "tests.warning_policy"]
 # A failed assertion in these support modules shows its values, as one in a test module does.
 pytest.register_assert_rewrite(
     "tests.backends.postgresql.batches",

@@ -140,7 +140,7 @@ def pages(with_admin, db, settings, rf, monkeypatch):
     made = LogPages(rf)
     made.site = site
     monkeypatch.setattr("raftlog.admin.log.SEARCH_TIME", 60)  # or a busy machine would end a page early
-    monkeypatch.setattr("raftlog.client.reads.catch_up_if_possible", lambda: None)
+    monkeypatch.setattr("raftlog.admin.site.catch_up_if_possible", lambda: None)
     monkeypatch.setattr(log_reader, "open_source", lambda settings, node_id, directory: made)
     monkeypatch.setattr(log_reader, "columns_of", lambda database: contextlib.nullcontext(made.columns))
     monkeypatch.setattr(log_reader, "rejections_of", lambda settings, source: made.rejections)

@@ -55,7 +55,7 @@ def post(site, client, settings, monkeypatch):
     monkeypatch.setattr(member_repeats, "TIMEOUT", 0.0)
     monkeypatch.setattr(members, "report_of_cluster", lambda: ClusterReport(members=rows))
     monkeypatch.setattr(members, "record", lambda *_: SimpleNamespace(save=lambda update_fields: None))
-    monkeypatch.setattr("raftlog.client.reads.catch_up_if_possible", lambda: None)
+    monkeypatch.setattr("raftlog.admin.site.catch_up_if_possible", lambda: None)
     return lambda **data: client.post(URL, data, follow=True).text
 
 

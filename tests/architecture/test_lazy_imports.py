@@ -1,6 +1,7 @@
 """Some programs read every name of a module, which resolves its lazy imports (docs/internals/architecture.md)."""
 
 import ast
+import importlib
 import subprocess
 import sys
 
@@ -58,3 +59,8 @@ print(pytest.PytestPluginManager().register(pytest_plugin))
 def test_every_lazy_import_can_be_resolved_in_a_project_without_other_apps():
     """No model of a missing app is imported, and neither is Daphne, which would install Twisted's reactor."""
     assert run(FREEZE_TIME) == "True False"
+
+
+def test_a_replaced_function_does_not_outlive_its_test_in_a_lazy_import(monkeypatch):
+    monkeypatch.setattr("raftlog.client.reads.catch_up_if_possible", None)
+    assert callable(importlib.import_module("raftlog.admin.site").catch_up_if_possible)

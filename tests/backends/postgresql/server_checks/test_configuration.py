@@ -11,6 +11,8 @@ from raftlog.contrib.deploy.subcommands.deploy import _postgresql_steps
 
 pytest.importorskip("psycopg")
 
+ADDRESS = "host=db dbname=shop"
+
 
 @pytest.mark.parametrize(
     ("prefix", "kind"), [("ws://10.0.0.", "hostssl"), ("wss://127.0.0.", "hostssl"), ("ws://127.0.0.", "host")]
@@ -19,7 +21,8 @@ def test_the_lines_ask_for_tls_wherever_the_check_does(settings, monkeypatch, pr
     members = {"a": f"{prefix}1:8000", "b": f"{prefix}2:8000"}
     settings.RAFTLOG = {"NODE_ID": "a", "MEMBERS": members}
     monkeypatch.setattr(survey, "is_needed", lambda settings, members: True)
-    monkeypatch.setattr(connection_parameters, "published_address", lambda alias: "host=db dbname=shop")
+    monkeypatch.setattr("raftlog.contrib.deploy.subcommands.deploy.published_address", lambda alias: ADDRESS)
+    monkeypatch.setattr(connection_parameters, "published_address", lambda alias: ADDRESS)
 
     steps = _postgresql_steps(load_settings(), members, SimpleNamespace(user="shop", workers=2))
     assert any(line.startswith("ssl = on") for line in steps["In this host's postgresql.conf"]) == (kind == "hostssl")
