@@ -15,7 +15,7 @@ from django.db.migrations.state import StateApps
 
 from raftlog.backends import former_models
 from raftlog.client import data_migrations
-from raftlog.client.beside_default.relations import WITHOUT_QUERY, keys_between, may_cross
+from raftlog.client.beside_default.relations import keys_between, may_cross
 from raftlog.conf import current_settings
 from raftlog.conf.locations import is_installed
 from raftlog.models import ReplicatedModel
@@ -78,8 +78,7 @@ class ReplicatedRouter:
         return in_alias if wanted else (False if in_alias else None)
 
     def _route(self, model: type[models.Model], hints: dict[str, Any], ask_routers: Callable[..., str]) -> str | None:
-        if not hints.get(WITHOUT_QUERY):
-            refuse_unmoved(model, self.is_replicated)
+        refuse_unmoved(model, self.is_replicated)
         if self.is_replicated(model):
             return current_settings().database
         instance = hints.pop("instance", None)

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from typing import Any
 
 from django.apps import apps
-from django.db import models, router
+from django.db import models
 
-from raftlog.client.beside_default.relations import is_replicated_alias, may_cross
+from raftlog.client.beside_default.relations import is_replicated, may_cross
 
 
 def find_crossing(alias: str) -> Iterator[tuple[str, str, str]]:
@@ -29,11 +29,7 @@ def _crosses(field: Any) -> bool:
     if hasattr(field, "ct_field"):  # a GenericForeignKey looks for the content type in its own model's database
         ends += [each.related_model for each in field.model._meta.fields if each.name == field.ct_field]
     # Django's own checks report a model that is still a string.
-    return any(_is_replicated(end) != _is_replicated(field.model) for end in ends if isinstance(end, type))
-
-
-def _is_replicated(model: type[models.Model]) -> bool:
-    return is_replicated_alias(router.db_for_write(model))
+    return len({is_replicated(end, for_write=True) for end in (field.model, *ends) if isinstance(end, type)}) > 1
 
 
 def _hint(fields: list[Any]) -> str:

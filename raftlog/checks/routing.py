@@ -15,6 +15,7 @@ from django.db import DEFAULT_DB_ALIAS, connections, models, router
 
 from raftlog.backends.base import ReplicatedWrapper
 from raftlog.checks import check, error
+from raftlog.client.beside_default.relations import is_replicated
 from raftlog.conf import Settings
 from raftlog.conf.aliases import is_second_alias
 from raftlog.models import ReplicatedModel
@@ -55,7 +56,7 @@ def check_decimals(settings: Settings) -> Iterator[CheckMessage]:
         str(field)
         for model in apps.get_models()
         for field in model._meta.local_fields
-        if field.get_internal_type() == "DecimalField" and router.db_for_write(model) == alias
+        if field.get_internal_type() == "DecimalField" and is_replicated(model)
     )
     if labels:
         message = (

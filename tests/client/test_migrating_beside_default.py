@@ -248,7 +248,7 @@ def test_a_subquery_across_the_databases_is_not_told_to_migrate(run):
     program = """
 from shop.commands import count_visited
 manage("migrate")
-with pytest.raises(Exception, match="queries shop.Visit on 'replicated'.* cannot cross databases") as raised:
+with pytest.raises(Exception, match="shop.Visit, which is not. .* cannot cross databases") as raised:
     count_visited.propose()
 assert "migrate" not in str(raised.value)
 """

@@ -108,6 +108,37 @@ DATABASE_ROUTERS.append(Replicas())
     project.run(MODELS, ROWS + "assert Address.objects.get().owner._state.db == 'replica'", settings)
 
 
+@pytest.mark.parametrize("parameters", ["self, model", "self, model, **hints"])
+def test_no_join_or_check_asks_the_projects_own_router(project, parameters):
+    settings = f"""
+class Tenants:
+    is_required = False
+
+    def db_for_read({parameters}):
+        if self.is_required:
+            raise LookupError("no tenant is selected")
+
+    db_for_write = db_for_read
+
+DATABASE_ROUTERS.append(Tenants())
+"""
+    program = """
+from django.db import router
+
+manage("makemigrations", "shop")
+manage("migrate")
+tickets, comments = Ticket.objects.using("default"), Comment.objects.using("default")
+comments.create(ticket_id=tickets.create(address_id=1).pk)
+router.routers[-1].is_required = True
+manage("check")
+assert comments.filter(ticket__address=1, ticket__in=tickets.all()).select_related("ticket").get().ticket.address_id
+assert tickets.filter(comment__isnull=False).union(tickets.all()).count() == 1
+with pytest.raises(NotSupportedError, match="needs shop.Address, which is in 'replicated', and shop.Ticket, which is"):
+    tickets.filter(address__name="a").count()
+"""
+    project.run(MODELS, program, settings)
+
+
 def test_a_join_or_subquery_is_refused_although_default_has_an_old_table(project):
     program = """
 from django.db.models import Count, Exists, F, FilteredRelation, OuterRef

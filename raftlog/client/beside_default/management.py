@@ -11,6 +11,7 @@ from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.models import Model
 
 from raftlog.client.beside_default.early_drops import EarlyDrop
+from raftlog.client.beside_default.relations import is_replicated
 from raftlog.conf import SettingsError, current_settings
 from raftlog.conf.platforms import IS_WINDOWS
 from raftlog.django_internals.database_option import Handler, Invocation, call_if_not_loaded
@@ -101,8 +102,7 @@ def _models_of(labels: Iterable[str]) -> set[type[Model]]:
 
 
 def _is_skipped(model: type[Model]) -> bool:
-    is_replicated = router.db_for_write(model) == current_settings().database
-    return is_replicated and not router.allow_migrate_model(DEFAULT_DB_ALIAS, model)
+    return is_replicated(model) and not router.allow_migrate_model(DEFAULT_DB_ALIAS, model)
 
 
 def _refusal(name: str, skipped: str) -> CommandError:

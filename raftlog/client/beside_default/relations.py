@@ -4,7 +4,7 @@ The refusal cannot be left to the database, because `default` may still have the
 """
 
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any
 
 from django.db import NotSupportedError, router
 from django.db.models import DO_NOTHING, ForeignObject, Model
@@ -12,13 +12,16 @@ from django.db.models import DO_NOTHING, ForeignObject, Model
 from raftlog.conf import current_settings
 from raftlog.conf.aliases import is_second_alias
 
-# A hint for ReplicatedRouter, which otherwise refuses a model that has yet to be moved.
-WITHOUT_QUERY: Final = "raftlog_without_query"
 
+def is_replicated(model: type[Model], *, for_write: bool = False) -> bool:
+    """Ask only raftlog's router, because one of the project's own may need a tenant or count its calls.
 
-def alias_of(model: type[Model]) -> str:
-    """A project's router may take db_for_write() for a write, and then stop using its read replicas."""
-    return router.db_for_read(model, **{WITHOUT_QUERY: True})
+    A project that lacks raftlog's router routes the replicated models by itself. A query then asks as for a read,
+    because a router may stop using its read replicas after db_for_write().
+    """
+    if ours := [each for each in router.routers if hasattr(each, "is_replicated")]:
+        return any(each.is_replicated(model) for each in ours)
+    return is_replicated_alias(router.db_for_write(model) if for_write else router.db_for_read(model))
 
 
 def is_replicated_alias(alias: str) -> bool:
@@ -44,8 +47,7 @@ def keys_between(first: type[Model], second: type[Model]) -> Iterator[ForeignObj
 
 def are_apart(first: type[Model], second: type[Model]) -> bool:
     """Return whether only one of the models is replicated."""
-    one, other = alias_of(first), alias_of(second)
-    return one != other and is_replicated_alias(one) != is_replicated_alias(other)
+    return first is not second and is_replicated(first) != is_replicated(second)
 
 
 def check_join(relation: Any) -> None:
@@ -68,9 +70,10 @@ def check_subquery(outer: type[Model], inner: type[Model]) -> None:
 
 
 def _refusal(subject: str, source: type[Model], target: type[Model], fix: str) -> NotSupportedError:
+    replicated, local = (source, target) if is_replicated(source) else (target, source)
     return NotSupportedError(
-        f"{subject} queries {target._meta.label} on {alias_of(source)!r}, but that model is in "
-        f"{alias_of(target)!r}. A join or subquery cannot cross databases, so {fix}."
+        f"{subject} needs {replicated._meta.label}, which is in {current_settings().database!r}, and "
+        f"{local._meta.label}, which is not. A join or subquery cannot cross databases, so {fix}."
     )
 
 

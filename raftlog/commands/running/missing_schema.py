@@ -9,9 +9,10 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from django.apps import apps
-from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections, router
+from django.db import DEFAULT_DB_ALIAS, DatabaseError, connections
 from django.db.models import Model
 
+from raftlog.client.beside_default.relations import is_replicated
 from raftlog.conf import current_settings
 from raftlog.conf.aliases import is_second_alias
 from raftlog.django_internals.handlers import wrapping_queries
@@ -38,7 +39,7 @@ def explain(name: str, error: DatabaseError) -> Exception:
         text = f"the command {name!r} uses a table or column that is missing from {alias!r}, which is not replicated"
         if alias == DEFAULT_DB_ALIAS:
             text += f" (`connection` is that of 'default', so use connections[{replicated!r}] for a replicated table)"
-    elif model := _local_model_in(error, replicated):
+    elif model := _local_model_in(error):
         text = (
             f"the command {name!r} queries {model._meta.label} on {replicated!r}, but that model is not replicated. "
             "A join or subquery cannot cross databases, so fetch the keys first, with list()"
@@ -52,16 +53,11 @@ def explain(name: str, error: DatabaseError) -> Exception:
     return explained
 
 
-def _local_model_in(error: DatabaseError, replicated: str) -> type[Model] | None:
+def _local_model_in(error: DatabaseError) -> type[Model] | None:
     """Return the model whose table the error names, if `migrate` would never create that in the replicated database."""
     words = re.findall(r"[\w$-]+", str(error).partition("\n")[0])  # PostgreSQL quotes the query in later lines
     named = (model for model in apps.get_models(include_auto_created=True) if model._meta.db_table in words)
-    return next((model for model in named if not _is_in(model, replicated)), None)
-
-
-def _is_in(model: type[Model], replicated: str) -> bool:
-    alias = router.db_for_write(model)
-    return alias == replicated or is_second_alias(alias, replicated)
+    return next((model for model in named if not is_replicated(model, for_write=True)), None)
 
 
 def _mark_error(execute: Callable[..., Any], sql: Any, params: Any, many: bool, context: Mapping[str, Any]) -> Any:
