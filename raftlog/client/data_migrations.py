@@ -11,15 +11,18 @@ from contextvars import ContextVar
 from functools import partial
 from typing import Any, NamedTuple
 
-from django.db import NotSupportedError, connections
+from django.apps import apps
+from django.db import NotSupportedError, OperationalError, ProgrammingError, connections
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
-from django.db.migrations import Migration, RunPython, SeparateDatabaseAndState
+from django.db.migrations import Migration, RunPython, RunSQL, SeparateDatabaseAndState
 from django.db.migrations.operations.base import Operation
 
 from raftlog.conf import current_settings, is_beside_default
 from raftlog.conf.aliases import is_second_alias
+from raftlog.conf.locations import is_installed
 from raftlog.django_internals.handlers import wrapping_queries
 from raftlog.django_internals.migrations import call_before, renames_content_type, wrap_operation
+from raftlog.exceptions import OutcomeUnknown, RetryableError
 from raftlog.sql.writes import may_write
 
 
@@ -67,7 +70,37 @@ def _tracked(operation: Operation, migration: Migration, alias: str) -> Operatio
         if renames_content_type(operation) and is_beside_default():  # it finds the right database by itself
             operation.hints = {"replicated": _is_replicated(alias)}
         wrap_operation(operation, partial(_run, migration, dict(operation.hints)))
+    if isinstance(operation, RunPython | RunSQL) and is_beside_default():
+        operation = copy.copy(operation)
+        wrap_operation(operation, partial(_run_or_name_hint, migration, type(operation).__name__))
     return operation
+
+
+def _run_or_name_hint(
+    migration: Migration,
+    kind: str,
+    method: Callable[..., None],
+    app_label: str,
+    editor: BaseDatabaseSchemaEditor,
+    *states: Any,
+) -> None:
+    """On the wrong database, a table is missing or the SQL is of another dialect. The error says only that."""
+    try:
+        method(app_label, editor, *states)
+    except (OperationalError, ProgrammingError) as error:
+        if not isinstance(error, RetryableError | OutcomeUnknown):
+            alias = editor.connection.alias
+            error.add_note(f"A {kind} operation of {migration} has failed on {alias!r}. {_advice(app_label, alias)}")
+        raise
+
+
+def _advice(app_label: str, alias: str) -> str:
+    if is_installed(apps.get_app_config(app_label).path):
+        return (
+            "A package's migration has no hint, and runs where its app is. If it needs another app's tables, list both "
+            "apps in the router's app_labels, or neither."
+        )
+    return f"If it is meant for the other database, give it hints={{'replicated': {not _is_replicated(alias)}}}."
 
 
 def _run(

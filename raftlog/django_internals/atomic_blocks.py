@@ -13,30 +13,32 @@ from django.db import transaction
 
 from raftlog.utils.upstream import require
 
-require(transaction.Atomic, "using")
+require(transaction.Atomic, "using", "savepoint")
 
 
 class Origin(enum.Enum):
     PROJECT = enum.auto()  # including its packages
-    ORM = enum.auto()  # around the statements of one call, such as delete() or get_or_create()
+    # Meant to be part of its caller's transaction: any block without a savepoint, and the ORM's own around one call.
+    JOINING = enum.auto()
     REQUEST = enum.auto()  # around a view or an admin action, which do not know about the block
 
 
 _ORIGINS: Final = {
-    "django.db.models.": Origin.ORM,
-    "django.contrib.contenttypes.fields": Origin.ORM,
+    "django.db.models.": Origin.JOINING,
     "django.core.handlers.": Origin.REQUEST,
 }
 _ORIGIN: Final = "raftlog_origin"  # an attribute of a block
 _CALLBACKS: Final = "raftlog_exit_callbacks"  # an attribute of a connection: depth -> key -> function
 
-# Each function is called with the alias just before the ORM opens a block of its own.
-before_block_of_orm: Final[list[Callable[[str], None]]] = []
+# Each function is called with the alias when a joining block is made, which for a decorator is long before its use.
+before_joining_block: Final[list[Callable[[str | None], None]]] = []
+# Each function is called with the connection after an exception has ended a block without a savepoint.
+after_failed_block: Final[list[Callable[[Any], None]]] = []
 
 
 def origin_of(block: transaction.Atomic) -> Origin:
-    origin: Origin = getattr(block, _ORIGIN, Origin.PROJECT)
-    return origin
+    origin: Origin = getattr(block, _ORIGIN, Origin.PROJECT)  # a decorator's block may predate watch_blocks()
+    return origin if block.savepoint else Origin.JOINING
 
 
 def request_block(alias: str) -> transaction.Atomic:
@@ -66,8 +68,8 @@ def watch_blocks() -> None:
     def initialize_with_origin(block: Any, *args: Any, **kwargs: Any) -> None:
         initialize(block, *args, **kwargs)
         setattr(block, _ORIGIN, _origin_in(sys._getframe(2).f_globals.get("__name__", "")))  # the caller of atomic()
-        if origin_of(block) is Origin.ORM:
-            for listener in before_block_of_orm:
+        if origin_of(block) is Origin.JOINING:
+            for listener in before_joining_block:
                 listener(block.using)
 
     @wraps(leave)
@@ -81,6 +83,9 @@ def watch_blocks() -> None:
             leave(block, *sys.exc_info())
             raise
         leave(block, kind, error, traceback)
+        if kind is not None and not block.savepoint:
+            for listener in after_failed_block:
+                listener(connection)
 
     transaction.Atomic.__init__ = initialize_with_origin  # type: ignore[method-assign,assignment]
     transaction.Atomic.__exit__ = leave_after_callbacks  # type: ignore[method-assign]

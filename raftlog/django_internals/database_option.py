@@ -1,9 +1,11 @@
 """Tells a management command without `--database` from one with `--database=default`, which Django does not."""
 
+import copy
 from collections.abc import Callable, Mapping
 from functools import partial, wraps
 from typing import Any, NamedTuple
 
+from django.core import serializers
 from django.core.management.base import BaseCommand
 from django.db import DEFAULT_DB_ALIAS
 
@@ -53,6 +55,26 @@ def handle_unnamed_database(handlers: Mapping[str, Handler]) -> None:
 
     BaseCommand.create_parser = create_marking_parser  # type: ignore[method-assign,assignment]
     BaseCommand.execute = execute_or_handle  # type: ignore[method-assign,assignment]
+
+
+def fixtures_only_for(alias: str, invocation: Invocation) -> list[str]:
+    """Return the files that this `loaddata` would load only into that database, such as seed.replicated.json."""
+    search: Any = copy.copy(invocation.command)
+    search.app_label, search.format = invocation.options["app_label"], invocation.options["format"]
+    search.serialization_formats = serializers.get_public_serializer_formats()
+
+    def file_names(using: str, *parts: str | None) -> set[str]:
+        search.using = using
+        return set(search.get_targets(*parts))
+
+    found = []
+    for label in invocation.labels:
+        path, *formats = search.parse_name(label)
+        name, directories = search.get_fixture_name_and_dirs(path)
+        wanted = file_names(alias, name, *formats) - file_names(DEFAULT_DB_ALIAS, name, *formats)
+        for directory in directories:
+            found += [file for file, _, _ in search.find_fixture_files_in_dir(directory, name, wanted)]
+    return found
 
 
 def call_if_not_loaded(loaddata: Any, function: Callable[[Any], None]) -> None:

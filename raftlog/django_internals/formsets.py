@@ -1,8 +1,11 @@
-"""Makes a model formset work if the model's primary key is a one-to-one field to the other database."""
+"""Makes a model formset work if the model's primary key is a one-to-one field to the other database.
+
+The same replacement shows raftlog each form of a formset.
+"""
 
 from collections.abc import Callable
 from functools import wraps
-from typing import Any
+from typing import Any, Final
 
 from django.db.models import Model
 from django.forms import BaseModelFormSet, ModelChoiceField
@@ -11,6 +14,9 @@ from raftlog.utils.upstream import require
 
 require(BaseModelFormSet, "add_fields")
 
+# Each function is called with the model whenever a model formset makes a form.
+on_form: Final[list[Callable[[type[Model]], None]]] = []
+
 
 def route_primary_keys(are_apart: Callable[[type[Model], type[Model]], bool]) -> None:
     """Django's hidden field would look for the target in the database of the form's instance. Call this once."""
@@ -18,6 +24,8 @@ def route_primary_keys(are_apart: Callable[[type[Model], type[Model]], bool]) ->
 
     @wraps(add_fields)
     def add_routed_fields(formset: Any, form: Any, index: int | None) -> None:
+        for listener in on_form:
+            listener(formset.model)
         add_fields(formset, form, index)
         key = formset.model._meta.pk
         if key.is_relation and are_apart(formset.model, key.related_model):

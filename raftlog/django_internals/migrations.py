@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any
 
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
-from django.db.migrations import Migration, RunPython, SeparateDatabaseAndState
+from django.db.migrations import Migration, RunPython, RunSQL, SeparateDatabaseAndState
 from django.db.migrations.operations.base import Operation
 from django.db.migrations.state import ProjectState
 
@@ -13,6 +13,7 @@ from raftlog.utils.upstream import require
 
 require(Migration, "apply", "unapply")
 require(RunPython, "database_forwards", "database_backwards")
+require(RunSQL, "database_forwards", "database_backwards")
 require(BaseDatabaseSchemaEditor, "deferred_sql")
 
 type AfterMigration = Callable[[Migration, BaseDatabaseSchemaEditor], None]
@@ -69,7 +70,7 @@ def run_deferred_sql(editor: BaseDatabaseSchemaEditor) -> None:
     editor.deferred_sql.clear()
 
 
-def wrap_operation(operation: RunPython, wrapper: Callable[..., None]) -> None:
+def wrap_operation(operation: RunPython | RunSQL, wrapper: Callable[..., None]) -> None:
     """Call `wrapper(method, app_label, editor, from_state, to_state)` instead of the method of either direction."""
     for name in ("database_forwards", "database_backwards"):
         setattr(operation, name, partial(wrapper, getattr(operation, name)))

@@ -67,6 +67,17 @@ def postgresql_tokens(sql: str) -> list[Token]:
     return list(_tokens(sql, _POSTGRESQL))
 
 
+def statements(sql: str, vendor: str) -> Iterator[Words]:
+    """Split `sql` at every semicolon. Any other vendor than SQLite is read by PostgreSQL's rules."""
+    tokens = sqlite_tokens(sql) if vendor == "sqlite" else postgresql_tokens(sql)
+    start = 0
+    ends = [position for position, token in enumerate(tokens) if (token.kind, token.text) == (TokenKind.OTHER, ";")]
+    for end in (*ends, len(tokens)):
+        if start < end:
+            yield Words(tokens[start:end])
+        start = end + 1
+
+
 def postgresql_statements(sql: str, tokens: Sequence[Token]) -> tuple[str, ...]:
     """Split `sql` into statements, keeping their comments. A BEGIN ATOMIC body or a rule's actions are not split."""
     parts: list[str] = []

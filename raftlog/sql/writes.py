@@ -1,10 +1,9 @@
 """Decides whether SQL writes, for every part of raftlog that sees a statement before a database has run it."""
 
-from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from raftlog.sql.text import text_of
-from raftlog.sql.tokens import Token, TokenKind, Words, postgresql_tokens, sqlite_tokens
+from raftlog.sql.tokens import Words, statements
 
 # Queries, and the statements of sessions, cursors and transactions. Anything else counts as a write.
 _READS: Final = frozenset(
@@ -26,17 +25,7 @@ def may_write(sql: Any, connection: Any) -> bool:
         return False
     if text.startswith(("INSERT ", "UPDATE ", "DELETE ")):  # these may have megabytes
         return True
-    tokens = sqlite_tokens(text) if connection.vendor == "sqlite" else postgresql_tokens(text)
-    return any(map(_is_write, _statements(tokens)))
-
-
-def _statements(tokens: Sequence[Token]) -> Iterator[Words]:
-    start = 0
-    ends = [position for position, token in enumerate(tokens) if (token.kind, token.text) == (TokenKind.OTHER, ";")]
-    for end in (*ends, len(tokens)):
-        if start < end:
-            yield Words(tokens[start:end])
-        start = end + 1
+    return any(map(_is_write, statements(text, connection.vendor)))
 
 
 def _is_write(words: Words) -> bool:

@@ -131,6 +131,45 @@ assert (keys("default", "shop_visit"), keys("replicated", "shop_flag")) == ([], 
     run(program, INITIAL, files={"shop/fixtures/both.json": fixture})
 
 
+@pytest.mark.parametrize("other_file", ["seed.default.json", "seed.json", "unrelated.json"])
+def test_loaddata_does_not_skip_the_file_of_the_replicated_database(run, other_file):
+    program = """
+manage("migrate")
+for label in ("seed", "seed.json"):
+    with pytest.raises(CommandError, match="would skip .*seed.replicated.json. Pass --database=replicated"):
+        manage(f"loaddata {label}")
+assert keys("default", "shop_visit") == []
+manage("loaddata visit")
+manage("loaddata seed.replicated.json --database=replicated")
+assert keys("default", "shop_visit") == keys("replicated", "shop_flag") == [1]
+"""
+    fixture = '[{{"model": "shop.{}", "pk": 1, "fields": {{}}}}]'
+    models = {other_file: "visit", "visit.json": "visit", "seed.replicated.json": "flag"}
+    run(program, INITIAL, files={f"shop/fixtures/{name}": fixture.format(model) for name, model in models.items()})
+
+
+@pytest.mark.parametrize(
+    ("operation", "alias"),
+    [
+        ("RunSQL('CREATE INDEX visits ON shop_visit (id)'{})", "replicated"),
+        ("RunPython(lambda apps, editor: editor.execute('DELETE FROM shop_flag'){})", "default"),
+    ],
+    ids=["RunSQL", "RunPython"],
+)
+def test_a_data_migration_that_fails_on_the_wrong_database_names_the_hint_that_cures_it(run, operation, alias):
+    def app_without_models(options):
+        text = MIGRATION.format([("shop", "0001_step")], operation.format(options))
+        return {"core/migrations/0001_old.py": text, "core/models.py": ""}
+
+    hints = f"hints={{'replicated': {alias == 'default'}}}"
+    program = f"""
+with pytest.raises(Exception, match="no such table.*\\n.* of core.0001_old has failed on {alias!r}.*{hints}"):
+    manage("migrate")
+"""
+    run(program, INITIAL, files=app_without_models(""))
+    run("manage('migrate')", INITIAL, files=app_without_models(f", {hints}"))
+
+
 def test_dumpdata_refuses_scheduled_calls_and_ignores_a_proxy(run):
     program = """
 manage("migrate")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.client.two_databases import Project
+from tests.client.two_databases import ADMIN_SETTINGS, Project
 
 pytestmark = pytest.mark.slow
 
@@ -207,22 +207,6 @@ for format in "json", "xml":
     project.run(MODELS, ROWS + program)
 
 
-ADMIN_SETTINGS = """
-INSTALLED_APPS += ["django.contrib.admin", "django.contrib.sessions", "django.contrib.messages"]
-MIDDLEWARE = [
-    "django.contrib.sessions.middleware.SessionMiddleware",
-    "django.contrib.auth.middleware.AuthenticationMiddleware",
-    "django.contrib.messages.middleware.MessageMiddleware",
-]
-processors = [
-    "django.template.context_processors.request",
-    "django.contrib.auth.context_processors.auth",
-    "django.contrib.messages.context_processors.messages",
-]
-engine = "django.template.backends.django.DjangoTemplates"
-TEMPLATES = [{"BACKEND": engine, "APP_DIRS": True, "OPTIONS": {"context_processors": processors}}]
-ROOT_URLCONF, STATIC_URL, ALLOWED_HOSTS = "shop.urls", "/static/", ["*"]
-"""
 URLS = """
 from django.contrib import admin
 from django.contrib.auth.models import User

@@ -11,6 +11,22 @@ DATABASES = {{
 DATABASE_ROUTERS = ["raftlog.routers.ReplicatedRouter"]
 RAFTLOG["DATABASE"] = "replicated"
 """
+ADMIN_SETTINGS = """
+INSTALLED_APPS += ["django.contrib.admin", "django.contrib.sessions", "django.contrib.messages"]
+MIDDLEWARE = [
+    "django.contrib.sessions.middleware.SessionMiddleware",
+    "django.contrib.auth.middleware.AuthenticationMiddleware",
+    "django.contrib.messages.middleware.MessageMiddleware",
+]
+processors = [
+    "django.template.context_processors.request",
+    "django.contrib.auth.context_processors.auth",
+    "django.contrib.messages.context_processors.messages",
+]
+engine = "django.template.backends.django.DjangoTemplates"
+TEMPLATES = [{"BACKEND": engine, "APP_DIRS": True, "OPTIONS": {"context_processors": processors}}]
+ROOT_URLCONF, STATIC_URL, ALLOWED_HOSTS = "shop.urls", "/static/", ["*"]
+"""
 PRELUDE = """
 import importlib, django, pytest
 django.setup()

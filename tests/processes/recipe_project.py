@@ -14,6 +14,7 @@ from tests.processes.postgresql_hosts import PostgresqlCluster
 from tests.recipes import recipe
 
 ROUTING = "docs/howto/routing.md"
+ROUTER = recipe(ROUTING, "router") + recipe(ROUTING, "router-packages")
 MOVING = "docs/howto/moving.md"
 # The engine, and whether the whole database is replicated, as in README, or an alias beside a stock `default`.
 SETUPS = [
@@ -62,7 +63,7 @@ def recipe_project(directory, setup, *, settings, models, files):
     files = files | {
         "manage.py": MANAGE,
         "mysite/settings.py": "\n".join([*blocks, settings, AFTER]),
-        "mysite/routers.py": recipe(ROUTING, "router"),
+        "mysite/routers.py": ROUTER,
         "shop/__init__.py": "",
         "shop/migrations/__init__.py": "",
         "shop/models.py": MODELS + models,

@@ -9,7 +9,7 @@ import pytest
 
 from tests.hosts import TIMEOUT
 from tests.marks import VENDORS
-from tests.processes.recipe_project import ROUTING, arguments, evaluate, in_background, recipe_project
+from tests.processes.recipe_project import ROUTER, arguments, evaluate, in_background, recipe_project
 from tests.recipes import recipe
 from tests.waiting import wait_until
 
@@ -165,16 +165,16 @@ def test_the_cache_of_a_node_follows_the_changes_of_another_host(cluster):
 def test_an_app_that_was_installed_earlier_moves_to_the_replicated_database(cluster):
     host, router = cluster["a"], cluster.project / "mysite/routers.py"
     host.manage("migrate", "sequences", "zero", "--database=replicated")
-    router.write_text(recipe(ROUTING, "router").replace('"sequences", ', ""))
+    router.write_text(ROUTER.replace(', "sequences"', ""))
     host.manage("migrate", "--database=replicated")
     host.manage("migrate", "sequences", "zero", "--fake", "--database=default")
     host.manage("migrate")
     next_value = ("from sequences import get_next_value", "get_next_value()")
     assert evaluate(host, *next_value) == 1
     assert "raftlog.W019" in host.manage("check")
-    router.write_text(recipe(ROUTING, "router"))
+    router.write_text(ROUTER)
     assert "no longer read: sequences.Sequence." in host.manage("migrate", "--database=replicated")
-    migrate, move = recipe(ROUTING, "move").splitlines()
+    migrate, move = recipe("docs/howto/moving.md", "move").splitlines()
     host.manage(*arguments(migrate))
     host.manage(*arguments(move), "--noinput")
     query_default(host, "DROP TABLE sequences_sequence_moved")

@@ -310,7 +310,8 @@ def tutorial_followed(directory, default, **options):
             drop = ["dropdb", "--force", "--if-exists", f"{DATABASE_PREFIX}default"]
             stack.callback(subprocess.run, drop, env=os.environ | options["postgresql"], check=True)
         tutorial = stack.enter_context(Tutorial(directory, "docs/tutorial-state.md", **options))
+        prints = 5 if default == "postgresql" else 4
         kinds = [kind for kind, _, _ in tutorial.blocks]
-        assert (kinds.count("prints"), kinds.count("playground"), kinds.count("type")) == (4, 1, 2)
+        assert (kinds.count("prints"), kinds.count("playground"), kinds.count("type")) == (prints, 1, 2)
         tutorial.follow()
         yield tutorial

@@ -8,18 +8,20 @@ from django.db import DEFAULT_DB_ALIAS, connections
 
 from raftlog.apply.introspection import is_inside_transaction
 from raftlog.conf import current_settings
-from raftlog.django_internals.transactions import blocks_of_test_case, commit_hooks
+from raftlog.django_internals.transactions import blocks_of_test_case, commit_hooks, run_hook_now
 
 
 def on_commit_without_alias(func: Callable[[], object], robust: bool = False) -> None:
     """Code that names no alias may have written to either database, as a receiver of post_save has."""
     default, replicated = connections[DEFAULT_DB_ALIAS], connections[current_settings().database]
-    if replicated is default or not is_inside_transaction(replicated):
-        default.on_commit(func, robust)
-    elif callable(func):
-        on_both_commits(replicated, default, func, robust)
-    else:
+    if not callable(func):
         raise TypeError("on_commit()'s callback must be a callable.")
+    if replicated is not default and is_inside_transaction(replicated):
+        on_both_commits(replicated, default, func, robust)
+    elif default.connection is None and default.settings_dict["AUTOCOMMIT"]:  # it may be down
+        run_hook_now(func, robust)
+    else:
+        default.on_commit(func, robust)
 
 
 def on_both_commits(replicated: Any, other: Any, func: Callable[[], object], robust: bool = False) -> None:

@@ -14,7 +14,7 @@ from raftlog.client.beside_default.early_drops import EarlyDrop
 from raftlog.client.beside_default.relations import is_replicated
 from raftlog.conf import SettingsError, current_settings
 from raftlog.conf.platforms import IS_WINDOWS
-from raftlog.django_internals.database_option import Handler, Invocation, call_if_not_loaded
+from raftlog.django_internals.database_option import Handler, Invocation, call_if_not_loaded, fixtures_only_for
 from raftlog.django_internals.testing import is_testing
 
 
@@ -66,6 +66,8 @@ def loaddata(invocation: Invocation) -> Any:
         if _is_skipped(type(row)):
             raise _refusal("loaddata", row._meta.label)
 
+    if files := fixtures_only_for(current_settings().database, invocation):
+        raise _refusal("loaddata", files[0])
     call_if_not_loaded(invocation.command, refuse)
     return invocation.run_on(DEFAULT_DB_ALIAS)
 

@@ -11,7 +11,7 @@ from raftlog.django_internals.database_option import handle_unnamed_database
 from raftlog.django_internals.default_transactions import handle_hooks_without_alias
 
 # A project may have no admin.
-lazy from raftlog.client.beside_default.change_forms import change_form
+lazy from raftlog.client.beside_default.change_forms import change_form, on_form_of_formset
 lazy from raftlog.django_internals import admin_relations
 lazy from raftlog.django_internals.admin_actions import surround_actions
 
@@ -19,7 +19,8 @@ lazy from raftlog.django_internals.admin_actions import surround_actions
 @cache
 def install() -> None:
     atomic_blocks.watch_blocks()
-    atomic_blocks.before_block_of_orm.append(writes.before_block_of_orm)
+    atomic_blocks.before_joining_block.append(writes.before_joining_block)
+    atomic_blocks.after_failed_block.append(writes.after_failed_block)
     handle_hooks_without_alias(hooks.on_commit_without_alias)
     handle_unnamed_database(management.HANDLERS)
     pre_migrate.connect(early_drops.guard_drops, sender=apps.get_app_config("raftlog"))
@@ -34,3 +35,4 @@ def install() -> None:
         surround_actions(writes.admin_action)
         admin_relations.avoid_joins(relations.are_apart)
         admin_relations.surround_change_forms(change_form)
+        formsets.on_form.append(on_form_of_formset)

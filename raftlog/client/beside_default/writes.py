@@ -5,14 +5,14 @@ The project expects such a write to be rolled back with that transaction, as a f
 
 import inspect
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import Any, Final
 
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from raftlog.client import data_migrations
-from raftlog.client.beside_default.rollbacks import write_of_request
+from raftlog.client.beside_default.rollbacks import note_failure, write_of_request
 from raftlog.conf import current_settings
 from raftlog.django_internals.atomic_blocks import Origin, call_at_exit, origin_of, request_block
 from raftlog.django_internals.transactions import (
@@ -53,8 +53,14 @@ def guard_writes(execute: Callable[..., Any], sql: Any, params: Any, many: bool,
         return execute(sql, params, many, context)
     if _would_commit_by_itself(connection):
         _begin_or_refuse(connection)
-    is_part_of_request = _origins(connection) - {Origin.ORM} == {Origin.REQUEST}
-    with write_of_request(connection) if is_part_of_request else nullcontext():
+    if not _is_part_of_request(connection):
+        return execute(sql, params, many, context)
+    if commits_manually(connections[DEFAULT_DB_ALIAS]) and not _is_bookkeeping():  # its rollback() cannot be seen
+        raise InsideTransaction(
+            f"autocommit is off on 'default', whose rollback would not cover this write to {connection.alias!r}. "
+            f"Put it in atomic(using={connection.alias!r})"
+        )
+    with write_of_request(connection):
         return execute(sql, params, many, context)
 
 
@@ -88,11 +94,17 @@ def defer_past_action(function: Callable[[], None]) -> bool:
     return True
 
 
-def before_block_of_orm(alias: str) -> None:
-    """An action's transaction must enclose the ORM's block, so it cannot wait for that block's first statement."""
-    stack, connection = _action.get(), connections[alias]
-    if stack is not None and _is_beside_transaction(connection) and _would_commit_by_itself(connection):
-        stack.enter_context(request_block(alias))
+def before_joining_block(alias: str | None) -> None:
+    """An action's transaction must enclose such a block, so it cannot wait for that block's first statement."""
+    if (stack := _action.get()) is not None:
+        connection = connections[alias or DEFAULT_DB_ALIAS]
+        if _is_beside_transaction(connection) and not _origins(connection) and not commits_manually(connection):
+            stack.enter_context(request_block(connection.alias))
+
+
+def after_failed_block(connection: Any) -> None:
+    if _is_beside_transaction(connection) and _is_part_of_request(connection):
+        note_failure(connection)
 
 
 def _is_beside_transaction(connection: Any) -> bool:
@@ -108,14 +120,18 @@ def _origins(connection: Any) -> set[Origin]:
     return {origin_of(block) for block in blocks_of_project(connection)}
 
 
+def _is_part_of_request(connection: Any) -> bool:
+    return _origins(connection) - {Origin.JOINING} == {Origin.REQUEST}
+
+
 def _would_commit_by_itself(connection: Any) -> bool:
-    return _origins(connection) <= {Origin.ORM} and not commits_manually(connection)
+    return _origins(connection) <= {Origin.JOINING} and not commits_manually(connection)
 
 
 def _begin_or_refuse(connection: Any) -> None:
     if _is_bookkeeping():
         return
-    if (stack := _action.get()) is None:
+    if (stack := _action.get()) is None or _origins(connection):  # a decorator's block is open already
         _keep_test_case_usable(connection)
         raise _refusal(connection.alias)
     stack.enter_context(request_block(connection.alias))
@@ -147,5 +163,6 @@ def _is_bookkeeping() -> bool:
 def _refusal(alias: str) -> InsideTransaction:
     return InsideTransaction(
         f"this write to {alias!r} would commit by itself, and so remain if the open transaction on 'default' is rolled "
-        f"back. Put it in atomic(using={alias!r}), make it a command, or set ATOMIC_REQUESTS on {alias!r} too"
+        f"back. Put it in atomic(using={alias!r}) with a savepoint, make it a command, or set ATOMIC_REQUESTS on "
+        f"{alias!r} too"
     )

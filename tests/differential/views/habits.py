@@ -9,8 +9,9 @@ from asgiref.sync import async_to_sync
 from django.contrib.auth.models import User
 from django.contrib.sessions.models import Session
 from django.core.cache import cache
-from django.db import connections, transaction
+from django.db import DatabaseError, connections, transaction
 from django.db.models.signals import post_save
+from django.db.transaction import TransactionManagementError
 from django.test import Client, TestCase
 
 from raftlog.exceptions import InsideTransaction
@@ -30,6 +31,10 @@ def run(name):
 
 def in_view(function):
     Client().post("/call/", function=function)
+
+
+def make_requests_atomic_on_both():
+    connections.settings["replicated"]["ATOMIC_REQUESTS"] = True
 
 
 def balances():
@@ -112,6 +117,73 @@ def a_plain_block_is_refused_in_an_action_without_atomic_requests():
         act("credit_in_block")
     act("credit")
     assert balances() == {1: 101, 2: 101}
+
+
+def an_action_fails_if_a_savepoint_or_a_package_would_keep_its_writes():
+    for action, error in [
+        ("preview_credit", TransactionManagementError),
+        ("credit_in_package", ZeroDivisionError),
+        ("credit_in_decorated_package", InsideTransaction),
+    ]:
+        with pytest.raises(error):
+            act(action)
+    assert balances() == {1: 100, 2: 100}
+
+
+def a_rollback_that_passes_no_standing_write_is_allowed():
+    def view():
+        Account.objects.filter(pk=1).update(balance=1)
+        transaction.savepoint_rollback(transaction.savepoint_create())
+        local, replicated = transaction.savepoint_create(), transaction.savepoint_create("replicated")
+        Account.objects.update(balance=0)
+        transaction.savepoint_rollback(local)
+        transaction.savepoint_rollback(replicated, "replicated")
+        with transaction.atomic(using="replicated"):
+            Account.objects.filter(pk=2).update(balance=2)
+        transaction.savepoint_rollback(local)
+
+    make_requests_atomic_on_both()
+    in_view(view)
+    assert balances() == {1: 1, 2: 2}
+    assert not connections["default"].execute_wrappers
+
+
+def a_transaction_that_is_rolled_back_fails_a_request_that_is_atomic_only_on_replicated():
+    def view():
+        with suppress(ZeroDivisionError), transaction.atomic():
+            Account.objects.update(balance=0)
+            raise ZeroDivisionError
+
+    make_requests_atomic_on_both()
+    connections.settings["default"]["ATOMIC_REQUESTS"] = False
+    with pytest.raises(TransactionManagementError):
+        in_view(view)
+    assert balances() == {1: 100, 2: 100}
+
+
+def a_write_of_a_request_is_refused_while_autocommit_is_off():
+    def view():
+        transaction.set_autocommit(False)
+        Account.objects.update(balance=0)
+        transaction.rollback()
+
+    make_requests_atomic_on_both()
+    connections.settings["default"]["ATOMIC_REQUESTS"] = False
+    with pytest.raises(InsideTransaction, match="autocommit is off"):
+        in_view(view)
+    assert balances() == {1: 100, 2: 100}
+
+
+def an_aborted_transaction_on_postgresql_fails_the_request():
+    def view():
+        Account.objects.update(balance=0)
+        with suppress(DatabaseError), connections["default"].cursor() as cursor:
+            cursor.execute("SELECT 1 / 0")
+
+    make_requests_atomic_on_both()
+    with pytest.raises(TransactionManagementError):
+        in_view(view)
+    assert balances() == {1: 100, 2: 100}
 
 
 def an_action_holds_its_lock_until_its_writes_commit():

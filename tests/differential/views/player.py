@@ -57,6 +57,27 @@ class View:
         with transaction.atomic(savepoint=False):
             self.run(steps)
 
+    def do_package(self, kind, pk, fails):
+        """How a package makes its write part of its caller's transaction."""
+        with transaction.atomic(using=router.db_for_write(self.models["account"]), savepoint=False):
+            self.do_write("save", "account", 1)  # the other write may find no row
+            self.do_write(kind, "account", pk)
+            if fails:
+                raise Planned
+
+    def do_savepoint(self, steps, end, is_on_both):
+        aliases = ["default", router.db_for_write(self.models["account"])] if is_on_both else ["default"]
+        names = {alias: transaction.savepoint_create(alias) for alias in dict.fromkeys(aliases)}
+        self.run(steps)
+        for alias, name in names.items():
+            if end == "commit":
+                transaction.savepoint_commit(name, alias)
+            elif end == "rollback":
+                transaction.savepoint_rollback(name, alias)
+            elif name:
+                with connections[alias].cursor() as cursor:
+                    cursor.execute(f"/* by hand */ rollback to {name}")
+
     def do_catch(self, steps):
         with suppress(Planned, IntegrityError):
             self.run(steps)

@@ -17,6 +17,10 @@ HABITS = [
     "the_admin_deletes_selected_rows",
     "an_action_commits_all_of_its_writes_or_none",
     "a_plain_block_is_refused_in_an_action_without_atomic_requests",
+    "an_action_fails_if_a_savepoint_or_a_package_would_keep_its_writes",
+    "a_rollback_that_passes_no_standing_write_is_allowed",
+    "a_transaction_that_is_rolled_back_fails_a_request_that_is_atomic_only_on_replicated",
+    "a_write_of_a_request_is_refused_while_autocommit_is_off",
     "an_action_holds_its_lock_until_its_writes_commit",
     "an_action_may_propose",
     "a_hook_in_the_admin_waits_for_the_replicated_commit",
@@ -25,7 +29,11 @@ HABITS = [
     "the_database_cache_stores_and_expires",
     "a_connection_getter_that_was_imported_by_name_is_redirected",
 ]
-POSTGRESQL_HABITS = ["a_block_in_a_command_has_a_transaction_on_postgresql", "hidden_writes_are_refused_on_postgresql"]
+POSTGRESQL_HABITS = [
+    "a_block_in_a_command_has_a_transaction_on_postgresql",
+    "hidden_writes_are_refused_on_postgresql",
+    "an_aborted_transaction_on_postgresql_fails_the_request",
+]
 
 
 @pytest.fixture(scope="module", params=["sqlite3", "postgresql"])
