@@ -91,6 +91,9 @@ def _run_or_name_hint(
         if not isinstance(error, RetryableError | OutcomeUnknown):
             alias = editor.connection.alias
             error.add_note(f"A {kind} operation of {migration} has failed on {alias!r}. {_advice(app_label, alias)}")
+            if editor.connection.in_atomic_block:
+                # The error rolls the migration back. With the flag, SQLite's editor would replace it by another one.
+                editor.connection.set_rollback(False)
         raise
 
 

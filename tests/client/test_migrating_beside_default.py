@@ -68,6 +68,7 @@ def execute(alias, sql):
 def having(table):
     return [each.alias for each in connections.all() if table in each.introspection.table_names()]
 """
+FLAGS = "apps.get_model('shop', 'Flag').objects"
 INITIAL = "CreateModel('Visit', [ID]), CreateModel('Flag', [ID])"
 
 
@@ -152,7 +153,7 @@ assert keys("default", "shop_visit") == keys("replicated", "shop_flag") == [1]
     ("operation", "alias"),
     [
         ("RunSQL('CREATE INDEX visits ON shop_visit (id)'{})", "replicated"),
-        ("RunPython(lambda apps, editor: editor.execute('DELETE FROM shop_flag'){})", "default"),
+        (f"RunPython(lambda apps, editor: {FLAGS}.using(editor.connection.alias).create(){{}})", "default"),
     ],
     ids=["RunSQL", "RunPython"],
 )
