@@ -61,6 +61,7 @@ nav:
       - A whole site on three nodes: tutorial.md
       - Replicating some models: howto/routing.md
       - Moving a model: howto/moving.md
+      - Replicating logins: howto/logins.md
       - Transactions: howto/transactions.md
       - Reads: howto/reads.md
       - Large tables: howto/large-tables.md

@@ -2,7 +2,8 @@
 
 Run it on one host after `migrate`, while the nodes are running and the site is stopped. It lists the models and asks.
 It then copies their rows, with their many-to-many and parent tables and their sequences, compares the copy, and commits
-it as one transaction. Rows that migrations have put in the new tables are replaced. No signals are sent.
+it as one transaction. Rows that migrations have put in the new tables are replaced. No signals are sent. If
+content types or permissions move, the missing ones are created.
 
 The old tables get the suffix _moved, and lose their constraints to the other tables. Drop them once you no longer need
 them. After an interruption, run the command again.

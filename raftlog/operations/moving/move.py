@@ -16,7 +16,7 @@ from django.db import DEFAULT_DB_ALIAS, IntegrityError, connections, transaction
 from django.db.models import Model
 
 from raftlog.conf import current_settings
-from raftlog.operations.moving import new_tables, old_tables, records
+from raftlog.operations.moving import new_tables, old_tables, permissions, records
 from raftlog.operations.moving.digest import Digest
 from raftlog.operations.moving.location import Route, Side
 from raftlog.operations.moving.plan import Action, TableMove, plan_move
@@ -115,6 +115,7 @@ def _fill_new_tables(
         connections[alias].check_constraints([move.table for move in copies])  # unlike the commit, this names the row
         for move in plan.moves:
             _carry_sequence(route, move.model)
+        permissions.create_missing(alias, models)
         arrivals = [_arrival(route, move.table) for move in plan.moves]
         records.replace(alias, {move.table for move in plan.moves}, [*FINISHED, State.WAITING], arrivals)
         progress.step("committing")
