@@ -107,6 +107,16 @@ def test_a_web_pod_migrates_only_default(deploy):
     assert "migrate --check --database=replicated ||" in check
 
 
+def test_no_container_needs_a_shared_default_to_start(monkeypatch, deploy):
+    assert containers._voter_command("replicated", 3600) == containers._migrate_if_needed(3600)  # each has its own
+    monkeypatch.setattr(connections["default"], "vendor", "postgresql")
+    check, migrate = containers._voter_command("replicated", 3600).split(" || ")
+    assert check.endswith(" migrate --check --database=replicated")
+    assert migrate.endswith(" migrate --noinput")
+    (learner,) = containers._learner_commands("replicated", 3600)
+    assert learner.startswith(check)
+
+
 def test_the_options_and_the_proxys_header_reach_the_pods(deploy, settings):
     settings.SECURE_PROXY_SSL_HEADER = ("HTTP_X_FORWARDED_SSL", "on")
     files = deploy("--kubernetes", "--check-path=/up", "--memory-limit=3Gi", "--migration-ttl=90")
@@ -260,6 +270,12 @@ def test_each_database_backend_gets_worker_pods_that_serve_no_requests(deploy, r
         assert "RAFTLOG_WEB_SERVER" not in [each["name"] for each in container["env"]]
         assert container["args"][:3] == ["raft", "run", "--temporary"]
         assert container["args"][-1].endswith(f"manage.py db_worker --backend={alias} '--queue-name=*' --no-reload\n")
+
+
+def test_a_task_worker_beside_default_skips_the_checks_that_may_connect_to_it(settings, task_backends):
+    settings.RAFTLOG = {"DATABASE": "replicated"}
+    (worker,) = task_workers.task_workers()
+    assert "--skip-checks" in worker.arguments
 
 
 def test_compose_has_a_task_worker_with_volumes_of_its_own(deploy, task_backends):

@@ -119,7 +119,7 @@ def _plan(settings: Settings, choices: ContainerChoices, *, domain_suffix: str =
         "manage": shlex.join(manage_command()),
         "manage_arguments": manage_command(),
         "learner_commands": _learner_commands(settings.database, choices.migration_ttl),
-        "migrate_commands": [_migrate_if_needed(choices.migration_ttl)],
+        "migrate_commands": [_voter_command(settings.database, choices.migration_ttl)],
         "entry_commands": _entry_commands(choices.volume_path),
         # A worker touches a file to show that it is alive, which must not wait for a disk.
         "web_command": shlex.join(["python", *gunicorn, "--worker-tmp-dir=/dev/shm"]),
@@ -145,10 +145,29 @@ def _entry_commands(volume_path: str) -> list[str]:
     ]
 
 
+def _voter_command(alias: str, ttl: int) -> str:
+    """A container must start while a shared `default` is down.
+
+    Both databases record every migration, and `migrate` begins with `default`. The replicated one therefore tells
+    whether another container has migrated both.
+    """
+    if _shares_default(alias):
+        return f"{_migrate('--check', f'--database={alias}')} || {_migrate_under_lock(ttl)}"
+    return _migrate_if_needed(ttl)
+
+
+def _shares_default(alias: str) -> bool:
+    return alias != DEFAULT_DB_ALIAS and connections[DEFAULT_DB_ALIAS].vendor != "sqlite"
+
+
 def _migrate_if_needed(ttl: int, *options: str) -> str:
+    return f"{_migrate('--check', *options)} || {_migrate_under_lock(ttl, *options)}"
+
+
+def _migrate_under_lock(ttl: int, *options: str) -> str:
     """The lock needs a long `ttl`, because a migration blocks its renewal. It is therefore taken only for real work."""
     lock = f"{shlex.join(manage_command())} raft lock deploy --ttl {ttl}"
-    return f"{_migrate('--check', *options)} || {lock} -- {_migrate('--noinput', *options)}"
+    return f"{lock} -- {_migrate('--noinput', *options)}"
 
 
 def _migrate(*options: str) -> str:
@@ -160,10 +179,10 @@ def _learner_commands(alias: str, ttl: int) -> list[str]:
     refusal = "{ echo 'Roll this release out to the voters first.' >&2; exit 1; }"
     if alias == DEFAULT_DB_ALIAS:
         return [f"{_migrate('--check')} || {refusal}"]
-    return [
-        _migrate_if_needed(ttl, f"--database={DEFAULT_DB_ALIAS}"),
-        f"{_migrate('--check', f'--database={alias}')} || {refusal}",
-    ]
+    check = f"{_migrate('--check', f'--database={alias}')} || {refusal}"
+    if _shares_default(alias):  # the voters have migrated it, and it may be down
+        return [check]
+    return [_migrate_if_needed(ttl, f"--database={DEFAULT_DB_ALIAS}"), check]
 
 
 def _refuse_unsupported(settings: Settings) -> None:
