@@ -60,7 +60,7 @@ def recipe_project(directory, setup, *, settings, models, files):
     if alias != "default":
         blocks += [recipe(ROUTING, "settings"), recipe(ROUTING, "router-settings")]
     project = directory / "project"
-    files = files | {
+    own = {
         "manage.py": MANAGE,
         "mysite/settings.py": "\n".join([*blocks, settings, AFTER]),
         "mysite/routers.py": ROUTER,
@@ -68,7 +68,7 @@ def recipe_project(directory, setup, *, settings, models, files):
         "shop/migrations/__init__.py": "",
         "shop/models.py": MODELS + models,
     }
-    for name, text in files.items():
+    for name, text in (own | files).items():
         (project / name).parent.mkdir(parents=True, exist_ok=True)
         (project / name).write_text(text)
     (project / "manage.py").chmod(0o755)
