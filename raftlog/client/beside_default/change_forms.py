@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from functools import cache
 from typing import Final
 
-from django.db import DEFAULT_DB_ALIAS, transaction
+from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.db.models import ForeignObjectRel, Model
 lazy from django.http import HttpRequest
 
@@ -29,12 +29,13 @@ def change_form(model: type[Model], request: HttpRequest) -> Iterator[None]:
         @cache
         def begin_on_default() -> None:
             stack.enter_context(transaction.atomic(using=DEFAULT_DB_ALIAS))
+            stack.enter_context(admin_action())  # a hook of the replicated commit may write
 
-        if request.method == "POST" and is_replicated(model):
-            stack.enter_context(_begin_on_default.set(begin_on_default))
-        elif request.method == "POST" and _may_have_inlines_elsewhere(model):
-            begin_on_default()
-            stack.enter_context(admin_action())
+        if request.method == "POST":
+            if is_replicated(model) and not connections[DEFAULT_DB_ALIAS].in_atomic_block:
+                stack.enter_context(_begin_on_default.set(begin_on_default))
+            elif _may_have_inlines_elsewhere(model):
+                begin_on_default()
         yield
 
 
