@@ -108,9 +108,10 @@ class RequestWrites:
         if has_failed or not _depths_of_request(self._replicated):
             return
         default_rolls_back = _will_roll_back(self._default)
-        if self._first_lost is None and not (default_rolls_back and self._standing):
+        loses_all = default_rolls_back or is_aborted(self._replicated)
+        if self._first_lost is None and not (loses_all and self._standing):
             return
-        if needs_rollback(self._replicated) and (default_rolls_back or not _depths_of_request(self._default)):
+        if _will_roll_back(self._replicated) and (default_rolls_back or not _depths_of_request(self._default)):
             return
         alias = self._replicated.alias
         raise TransactionManagementError(
@@ -124,5 +125,5 @@ def _depths_of_request(connection: Any) -> list[int]:
     return [depth for depth, block in enumerate(open_blocks(connection)) if origin_of(block) is Origin.REQUEST]
 
 
-def _will_roll_back(default: Any) -> bool:
-    return default.in_atomic_block and (needs_rollback(default) or is_aborted(default))
+def _will_roll_back(connection: Any) -> bool:
+    return connection.in_atomic_block and (needs_rollback(connection) or is_aborted(connection))

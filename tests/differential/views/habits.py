@@ -175,15 +175,18 @@ def a_write_of_a_request_is_refused_while_autocommit_is_off():
 
 
 def an_aborted_transaction_on_postgresql_fails_the_request():
-    def view():
+    def view(alias):
+        User.objects.create(username="bob")
         Account.objects.update(balance=0)
-        with suppress(DatabaseError), connections["default"].cursor() as cursor:
+        with suppress(DatabaseError), connections[alias].cursor() as cursor:
             cursor.execute("SELECT 1 / 0")
 
     make_requests_atomic_on_both()
-    with pytest.raises(TransactionManagementError):
-        in_view(view)
-    assert balances() == {1: 100, 2: 100}
+    for alias in ("default", "replicated"):
+        with pytest.raises(TransactionManagementError):
+            in_view(partial(view, alias))
+        assert balances() == {1: 100, 2: 100}
+        assert not User.objects.filter(username="bob").exists()
 
 
 def an_action_holds_its_lock_until_its_writes_commit():
