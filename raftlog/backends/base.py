@@ -25,7 +25,7 @@ from raftlog.utils import forks, staleness
 from raftlog.utils.upstream import require
 
 # Only a project with a stock `default` database loads this package.
-lazy from raftlog.client.beside_default.writes import guard_writes, refuse_unseen_write
+lazy from raftlog.client.beside_default.writes import guard_unseen_write, guard_writes, refuse_unseen_write
 
 require(BaseDatabaseWrapper, "_prepare_cursor", "close_if_health_check_failed", "close_if_unusable_or_obsolete")
 
@@ -80,6 +80,7 @@ class ReplicatedWrapper(BackendPort, BaseDatabaseWrapper):
             )
         if self._is_beside_default:
             self.local_transaction.before_send = partial(refuse_unseen_write, weakref.proxy(self))
+            self.local_transaction.before_unseen_write = partial(guard_unseen_write, weakref.proxy(self))
         self._begin_work()
 
     # Connecting must not wait for a leader. The receivers of connection_created are the project's, so they do.

@@ -57,6 +57,8 @@ class BaseTransaction(ABC):
         self.manual = False
         # Called before changes are proposed. It refuses them by raising an error.
         self.before_send: Callable[[], None] = lambda: None
+        # Called before a statement that may write although no execute wrapper can tell: COPY, or a function's query.
+        self.before_unseen_write: Callable[[], None] = lambda: None
         self.state = State.IDLE
         # The bytes by which statements that every host replays have enlarged the database, if the backend can tell.
         self.growth = 0

@@ -69,3 +69,24 @@ for is_atomic in (False, True):
 assert counts() == [4, 4, 2]
 """
     run(tmp_path, program)
+
+
+@pytest.mark.long("scenarios")
+@pytest.mark.parametrize("write", ["create", "get_or_create"])
+def test_a_receivers_local_row_commits_with_the_form_and_before_its_hook(tmp_path, write):
+    program = f"""
+from unittest import mock
+
+def on_save(instance, **kwargs):
+    transaction.on_commit(lambda: seen.append([each.in_atomic_block for each in connections.all()]))
+    Visit.objects.{write}(shelf=instance)
+
+seen = []
+post_save.connect(on_save, Shelf)
+with mock.patch.object(admin.ModelAdmin, "response_add", side_effect=KeyError), pytest.raises(KeyError):
+    add_shelf()
+assert (counts(), seen) == ([0, 0, 0], [])
+add_shelf()
+assert (counts(), seen) == ([1, 0, 1], [[False, False]])
+"""
+    run(tmp_path, program)

@@ -103,6 +103,8 @@ class StatementInterceptor:
                     yield
                 return
 
+            if info.kind is not StatementKind.READ:
+                transaction.before_unseen_write()
             self._begin_statement(info)
             current = transaction.current
             try:
@@ -228,6 +230,8 @@ class StatementInterceptor:
         session = transaction.session
         info = call.info
         runs_code = transaction.current.note_statement(info)
+        if runs_code and info.kind is StatementKind.READ and session.schema.needs_primary(info.words, info.calls):
+            transaction.before_unseen_write()
         # A backup does not read temporary tables, and CONCURRENTLY does not block its reads.
         is_concurrent = isinstance(info, SchemaChangeInfo) and info.is_concurrent
         if info.word in backup_lock.WAITING_STATEMENTS and not (session.has_temporary or is_concurrent):

@@ -30,7 +30,14 @@ def on_both_commits(replicated: Any, other: Any, func: Callable[[], object], rob
         _on_either_capture([replicated, other], func, robust)
         return
     if not is_inside_transaction(other):
-        replicated.on_commit(func, robust)
+
+        def run_after_later_transaction() -> None:
+            if is_inside_transaction(other):  # the admin's form has begun one since (change_forms.py)
+                type(other).on_commit(other, func, robust)
+            else:
+                func()
+
+        replicated.on_commit(func if blocks_of_test_case(replicated) else run_after_later_transaction, robust)
         return
     commits = itertools.count(1)
 

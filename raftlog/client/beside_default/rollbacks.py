@@ -6,8 +6,8 @@ so the request fails at its end instead, before either database has committed.
 """
 
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Mapping
+from contextlib import ExitStack
 from functools import partial
 from typing import Any, Final
 
@@ -22,15 +22,9 @@ from raftlog.sql.savepoints import SavepointStack
 _WRITES: Final = "raftlog_request_writes"  # an attribute of the replicated connection
 
 
-@contextmanager
-def write_of_request(replicated: Any) -> Iterator[None]:
-    """Surround a write that only a request's block covers."""
+def note_write(replicated: Any) -> None:
+    """Call this before a write that only a request's block covers."""
     _writes_of(replicated).add()
-    try:
-        yield
-    except Exception:
-        note_failure(replicated)
-        raise
 
 
 def note_failure(replicated: Any) -> None:

@@ -11,7 +11,7 @@ from raftlog.django_internals.database_option import handle_unnamed_database
 from raftlog.django_internals.default_transactions import handle_hooks_without_alias
 
 # A project may have no admin.
-lazy from raftlog.client.beside_default.change_forms import change_form, on_form_of_formset
+lazy from raftlog.client.beside_default import change_forms
 lazy from raftlog.django_internals import admin_relations
 lazy from raftlog.django_internals.admin_actions import surround_actions
 
@@ -34,5 +34,6 @@ def install() -> None:
     if apps.is_installed("django.contrib.admin"):
         surround_actions(writes.admin_action)
         admin_relations.avoid_joins(relations.are_apart)
-        admin_relations.surround_change_forms(change_form)
-        formsets.on_form.append(on_form_of_formset)
+        admin_relations.surround_change_forms(change_forms.change_form)
+        formsets.on_form.append(change_forms.on_form_of_formset)
+        atomic_blocks.before_joining_block.append(change_forms.before_joining_block)

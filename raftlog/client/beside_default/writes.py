@@ -5,14 +5,14 @@ The project expects such a write to be rolled back with that transaction, as a f
 
 import inspect
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from contextvars import ContextVar
 from typing import Any, Final
 
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from raftlog.client import data_migrations
-from raftlog.client.beside_default.rollbacks import note_failure, write_of_request
+from raftlog.client.beside_default.rollbacks import note_failure, note_write
 from raftlog.conf import current_settings
 from raftlog.django_internals.atomic_blocks import Origin, call_at_exit, origin_of, request_block
 from raftlog.django_internals.transactions import (
@@ -55,13 +55,31 @@ def guard_writes(execute: Callable[..., Any], sql: Any, params: Any, many: bool,
         _begin_or_refuse(connection)
     if not _is_part_of_request(connection):
         return execute(sql, params, many, context)
+    _add_to_request(connection)
+    try:
+        return execute(sql, params, many, context)
+    except Exception:
+        note_failure(connection)
+        raise
+
+
+def guard_unseen_write(connection: Any) -> None:
+    """Like guard_writes(), for a statement that may write. Outside a block, refuse_unseen_write() learns if it has."""
+    if not (_is_beside_transaction(connection) and _origins(connection)):
+        return
+    if _would_commit_by_itself(connection):
+        _begin_or_refuse(connection)
+    elif _is_part_of_request(connection):
+        _add_to_request(connection)
+
+
+def _add_to_request(connection: Any) -> None:
     if commits_manually(connections[DEFAULT_DB_ALIAS]) and not _is_bookkeeping():  # its rollback() cannot be seen
         raise InsideTransaction(
             f"autocommit is off on 'default', whose rollback would not cover this write to {connection.alias!r}. "
             f"Put it in atomic(using={connection.alias!r})"
         )
-    with write_of_request(connection):
-        return execute(sql, params, many, context)
+    note_write(connection)
 
 
 def refuse_unseen_write(connection: Any) -> None:
@@ -71,17 +89,21 @@ def refuse_unseen_write(connection: Any) -> None:
         raise _refusal(connection.alias)
 
 
-@contextmanager
-def admin_action() -> Iterator[None]:
+def admin_action() -> AbstractContextManager[None]:
     """Give an action a replicated transaction from its first write on. Until then, it may propose commands.
 
     That needs a transaction on `default` around the whole action. A block that the action opens there by itself could
     commit, and the replicated transaction could then still be rolled back.
     """
+    return action_scope() if _is_beside_transaction(connections[current_settings().database]) else nullcontext()
+
+
+@contextmanager
+def action_scope() -> Iterator[None]:
+    """Like admin_action(), for a caller whose transaction on `default` may begin later, and ends after this block."""
     with ExitStack() as afterwards, ExitStack() as stack:
-        if _is_beside_transaction(connections[current_settings().database]):
-            stack.callback(_action.reset, _action.set(stack))
-            stack.callback(_after_action.reset, _after_action.set(afterwards))
+        stack.callback(_action.reset, _action.set(stack))
+        stack.callback(_after_action.reset, _after_action.set(afterwards))
         yield
 
 

@@ -14,6 +14,7 @@ from django.db.models.signals import post_save
 from django.db.transaction import TransactionManagementError
 from django.test import Client, TestCase
 
+from raftlog.django_internals.atomic_blocks import request_block
 from raftlog.exceptions import InsideTransaction
 from tests.differential.views.bank import commands
 from tests.differential.views.bank.models import Account
@@ -253,6 +254,11 @@ def a_block_in_a_command_has_a_transaction_on_postgresql():
 
 
 def hidden_writes_are_refused_on_postgresql():
+    def preview(write):
+        savepoint = transaction.savepoint_create()
+        write()
+        transaction.savepoint_rollback(savepoint)
+
     def copy():
         with cursor.copy("COPY bank_account (id, balance) FROM STDIN") as stream:
             stream.write_row([3, 0])
@@ -262,4 +268,9 @@ def hidden_writes_are_refused_on_postgresql():
         for write in (copy, partial(cursor.execute, "SELECT clear()")):
             with pytest.raises(InsideTransaction), transaction.atomic():
                 write()
+            joining = transaction.atomic(using="replicated", savepoint=False)
+            with pytest.raises(InsideTransaction), transaction.atomic(), joining:
+                write()
+            with pytest.raises(TransactionManagementError), request_block("default"), request_block("replicated"):
+                preview(write)
     assert balances() == {1: 100, 2: 100}
