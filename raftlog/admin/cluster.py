@@ -36,7 +36,7 @@ def fragment_context(report: ClusterReport) -> dict[str, Any]:
         "feature_version": held_back_feature_version(report),
         "outdated_members": outdated_members_sentence(report),
         "paused_schedules": paused_schedules_sentence(report),
-        "attention": [(condition, link_for(condition)) for condition in report.conditions],
+        "attention": [(condition, link_for(condition, report)) for condition in report.conditions],
         "picture": picture(report),
         **colours(report),
     }

@@ -1,7 +1,7 @@
 """The "Consistency" page: known divergences, the nodes' running hashes, and the latest comparison of all rows."""
 
 import datetime
-from typing import Any, Final
+from typing import Any
 
 from django.contrib import messages
 from django.http import HttpRequest, HttpResponseBase, HttpResponseRedirect
@@ -16,13 +16,11 @@ from raftlog.exceptions import RaftlogError
 from raftlog.operations.ask import fetch_status
 from raftlog.operations.divergence.cluster_digest import IDENTICAL, difference_lines, sentence
 from raftlog.operations.divergence.comparison_requests import RowComparison
+from raftlog.operations.status.extensions import declaration_of
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.sections import Found
 from raftlog.operations.status.without_node import runs_without_node
-from raftlog.raft.server.problems import WarningCode
 from raftlog.templatetags.raftlog_cluster import with_code
-
-DIVERGENCES: Final = ("diverged", "all_diverged", WarningCode.MAY_DIFFER, WarningCode.DATABASES_DIFFER)
 
 
 def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
@@ -56,7 +54,7 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
 
 
 def known_divergences(report: ClusterReport) -> list[Found]:
-    return [condition for condition in report.conditions if condition.name in DIVERGENCES]
+    return [condition for condition in report.conditions if declaration_of(condition.name, report).is_divergence]
 
 
 def diverged_nodes(report: ClusterReport) -> set[str]:

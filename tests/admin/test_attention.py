@@ -4,10 +4,10 @@ import re
 
 import pytest
 
-from raftlog.admin.attention import BY_CONDITION, FAILED_CALLS, MEMBERS, link_for
+from raftlog.admin.attention import LINKS, link_for
 from raftlog.admin.live import fragment
 from raftlog.admin.pages import LIVE_PERMISSIONS
-from raftlog.operations.status.conditions import CONDITIONS, describe_condition
+from raftlog.operations.status.conditions import Page, describe_condition
 from raftlog.operations.status.report import ClusterReport
 from raftlog.raft.server.problems import WarningCode
 from tests.operations.status.reports import ALL_CONDITIONS, report_of, settings, status
@@ -26,7 +26,7 @@ def links_in(markup):
 
 def test_every_condition_has_a_link_and_keeps_the_banner_from_being_green():
     assert "rl-well" in above_the_diagram()
-    assert set(BY_CONDITION) <= set(CONDITIONS)
+    assert set(LINKS) == set(Page)
     for name in ALL_CONDITIONS:
         markup = above_the_diagram(
             describe_condition(name, "a", catalog=ALL_CONDITIONS, pid=1, index=9, restore_options="")
@@ -58,17 +58,17 @@ def test_a_link_requires_the_permission_of_its_page(code, permission, url):
 def links_for_status(**fields):
     """Return the links for the warnings of a node whose status has these fields."""
     report = report_of(settings(), a=status("a", **fields), b=status("b", role="leader"), c=status("c"))
-    return [link_for(each) for each in report.conditions]
+    return [link_for(each, report) for each in report.conditions]
 
 
 @pytest.mark.parametrize("text", ["2 scheduled calls have failed", "two jobs went wrong", "the rows differ"])
 def test_a_reworded_warning_keeps_its_link(text):
-    assert links_for_status(warnings=[{"code": "failed_calls", "text": text}]) == [FAILED_CALLS]
+    assert links_for_status(warnings=[{"code": "failed_calls", "text": text}]) == [LINKS[Page.FAILED_CALLS]]
 
 
 def test_a_warning_without_a_known_code_links_to_the_members():
     text = "2 scheduled calls have failed"
-    assert links_for_status(warnings=[{"code": "of a later release", "text": text}]) == [MEMBERS]
+    assert links_for_status(warnings=[{"code": "of a later release", "text": text}]) == [LINKS[Page.MEMBERS]]
 
 
 def test_frequent_elections_link_to_the_elections():

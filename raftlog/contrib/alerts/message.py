@@ -11,16 +11,6 @@ from raftlog.operations.status.sections import Found
 from raftlog.operations.status.sentences import sentence
 
 MAX_SUBJECT: Final = 120  # characters
-# The status has no values of rows (rule: secrets). But these conditions name a row's key or quote an error, whose
-# text a trigger or the project's code can choose, and a mail leaves the site.
-_WITHOUT_DETAILS: Final = {
-    "diverged": "has a database that has diverged from the others",
-    "may_differ": "has found that a database may differ from the others; `manage.py raft status` says what to do",
-    "job_failed": "has a background job that fails and is retried; `manage.py raft status` has the error",
-    "apply_fails": "cannot apply an entry; `manage.py raft status` has the error",
-    "entry_held": "applies nothing more, because of an entry that `manage.py raft status` describes",
-    "failed_entry": "could not apply an entry, so writes may be lost; `manage.py raft status` says what to do",
-}
 
 
 class Mail(NamedTuple):
@@ -29,7 +19,7 @@ class Mail(NamedTuple):
 
 
 def summary_of(condition: Found) -> str:
-    return f"{condition.node_id} {_WITHOUT_DETAILS.get(condition.name, condition.text)}".strip()
+    return f"{condition.node_id} {condition.text}".strip()
 
 
 def compose(changes: Changes, report: ClusterReport, settings: Settings) -> Mail:

@@ -14,6 +14,7 @@ CONDITIONS: Final = {
         "cannot mail a problem to ADMINS: {detail}",
         "It retries every minute. Test the mail settings on its host with `manage.py sendtestemail --admins`.",
         is_up=True,
+        is_mailed=False,
     ),
 }
 

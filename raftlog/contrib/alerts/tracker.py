@@ -5,6 +5,7 @@ from typing import Final, NamedTuple
 
 from raftlog.contrib.alerts.problems import Problems, problems_in, split_key, worth_mailing, would_show
 from raftlog.contrib.alerts.shared_state import AlertState
+from raftlog.operations.status.extensions import declaration_of
 from raftlog.operations.status.report import ClusterReport
 
 # All in seconds.
@@ -24,6 +25,7 @@ class Tracker:
 
     def __init__(self) -> None:
         self._present: Problems = {}
+        self._report = ClusterReport()
         # Monotonic times, by key.
         self._first_seen: dict[str, float] = {}
         self._absent_since: dict[str, float] = {}
@@ -38,6 +40,7 @@ class Tracker:
             for node_id, drained in state.drained.items()
             if drained.is_set and unix_time < drained.changed_at + MAINTENANCE_TIME
         }
+        self._report = report
         existing = problems_in(report)
         self._present = worth_mailing(existing, report, in_maintenance)
         known = {*self._first_seen, *_open_problems(state)}
@@ -52,7 +55,7 @@ class Tracker:
     def due(self, state: AlertState, now: float) -> Changes | None:
         """Return what to mail now, if anything. Call observe() first."""
         mailed = _open_problems(state)
-        due_at = {key: self._first_seen[key] + _begins_after(key) for key in self._present if key not in mailed}
+        due_at = {key: self._first_seen[key] + self._delay(key) for key in self._present if key not in mailed}
         due_at |= {key: since + ENDS_AFTER for key, since in self._absent_since.items() if key in mailed}
         first = min(due_at.values(), default=inf)
         if now < first or any(now < time <= first + TOGETHER for time in due_at.values()):
@@ -63,10 +66,10 @@ class Tracker:
             ended={key: mailed[key] for key in keys if key in mailed},
         )
 
+    def _delay(self, key: str) -> float:
+        is_usual_in_upgrades = declaration_of(split_key(key)[1], self._report).is_usual_in_upgrades
+        return MAINTENANCE_TIME if is_usual_in_upgrades else BEGINS_AFTER
+
 
 def _open_problems(state: AlertState) -> dict[str, str]:
     return {key: flag.summary for key, flag in state.mailed.items() if flag.is_set}
-
-
-def _begins_after(key: str) -> float:
-    return MAINTENANCE_TIME if split_key(key)[1] == "mixed_releases" else BEGINS_AFTER

@@ -18,6 +18,7 @@ CONDITIONS: Final = {
         (f"{{member}}$ {RAFT} check-host",),
         is_up=True,
         exit_code=JOB_FAILING,
+        repeats_leaders="job_failed",
     ),
     "backups_stopped": Condition(
         "Nothing is backed up or archived automatically: BACKUP_INTERVAL and ARCHIVE_INTERVAL need a node process.",
@@ -30,6 +31,7 @@ CONDITIONS: Final = {
         "Give every node all the keys in RAFTLOG['BACKUP_ENCRYPTION_KEYS'], and restart it. Until then, a node without "
         "any key stores nothing.",
         is_up=True,
+        compares_members=True,
     ),
     "archive_gap": Condition(
         "The archive lacks some entries after the newest backup, so nothing later can be restored.",

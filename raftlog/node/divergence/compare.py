@@ -129,7 +129,7 @@ class Comparison(Component):
         history = self._watch.history
         index = history.last_index
         differing = sorted(self.differing.items())
-        warnings = [Problem(WarningCode.MAY_DIFFER, f"{peer}: {text}") for peer, text in differing]
+        warnings = [Problem(WarningCode.MAY_DIFFER, f"{peer}: {text}", {"peer": peer}) for peer, text in differing]
         if undecided := self.undecided:
             warnings.append(undecided)
         problems = []

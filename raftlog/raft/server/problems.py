@@ -37,7 +37,6 @@ class WarningCode(StrEnum):
     JOB_FAILED = "job_failed"  # a background job
     JOB_STUCK = "job_stuck"
     OTHER = "warning"
-    # The rest concern the whole cluster, whichever node reports them.
     FAILED_CALLS = "failed_calls"
     RETRYING_CALLS = "retrying_calls"
     OVERDUE_CALLS = "overdue_calls"
@@ -53,7 +52,7 @@ class Problem(Struct, frozen=True, omit_defaults=True):
 
     code: str
     text: str
-    fields: dict[str, str] = {}  # the values for the commands that fix it, such as a `pid`
+    fields: dict[str, str] = {}  # the values for the commands that fix it, such as a `pid`, or the `peer` it is about
 
     def __str__(self) -> str:
         return self.text

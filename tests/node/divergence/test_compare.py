@@ -193,7 +193,7 @@ def test_a_peer_that_was_healed_is_in_sync_again(monkeypatch):
     comparison.compare()
     assert list(comparison.differing) == ["b"]
     assert comparison.status()["warnings"] == [
-        Problem(WarningCode.MAY_DIFFER, "b: differs from the majority at entry 11")
+        Problem(WarningCode.MAY_DIFFER, "b: differs from the majority at entry 11", {"peer": "b"})
     ]
     peers["b"] = (A, {})
     comparison.compare()

@@ -29,7 +29,7 @@ from raftlog.raft.consensus.configuration import Configuration, Server, encode_c
 from raftlog.raft.consensus.entries import EntryBatch, Run
 from raftlog.raft.log.data_directory import LastEnd, forget_last_end, write_last_end
 from raftlog.raft.log.storage import open_storage
-from raftlog.raft.server.problems import Problem, ProblemCode
+from raftlog.raft.server.problems import Problem, ProblemCode, WarningCode
 from raftlog.raft.transport import close_codes
 from raftlog.raft.transport.connection_failures import failure_of
 from raftlog.utils import clock
@@ -119,7 +119,7 @@ def test_a_node_with_this_condition_is_not_up_whatever_its_wording(answer, name,
 
 
 def test_each_problem_has_a_condition():
-    assert set(ProblemCode) - set(CONDITIONS) == {ProblemCode.NO_LEADER}
+    assert {*ProblemCode, *WarningCode} - set(CONDITIONS) == {ProblemCode.NO_LEADER}
 
 
 def test_the_exit_code_is_1_if_a_majority_writes_but_is_not_up():
@@ -135,8 +135,7 @@ def test_a_diverged_database_is_reported_once_and_by_its_peers_only_while_its_no
     peers = {
         "a": status(
             "a",
-            warnings=[{"code": "may_differ", "text": "on c, a row differs"}],
-            differing_peers={"c": "a row differs"},
+            warnings=[{"code": "may_differ", "text": "a row differs on c", "fields": {"peer": "c"}}],
         ),
         "b": status("b", role="leader"),
     }
