@@ -6,21 +6,22 @@ own. The project's own records reach the handler directly, as they do in any oth
 deadlock (see HandlerQueue._could_deadlock()).
 """
 
-import copy
 import logging
 import queue
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
-from logging.handlers import QueueHandler, QueueListener
-from typing import Any, Final
+from contextlib import contextmanager
+from logging.handlers import QueueListener
+from typing import Any, Final, override
 
 from django.db import connections
 
 from raftlog.utils import clock, forks, loggers
+from raftlog.utils.detached_records import DetachedRecord, detach
 from raftlog.utils.log_fields import log_fields
 
 MAX_RECORDS: Final = 10_000  # that wait for one handler
+MAX_BYTES: Final = 32 * 2**20  # of those records, roughly
 FLUSH_TIMEOUT: Final = 2.0  # seconds for which a stopping node waits for all handlers together
 # The top-level loggers of raftlog, and of the libraries that run on a node's threads.
 QUEUED_LOGGERS: Final = frozenset({loggers.ROOT, "asyncio", "autobahn", "concurrent", "daphne", "psycopg", "twisted"})
@@ -28,42 +29,53 @@ QUEUED_LOGGERS: Final = frozenset({loggers.ROOT, "asyncio", "autobahn", "concurr
 _this_thread: Final = threading.local()  # `is_handler` is set on the thread of a queue
 
 
-class _DroppingQueueHandler(QueueHandler):
-    """Drops the oldest record if the queue is full, because the last ones say why a node has stopped."""
+class _BoundedQueue(queue.Queue[Any]):
+    """Drops the oldest records if it is full, because the last ones say why a node has stopped.
 
-    queue: queue.Queue[Any]
+    Queue calls both methods with its lock held.
+    """
 
     def __init__(self) -> None:
-        super().__init__(queue.Queue(MAX_RECORDS))
+        super().__init__()
         self.dropped = 0
+        self._bytes = 0
 
-    def prepare(self, record: logging.LogRecord) -> logging.LogRecord:
-        """Keep the exception and the arguments, which the base class removes so that it can be pickled."""
-        return copy.copy(record)
+    @override
+    def _put(self, item: Any) -> None:
+        self._bytes += _size_of(item)
+        while self.queue and (len(self.queue) >= MAX_RECORDS or self._bytes > MAX_BYTES):
+            self._get()
+            self.unfinished_tasks -= 1
+            self.dropped += 1
+        super()._put(item)
 
-    def enqueue(self, record: Any) -> None:
-        while True:
-            with suppress(queue.Full):
-                return self.queue.put_nowait(record)
-            with suppress(queue.Empty):
-                self.queue.get_nowait()
-                self.queue.task_done()
-                self.dropped += 1
+    @override
+    def _get(self) -> Any:
+        item = super()._get()
+        self._bytes -= _size_of(item)
+        return item
+
+
+def _size_of(item: object) -> int:
+    return item.size if isinstance(item, DetachedRecord) else 0
 
 
 class HandlerQueue(QueueListener):
     """The queue and the thread of one handler. As the handler's last filter, it takes records out of their thread."""
 
     def __init__(self, handler: logging.Handler) -> None:
-        self._input = _DroppingQueueHandler()
-        super().__init__(self._input.queue)
+        self._input = _BoundedQueue()
+        super().__init__(self._input)
         self.handler = handler
         self._reported = 0  # how many of the dropped records the handler has been told about
 
     def filter(self, record: logging.LogRecord) -> bool:
         if not (_is_queued(record.name) or self._could_deadlock()):
             return True
-        self._input.emit(record)
+        try:
+            self._input.put(detach(record))
+        except Exception:  # noqa: BLE001  (as in a handler, a faulty record must not fail the code that logs it)
+            self.handler.handleError(record)
         return False
 
     def _could_deadlock(self) -> bool:
@@ -72,29 +84,26 @@ class HandlerQueue(QueueListener):
         A handler that saves a row holds its own lock while it waits for the write lock, which that transaction may
         hold. What a handler logs itself is not queued, because its guard against recursion would not see that.
         """
-        if not self._input.queue.unfinished_tasks or hasattr(_this_thread, "is_handler"):
+        if not self._input.unfinished_tasks or hasattr(_this_thread, "is_handler"):
             return False
         return any(each.in_atomic_block for each in connections.all(initialized_only=True))
 
     def mark(self) -> threading.Event:
         """Return an event that is set once the handler has got all records that are queued now."""
         reached = threading.Event()
-        self._input.enqueue(reached)
+        self._input.put(reached)
         return reached
 
-    def enqueue_sentinel(self) -> None:
-        self._input.enqueue(None)
-
-    def handle(self, record: logging.LogRecord | threading.Event) -> None:
+    def handle(self, item: Any) -> None:
         _this_thread.is_handler = True
-        if isinstance(record, threading.Event):
-            record.set()
+        if isinstance(item, threading.Event):
+            item.set()
             return
         if dropped := self._input.dropped - self._reported:
             self._reported += dropped
             if self.handler.level <= logging.WARNING:
                 self._emit(_record_of_dropped(dropped))
-        self._emit(record)
+        self._emit(item.record)
 
     def _emit(self, record: logging.LogRecord) -> None:
         """Skip the handler's filters, which have run on the record's own thread."""
@@ -208,6 +217,6 @@ def _handlers_of(logger: logging.Logger) -> list[logging.Handler]:
 
 
 def _record_of_dropped(count: int) -> logging.LogRecord:
-    text = "%d log records were dropped, because more than %d were waiting for this handler. Check where it writes to"
+    text = "%d log records were dropped, because too many were waiting for this handler. Check where it writes to"
     logger, fields = logging.getLogger("raftlog.node"), log_fields("records_dropped")
-    return logger.makeRecord(logger.name, logging.WARNING, __file__, 0, text, (count, MAX_RECORDS), None, extra=fields)
+    return logger.makeRecord(logger.name, logging.WARNING, __file__, 0, text, (count,), None, extra=fields)

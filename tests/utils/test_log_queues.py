@@ -4,6 +4,7 @@ import contextvars
 import logging
 import os
 import threading
+import weakref
 
 import pytest
 from django.db import connections
@@ -124,6 +125,26 @@ def test_a_full_queue_keeps_the_last_records_and_says_how_many_it_has_dropped(ad
     first, notice, *last = collector.messages
     assert (first, last) == ("0", ["7", "8", "9"])
     assert notice.startswith("6 log records were dropped")
+
+
+def test_waiting_records_keep_no_variable_alive_and_have_a_total_size(add_collector, monkeypatch):
+    monkeypatch.setattr(log_queues, "MAX_BYTES", 100_000)
+    collector = add_collector()
+    collector.is_up.clear()
+    monkeypatch.setattr(logging.root, "handlers", [collector])  # pytest's handlers keep their records
+
+    def fail():
+        variable = set()
+        try:
+            variable.pop()
+        except KeyError:
+            logger.exception("x" * 20_000)
+        return weakref.ref(variable)
+
+    with handlers_in_background():
+        assert not any(fail()() is not None for _ in range(50))
+        collector.is_up.set()
+    assert len(collector.records) < 8
 
 
 def test_a_handler_that_raises_gets_the_next_record(add_collector, monkeypatch):
