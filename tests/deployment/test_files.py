@@ -118,10 +118,11 @@ def test_the_alerts_use_existing_metrics_and_fire_for_an_old_backup_and_a_lost_h
 
 
 @pytest.mark.long("deployment")
-def test_the_alerts_name_the_primary_and_its_trouble(render, tmp_path):
+def test_the_alerts_name_what_is_wrong(render, tmp_path):
     (tmp_path / "alerts.yml").write_text(render()["my-shop-alerts.yml"])
     failure = {"job": "my-shop", "instance": "b:8100", "primary": "a", "cause": "disk_full"}
     condition = {"job": "my-shop", "instance": "b:8100", "condition": "cannot_be_primary", "peer": "a"}
+    tasks = {"job": "my-shop", "condition": "tasks_waiting"}
     expected = {
         "RaftlogCannotCommit": (
             failure | {"severity": "critical"},
@@ -131,6 +132,10 @@ def test_the_alerts_name_the_primary_and_its_trouble(render, tmp_path):
             {"job": "my-shop", "peer": "a", "severity": "warning"},
             "The primary has moved away from a, because commits on its server fail. Run `raft status`.",
         ),
+        "RaftlogTasksNeedAttention": (
+            tasks | {"severity": "warning"},
+            "Tasks have failed for good, or no worker takes them (tasks_waiting). Run `raft tasks`.",
+        ),
     }
 
     def series(name, labels):
@@ -138,7 +143,11 @@ def test_the_alerts_name_the_primary_and_its_trouble(render, tmp_path):
         return {"series": f"{name}{{{selector}}}", "values": "1x10"}
 
     test = {
-        "input_series": [series("raftlog_commit_failure", failure), series("raftlog_condition", condition)],
+        "input_series": [
+            series("raftlog_commit_failure", failure),
+            series("raftlog_condition", condition),
+            series("raftlog_condition", tasks),
+        ],
         "alert_rule_test": [
             {
                 "eval_time": "5m",

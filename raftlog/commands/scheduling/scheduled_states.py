@@ -48,6 +48,11 @@ def state_of(call: ScheduledCall, now: int) -> str:
     return "retrying" if call.failed_attempts else "waiting"
 
 
+def last_failed_at(alias: str) -> int:
+    """Return the time of the latest failure among the failed calls, or 0."""
+    return ScheduledCall.objects.using(alias).order_by(*ORDERING).values_list("failed_at", flat=True).first() or 0
+
+
 def count_states(alias: str, now: int) -> StateCounts:
     calls = ScheduledCall.objects.using(alias)
     return StateCounts(*(in_state(calls, state, now)[:MAX_COUNTED].count() for state in StateCounts._fields))

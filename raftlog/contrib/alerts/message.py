@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from raftlog.conf import Settings
-from raftlog.contrib.alerts.tracker import Changes
+from raftlog.contrib.alerts.problems import Changes, summary_of
 from raftlog.operations.status.report import ClusterReport
 from raftlog.operations.status.sections import Found
 from raftlog.operations.status.sentences import sentence
@@ -18,18 +18,20 @@ class Mail(NamedTuple):
     body: str
 
 
-def summary_of(condition: Found) -> str:
-    return f"{condition.node_id} {condition.text}".strip()
-
-
 def compose(changes: Changes, report: ClusterReport, settings: Settings) -> Mail:
     # The problems of the whole cluster come first, since the subject names only one.
-    begun = [condition for key in sorted(changes.begun) for condition in changes.begun[key]]
+    kinds = {"": changes.begun, "More failures: ": changes.escalated, "Still open: ": changes.reminders}
+    present = [
+        label + "\n".join(_with_remedy(condition))
+        for label, problems in kinds.items()
+        for key in sorted(problems)
+        for condition in problems[key]
+    ]
     ended = [f"Resolved: {changes.ended[key]}" for key in sorted(changes.ended)]
-    first, *others = [*map(summary_of, begun), *ended]
+    first, *others = [paragraph.partition("\n")[0] for paragraph in (*present, *ended)]
     subject = f"{settings.cluster}: {textwrap.shorten(first, MAX_SUBJECT, placeholder=' …')}"
     paragraphs = [
-        *("\n".join(_with_remedy(condition)) for condition in begun),
+        *present,
         *ended,
         f"Now: {sentence(report)} {report.health}",
         f"Sent by the node {settings.node_id} at {settings.address}. `manage.py raft status` shows the whole cluster.",

@@ -1,10 +1,20 @@
-"""Decides from a node's successive reports when the beginning and the end of a problem are due for a mail."""
+"""Decides from a node's successive reports when a problem, its further failures and its end are due for a mail."""
 
+from datetime import UTC, datetime
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final
 
-from raftlog.contrib.alerts.problems import Problems, problems_in, split_key, worth_mailing, would_show
-from raftlog.contrib.alerts.shared_state import AlertState
+from raftlog.contrib.alerts.problems import (
+    Changes,
+    Problems,
+    failures_of,
+    has_new_failure,
+    problems_in,
+    split_key,
+    worth_mailing,
+    would_show,
+)
+from raftlog.contrib.alerts.shared_state import AlertState, UnsentProblem
 from raftlog.operations.status.extensions import declaration_of
 from raftlog.operations.status.report import ClusterReport
 
@@ -13,11 +23,8 @@ BEGINS_AFTER: Final = 60.0
 ENDS_AFTER: Final = 20.0  # so that a problem which comes and goes counts as one
 TOGETHER: Final = 15.0  # changes that are due within this time share a mail
 MAINTENANCE_TIME: Final = 1800.0  # for a drained host, and for an upgrade of all hosts' databases
-
-
-class Changes(NamedTuple):
-    begun: Problems
-    ended: dict[str, str]  # key -> the summary that was mailed
+ESCALATION_INTERVAL: Final = 3600.0  # between mails about further failures of one problem
+REMINDER_INTERVAL: Final = 86_400.0
 
 
 class Tracker:
@@ -29,6 +36,7 @@ class Tracker:
         # Monotonic times, by key.
         self._first_seen: dict[str, float] = {}
         self._absent_since: dict[str, float] = {}
+        self._new_failure_since: dict[str, float] = {}
         self._term: int | None = None
         self._term_seen_at = 0.0
 
@@ -43,7 +51,7 @@ class Tracker:
         self._report = report
         existing = problems_in(report)
         self._present = worth_mailing(existing, report, in_maintenance)
-        known = {*self._first_seen, *_open_problems(state)}
+        known = {*self._first_seen, *state.still_open(), *state.still_unsent()}
         self._absent_since = {
             key: self._absent_since.get(key, now)
             for key in known - existing.keys()
@@ -51,19 +59,52 @@ class Tracker:
         }
         lasting = {key for key in self._first_seen if now < self._absent_since.get(key, now) + ENDS_AFTER}
         self._first_seen = {key: self._first_seen.get(key, now) for key in lasting | self._present.keys()}
+        self._observe_failures(state, now)
 
-    def due(self, state: AlertState, now: float) -> Changes | None:
+    def _observe_failures(self, state: AlertState, now: float) -> None:
+        """A problem that is out of sight, as during a failover, keeps its time."""
+        mailed = state.still_open()
+        since = {key: time for key, time in self._new_failure_since.items() if key in mailed}
+        for key in mailed.keys() & self._present.keys():
+            if has_new_failure(failures_of(key, self._present[key]), mailed[key].failures):
+                since.setdefault(key, now)
+            else:
+                since.pop(key, None)
+        self._new_failure_since = since
+
+    def due(self, state: AlertState, now: float, unix_time: float) -> Changes | None:
         """Return what to mail now, if anything. Call observe() first."""
-        mailed = _open_problems(state)
-        due_at = {key: self._first_seen[key] + self._delay(key) for key in self._present if key not in mailed}
-        due_at |= {key: since + ENDS_AFTER for key, since in self._absent_since.items() if key in mailed}
-        first = min(due_at.values(), default=inf)
-        if now < first or any(now < time <= first + TOGETHER for time in due_at.values()):
+
+        def after(interval: float, earlier_unix_time: float) -> float:
+            # A time from a clock that was far ahead must not silence the mail until then.
+            return now + interval - abs(unix_time - earlier_unix_time)
+
+        mailed, unsent, present = state.still_open(), state.still_unsent(), self._present
+        still_open = {key: mail for key, mail in mailed.items() if key in present}
+        begins = {key: self._first_seen[key] + self._delay(key) for key in present if key not in mailed}
+        escalations = {
+            key: max(since + BEGINS_AFTER, after(ESCALATION_INTERVAL, mailed[key].escalated_at))
+            for key, since in self._new_failure_since.items()
+            if key in still_open
+        }
+        ends = {key: since + ENDS_AFTER for key, since in self._absent_since.items() if key in mailed or key in unsent}
+        # One reminder covers all open problems, so that there is one a day.
+        reminders = [after(REMINDER_INTERVAL, mail.sent_at or mail.changed_at) for mail in still_open.values()]
+        remind_at = min(reminders, default=inf)
+
+        times = [*begins.values(), *escalations.values(), *ends.values(), remind_at]
+        if now < min(times) or any(now < time <= min(times) + TOGETHER for time in times):
             return None
-        keys = [key for key, time in due_at.items() if time <= now]
+        escalated = {key: present[key] for key, time in escalations.items() if time <= now}
         return Changes(
-            begun={key: self._present[key] for key in keys if key not in mailed},
-            ended={key: mailed[key] for key in keys if key in mailed},
+            begun={key: present[key] for key, time in begins.items() if time <= now},
+            escalated=escalated,
+            reminders={key: present[key] for key in still_open if remind_at <= now and key not in escalated},
+            ended={
+                key: _describe_unsent(unsent[key]) if key in unsent else mailed[key].summary
+                for key, time in ends.items()
+                if time <= now
+            },
         )
 
     def _delay(self, key: str) -> float:
@@ -71,5 +112,6 @@ class Tracker:
         return MAINTENANCE_TIME if is_usual_in_upgrades else BEGINS_AFTER
 
 
-def _open_problems(state: AlertState) -> dict[str, str]:
-    return {key: flag.summary for key, flag in state.mailed.items() if flag.is_set}
+def _describe_unsent(problem: UnsentProblem) -> str:
+    due_at = datetime.fromtimestamp(problem.due_at, UTC)
+    return f"{problem.summary}\n(The node {problem.sender} could not mail this on {due_at:%Y-%m-%d at %H:%M} UTC.)"

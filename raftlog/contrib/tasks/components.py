@@ -4,18 +4,22 @@ The status only repeats its last result, so a locked table delays nothing. Follo
 does not seem to end with a failover.
 """
 
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, Final
 
 from django.db import Error as DatabaseError
 from django.db import connections
-from django.db.models import Count, QuerySet
+from django.db.models import Count, Max, Min, QuerySet
+from django.db.models.functions import Coalesce
 
 from raftlog.contrib.tasks.report import PART, TaskCounts
 from raftlog.contrib.tasks.unfinished import find_unfinished
+from raftlog.contrib.tasks.waiting import QUEUE_FIELDS, find_waiting, queue_label
 from raftlog.operations.node_context import NodeContext
 from raftlog.raft.server.component import Component
+from raftlog.raft.server.problems import FailureGroup
 from raftlog.raft.server.threads import OnDeath, SetStatus
 from raftlog.utils import clock
 from raftlog.utils.staleness import local_reads
@@ -23,6 +27,8 @@ from raftlog.utils.staleness import local_reads
 MIN_INTERVAL: Final = 5.0  # seconds between counts
 MAX_INTERVAL: Final = 60.0
 SCAN_SHARE: Final = 0.01  # of the time. No index covers the failed tasks, so a large table is counted less often
+
+type _Counted = tuple[dict[str, int], dict[str, FailureGroup]]  # see TaskCounts
 
 
 def components(context: NodeContext) -> Iterator[Component]:
@@ -58,9 +64,27 @@ class TaskCounter(Component):
 
 
 def count_tasks() -> TaskCounts:
-    unfinished = find_unfinished()
-    return TaskCounts(exhausted=_by_path(unfinished.exhausted), unknown=_by_path(unfinished.unknown))
+    unfinished, counts = find_unfinished(), TaskCounts()
+    counts.exhausted, counts.failures["exhausted"] = _by_path(unfinished.exhausted)
+    counts.unknown, counts.failures["unknown"] = _by_path(unfinished.unknown)
+    counts.waiting, counts.failures["waiting"] = _by_queue(find_waiting())
+    return counts
 
 
-def _by_path(tasks: QuerySet[Any]) -> dict[str, int]:
-    return dict(tasks.values_list("task_path").annotate(Count("pk")))
+def _by_path(tasks: QuerySet[Any]) -> _Counted:
+    """A dead worker's task has only the time of its start, which is not comparable with those of failed tasks."""
+    counts, failures = Counter[str](), {}
+    ended_at = Coalesce("finished_at", "started_at", "enqueued_at")
+    for path, status, count, latest in tasks.values_list("task_path", "status").annotate(Count("pk"), at=Max(ended_at)):
+        counts[path] += count
+        failures[f"{path} {status}"] = FailureGroup(count, latest.timestamp())
+    return dict(counts), failures
+
+
+def _by_queue(tasks: QuerySet[Any]) -> _Counted:
+    """A queue without a worker is one failure, however much it grows."""
+    counts, failures = {}, {}
+    for backend, queue, count, oldest in tasks.values_list(*QUEUE_FIELDS).annotate(Count("pk"), Min("enqueued_at")):
+        label = queue_label(backend, queue)
+        counts[label], failures[label] = count, FailureGroup(1, oldest.timestamp())
+    return counts, failures

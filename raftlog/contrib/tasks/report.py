@@ -4,6 +4,8 @@ from typing import Final
 
 from msgspec import Struct
 
+from raftlog.raft.server.problems import FailureGroup
+
 PART: Final = "tasks"
 
 
@@ -12,3 +14,5 @@ class TaskCounts(Struct, kw_only=True):
 
     exhausted: dict[str, int] = {}
     unknown: dict[str, int] = {}
+    waiting: dict[str, int] = {}  # those that no worker takes, by the label of their queue instead (waiting.py)
+    failures: dict[str, dict[str, FailureGroup]] = {}  # Found.failures, by the name of each field above

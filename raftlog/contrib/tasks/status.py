@@ -4,6 +4,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 import msgspec
+from msgspec.structs import replace
 
 from raftlog.conf import Settings
 from raftlog.contrib.tasks.report import PART, TaskCounts
@@ -26,6 +27,13 @@ CONDITIONS: Final = {
         is_up=True,
         exit_code=JOB_FAILING,
     ),
+    "tasks_waiting": Condition(
+        "No worker takes tasks that are due: {detail}.",
+        "Start `manage.py db_worker` with that --queue-name and --backend, or restart it if it hangs. List the tasks:",
+        (f"{{member}}$ {RAFT} tasks",),
+        is_up=True,
+        exit_code=JOB_FAILING,
+    ),
 }
 
 
@@ -36,10 +44,12 @@ def conditions(report: ClusterReport, settings: Settings) -> Iterator[Found]:
         return
     row = max(rows, key=lambda row: (row.node_id == report.leader_id, row.last_applied or 0))
     counts = msgspec.convert(row.parts[PART], TaskCounts)
-    for name, by_path in (("tasks_exhausted", counts.exhausted), ("tasks_unknown", counts.unknown)):
-        if by_path:
-            yield describe_condition(name, catalog=CONDITIONS, member=row.node_id, detail=_describe(by_path))
+    for field, numbers in (("exhausted", counts.exhausted), ("unknown", counts.unknown), ("waiting", counts.waiting)):
+        if numbers:
+            detail = _describe(numbers, "in" if field == "waiting" else "of")
+            found = describe_condition(f"tasks_{field}", catalog=CONDITIONS, member=row.node_id, detail=detail)
+            yield replace(found, failures=counts.failures.get(field, {}))
 
 
-def _describe(by_path: Mapping[str, int]) -> str:
-    return ", ".join(f"{count:,} of {path}" for path, count in sorted(by_path.items()))
+def _describe(numbers: Mapping[str, int], preposition: str) -> str:
+    return ", ".join(f"{count:,} {preposition} {name}" for name, count in sorted(numbers.items()))

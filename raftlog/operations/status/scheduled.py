@@ -6,16 +6,17 @@ from raftlog.apply.metadata.tables import Schedule
 from raftlog.commands.scheduling.periodic import State
 from raftlog.commands.scheduling.scheduled_states import MAX_COUNTED, OVERDUE_AFTER, StateCounts
 from raftlog.operations.status.sections import ScheduleTimes
-from raftlog.raft.server.problems import Problem, WarningCode
+from raftlog.raft.server.problems import FailureGroup, Problem, WarningCode
 
 
-def scheduled_warnings(counts: StateCounts, states: Mapping[str, State]) -> Iterator[Problem]:
+def scheduled_warnings(counts: StateCounts, last_failed_at: int, states: Mapping[str, State]) -> Iterator[Problem]:
     """`states` has the state of each schedule, by the name of its command."""
     if counts.failed:
         yield Problem(
             WarningCode.FAILED_CALLS,
             f"{_number_of_calls(counts.failed, 'has', 'have')} failed. Run or cancel each on the admin's page "
             "Scheduled calls, or with `manage.py raft scheduled --state failed`",
+            failures={"calls": FailureGroup(counts.failed, last_failed_at / 1e6)},
         )
     if counts.retrying:
         yield Problem(
@@ -35,12 +36,14 @@ def scheduled_warnings(counts: StateCounts, states: Mapping[str, State]) -> Iter
                 WarningCode.SCHEDULE_SUSPENDED,
                 f"the schedule of {command} is suspended, because its call has ended the leader twice. Remove the "
                 f"cause, and resume it with `manage.py raft scheduled --resume --schedule {command}`",
+                failures={command: FailureGroup()},
             )
         elif state == "held_back":
             yield Problem(
                 WarningCode.SCHEDULE_HELD_BACK,
                 f"the schedule of {command} is held back, because the cluster's time was set back and no time runs "
                 f"twice. Start it from the present with `manage.py raft scheduled --reset --schedule {command}`",
+                failures={command: FailureGroup()},
             )
 
 

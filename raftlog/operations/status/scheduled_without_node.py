@@ -12,7 +12,7 @@ from raftlog.apply.introspection import has_table
 from raftlog.apply.metadata.tables import ScheduledCall
 from raftlog.commands.registry import registry
 from raftlog.commands.scheduling import periodic, schedule_table
-from raftlog.commands.scheduling.scheduled_states import count_states
+from raftlog.commands.scheduling.scheduled_states import count_states, last_failed_at
 from raftlog.conf import Settings
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.recovery.cluster_ids import DRILL_NOTICE, is_drill
@@ -59,10 +59,11 @@ def _read(settings: Settings, now: int) -> Scheduled:
         if not (applied_migrations(alias) and has_table(connection, ScheduledCall._meta.db_table)):
             return Scheduled([], [])
         counts = count_states(alias, now)
+        failed_at = last_failed_at(alias)
         states = periodic.states(periodic.read_records(alias), now)
         has_waiting_calls = schedule_table.next_time(alias) < inf
     paused = paused_schedules(states)
-    conditions = of_cluster_warnings(scheduled_warnings(counts, states))
+    conditions = of_cluster_warnings(scheduled_warnings(counts, failed_at, states))
     waiting = ["the waiting scheduled calls"] if has_waiting_calls else []
     if commands := sorted(registry.schedules().keys() - paused):
         waiting.append(f"the schedule{pluralize(commands)} of {', '.join(commands)}")

@@ -6,6 +6,7 @@ import msgspec
 from msgspec import Struct
 
 from raftlog.raft.consensus.configuration import Configuration, configuration_as_data
+from raftlog.raft.server.problems import FailureGroup
 
 
 class ConfiguredServer(Struct, kw_only=True):
@@ -114,3 +115,5 @@ class Found(Struct, kw_only=True):
     steps: list[Step] = []
     is_up: bool = False
     exit_code: int = 0
+    # What the condition consists of, if more can fail while it lasts. The keys are only compared with earlier ones.
+    failures: dict[str, FailureGroup] = {}

@@ -47,12 +47,20 @@ class WarningCode(StrEnum):
     DRILL = "drill"
 
 
+class FailureGroup(Struct, frozen=True):
+    """Failures of one kind, such as those of one task. If either field grows, there is a new one."""
+
+    count: int = 1
+    latest: float = 0.0  # Unix time
+
+
 class Problem(Struct, frozen=True, omit_defaults=True):
     """`code` is a ProblemCode or a WarningCode, or one that only a newer node knows."""
 
     code: str
     text: str
     fields: dict[str, str] = {}  # the values for the commands that fix it, such as a `pid`, or the `peer` it is about
+    failures: dict[str, FailureGroup] = {}  # as in Found
 
     def __str__(self) -> str:
         return self.text

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from raftlog.contrib.alerts.components import components
 from raftlog.contrib.alerts.mailer import REPORT_INTERVAL, sender_of
-from raftlog.contrib.alerts.message import compose, summary_of
+from raftlog.contrib.alerts.message import compose
 from raftlog.contrib.alerts.problems import problems_in
 from raftlog.contrib.alerts.shared_state import FILE_NAME, StoredState
 from raftlog.contrib.alerts.tracker import Tracker
@@ -31,7 +31,7 @@ def cluster(**changes):
 
 class Inbox:
     def __init__(self, directory):
-        self.state, self.tracker, self.now = StoredState(directory), Tracker(), 0.0
+        self.state, self.tracker, self.now = StoredState(directory), Tracker(), 1e6
 
     def after(self, seconds, **changes):
         """Return the mails of some seconds in which the cluster has these changes."""
@@ -39,12 +39,10 @@ class Inbox:
         for _ in range(round(seconds / REPORT_INTERVAL)):
             self.now += REPORT_INTERVAL
             self.tracker.observe(report, self.state.current, self.now, self.now)
-            if due := self.tracker.due(self.state.current, self.now):
+            state = self.state.current
+            if due := self.tracker.due(state, self.now, self.now):
                 mails.append(compose(due, report, settings()))
-                for key, [condition, *_] in due.begun.items():
-                    self.state.note_mailed(key, summary_of(condition), True, self.now)
-                for key in due.ended:
-                    self.state.note_mailed(key, "", False, self.now)
+                self.state.note_mailed(due, state, self.now)
         return mails
 
 
@@ -131,8 +129,8 @@ def test_a_drained_host_has_half_an_hour_even_if_it_is_down(inbox):
 
 
 def test_an_outdated_observation_does_not_end_a_drain(inbox):
-    inbox.state.note_drained("c", True, 5)
-    inbox.state.note_drained("c", False, 4)
+    inbox.state.note_drained("c", True, inbox.now + 5)
+    inbox.state.note_drained("c", False, inbox.now + 4)
     assert inbox.after(600, c=REFUSED) == []
 
 

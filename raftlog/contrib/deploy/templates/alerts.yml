@@ -58,6 +58,11 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations: {summary: "{% verbatim %}{{ $value }} scheduled calls are late. Run `raft scheduled` and `raft activity`.{% endverbatim %}"}
+      - alert: RaftlogTasksNeedAttention
+        expr: max by (job, condition) (raftlog_condition{job="{{ name }}", condition=~"tasks_.+"}) == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations: {summary: "{% verbatim %}Tasks have failed for good, or no worker takes them ({{ $labels.condition }}). Run `raft tasks`.{% endverbatim %}"}
       - alert: RaftlogScheduleNotSucceeding
         # Compares with the time of the scrape, because a frequent schedule falls due again before the next one.
         expr: max by (job, command) (timestamp(raftlog_schedule_due_timestamp_seconds{job="{{ name }}"}) - raftlog_schedule_due_timestamp_seconds{job="{{ name }}"}) > 0

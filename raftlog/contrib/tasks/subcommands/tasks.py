@@ -1,7 +1,7 @@
 """List, retry or discard the tasks that have used up their attempts, or whose code is missing.
 
 --retry and --discard apply to all tasks that would be listed. A task's arguments and traceback are in the admin of
-django-tasks-db.
+django-tasks-db. Without either option, this also counts the tasks that no worker takes.
 
 examples:
   manage.py raft tasks
@@ -15,10 +15,11 @@ from typing import Any, Final
 from uuid import UUID
 
 from django.core.management.base import CommandError, CommandParser
-from django.db.models import QuerySet
+from django.db.models import Count, QuerySet
 
 from raftlog.contrib.tasks.requirements import require_app
 from raftlog.contrib.tasks.unfinished import MAX_RETRIED, find_unfinished, requeue
+from raftlog.contrib.tasks.waiting import QUEUE_FIELDS, find_waiting
 from raftlog.management.confirm import add_noinput_argument, confirm
 from raftlog.management.options import select_named
 from raftlog.management.output import Output, table
@@ -39,12 +40,7 @@ def add_arguments(parser: CommandParser) -> None:
 def run(options: dict[str, Any], output: Output) -> None:
     require_app()
     unfinished = find_unfinished()
-    tasks = unfinished.exhausted | unfinished.unknown
-    if options["task"]:
-        paths = tasks.order_by().values_list("task_path", flat=True).distinct()
-        tasks = tasks.filter(task_path__in=select_named(paths, options["task"]))
-    if options["ids"]:
-        tasks = tasks.filter(pk__in=options["ids"])
+    tasks = _selected(unfinished.exhausted | unfinished.unknown, options)
     rows = _describe(tasks)
     ids = [row["id"] for row in rows]
     if missing := sorted(set(map(str, options["ids"])) - set(ids)):
@@ -56,15 +52,44 @@ def run(options: dict[str, Any], output: Output) -> None:
         output.result({"retried": count})
         output.line(f"Returned {count} task(s) to the queue.", style="green")
         return
-    _show(rows, output)
     if options["discard"]:
+        _show(rows, output)
         if rows:
             confirm(output, f"Delete {len(rows)} task(s)? They will never run.", options)
         count = sum(batch.delete()[0] for batch in batches)
         output.result({"discarded": count})
         output.line(f"Deleted {count} task(s).", style="green")
     else:
+        _list(rows, _count_waiting(_selected(find_waiting(), options)), output)
+
+
+def _selected(tasks: QuerySet[Any], options: dict[str, Any]) -> QuerySet[Any]:
+    if options["task"]:
+        paths = tasks.order_by().values_list("task_path", flat=True).distinct()
+        tasks = tasks.filter(task_path__in=select_named(paths, options["task"]))
+    if options["ids"]:
+        tasks = tasks.filter(pk__in=options["ids"])
+    return tasks
+
+
+def _count_waiting(tasks: QuerySet[Any]) -> list[dict[str, Any]]:
+    counted = tasks.values_list(*QUEUE_FIELDS, "task_path").annotate(Count("pk"))
+    return [
+        {"backend": backend, "queue": queue, "task": path, "count": count}
+        for backend, queue, path, count in sorted(counted)
+    ]
+
+
+def _list(rows: list[dict[str, Any]], waiting: list[dict[str, Any]], output: Output) -> None:
+    if not waiting:
+        _show(rows, output)
         output.result({"tasks": rows})
+        return
+    if rows:
+        _show(rows, output)
+    output.line("No worker takes these tasks. Start `manage.py db_worker` with their --queue-name and --backend:")
+    _show(waiting, output)
+    output.result({"tasks": rows, "waiting": waiting})
 
 
 def _describe(tasks: QuerySet[Any]) -> list[dict[str, Any]]:
