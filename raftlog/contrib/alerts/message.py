@@ -18,6 +18,10 @@ class Mail(NamedTuple):
     body: str
 
 
+def situation_in(report: ClusterReport) -> str:
+    return f"{sentence(report)} {report.health}"
+
+
 def compose(changes: Changes, report: ClusterReport, settings: Settings) -> Mail:
     # The problems of the whole cluster come first, since the subject names only one.
     kinds = {"": changes.begun, "More failures: ": changes.escalated, "Still open: ": changes.reminders}
@@ -33,7 +37,7 @@ def compose(changes: Changes, report: ClusterReport, settings: Settings) -> Mail
     paragraphs = [
         *present,
         *ended,
-        f"Now: {sentence(report)} {report.health}",
+        f"Now: {situation_in(report)}",
         f"Sent by the node {settings.node_id} at {settings.address}. `manage.py raft status` shows the whole cluster.",
     ]
     return Mail(f"{subject} (and {len(others)} more)" if others else subject, "\n\n".join(paragraphs) + "\n")

@@ -45,6 +45,7 @@ class UnsentProblem(msgspec.Struct, frozen=True, order=True):
     due_at: float = 0.0  # Unix time
     summary: str = ""
     sender: str = ""
+    situation: str = ""  # of the whole cluster, as the mail would have described it
 
 
 class AlertState(msgspec.Struct, frozen=True):
@@ -98,14 +99,14 @@ class StoredState:
         self.merge(AlertState(drained={node_id: Flag(seen_at, is_drained)}))
         return True
 
-    def note_due(self, changes: Changes, sender: str, now: float) -> bool:
+    def note_due(self, changes: Changes, sender: str, situation: str, now: float) -> bool:
         """Call this before the attempt to mail them, so that their end is reported even if no attempt succeeds.
 
         Return whether that is news.
         """
         state = self.current
         unsent = {
-            key: UnsentProblem(state.last_mail(key).changed_at, now, summary_of(conditions[0]), sender)
+            key: UnsentProblem(state.last_mail(key).changed_at, now, summary_of(conditions[0]), sender, situation)
             for key, conditions in (changes.begun | changes.escalated).items()
             if key not in state.still_unsent()
         }

@@ -114,4 +114,7 @@ class Tracker:
 
 def _describe_unsent(problem: UnsentProblem) -> str:
     due_at = datetime.fromtimestamp(problem.due_at, UTC)
-    return f"{problem.summary}\n(The node {problem.sender} could not mail this on {due_at:%Y-%m-%d at %H:%M} UTC.)"
+    return (
+        f"{problem.summary}\n"
+        f"The node {problem.sender} could not mail this on {due_at:%Y-%m-%d at %H:%M} UTC. Then: {problem.situation}"
+    )

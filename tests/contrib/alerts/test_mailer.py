@@ -147,6 +147,16 @@ def test_a_problem_whose_mail_failed_is_reported_at_its_end_by_another_node(site
     assert "The node a could not mail this on 2027-01-15 at 08:01 UTC" in mail
 
 
+def test_the_late_mail_about_frozen_hosts_says_that_the_site_was_down(site, monkeypatch):
+    frozen = TimeoutError("timed out")
+    with monkeypatch.context() as patch:
+        patch.setattr(mailer, "mail_admins", lambda *arguments: 1 // 0)
+        site.after(200, a=NO_LEADER, b=frozen, c=frozen)
+        health = site.report.health
+    [mail] = site.after(300)
+    assert health in mail
+
+
 @pytest.fixture
 def hanging(site, monkeypatch):
     """The attempts so far. Each hangs until its event is set, and then succeeds."""
