@@ -12,6 +12,7 @@ ExtensionPoint, which yields the module of that name from each part that the pro
 | `summary` | operations/status/extensions.py | The part's section and sentences in `raft status` |
 | `metrics` | node/metrics.py | The node's Prometheus metrics |
 | `history` | operations/inspection/kept_entries.py | Entries that the log no longer has |
+| `inline` | testing/inline.py | The tasks that a test runs |
 | `testing` | testing/isolation.py | The end of its threads after each test |
 
 mypy checks each such module against its Protocol in tests/architecture/part_interfaces.py.

@@ -4,7 +4,7 @@ Rule: feature version. CONTRIBUTING.md describes how to add one, and node/featur
 
 Versions:
     1: The first release.
-    2: An outcome that may contain a secret is stored encrypted.
+    2: An outcome that may contain a secret is stored encrypted, and a task can be settled.
 """
 
 from typing import Final
@@ -13,6 +13,7 @@ from raftlog.raft.consensus.entries import FEATURE_VERSION
 
 FIRST: Final = 1  # the version at the start of every log
 ENCRYPTED_OUTCOMES: Final = 2
+SETTLED_TASKS: Final = 2
 SUPPORTED: Final = 2  # the highest version that this code can apply. It can also apply all earlier ones
 
 

@@ -11,9 +11,11 @@ import datetime
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, nullcontext, suppress
-from typing import Any, Final, NamedTuple
+from math import inf
+from typing import Any, Final, NamedTuple, Protocol
 
 import msgspec
+from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.utils import DatabaseError
 
@@ -34,6 +36,7 @@ from raftlog.commands.running.hooks import Hook, run_hooks
 from raftlog.commands.running.runner import context_of, find_command, run_call
 from raftlog.commands.running.stored_call import without_secrets
 from raftlog.commands.scheduling import periodic, schedule_table
+from raftlog.commands.scheduling.schedule import log_time_of
 from raftlog.commands.values.named import plain
 from raftlog.conf import current_settings
 from raftlog.conf.platforms import require_unix
@@ -43,6 +46,7 @@ from raftlog.exceptions import CommandNotSupported, HistoryUnavailable, NotPropo
 from raftlog.exceptions.base import NotInLog
 from raftlog.exceptions.database import TransactionConflict
 from raftlog.operations.inspection.history import LoggedCall
+from raftlog.parts import ExtensionPoint
 from raftlog.raft.consensus.entries import COMMAND, HEADER_BYTES, KEY, OPEN_SESSION, format_proposal_id
 from raftlog.raft.coordinator.messages import AllocatedKeys, ClaimAnswer, ClaimStatus, KeyRequest, WriteLockClaim
 from raftlog.raft.server.commands.calls import Call
@@ -55,6 +59,17 @@ from raftlog.utils import clock
 from raftlog.utils.durations import in_seconds
 
 TERM: Final = 1
+
+
+class InlineModule(Protocol):
+    def run_tasks(self) -> list[Any]: ...
+
+    def next_retry_time(self) -> datetime.datetime | None: ...
+
+    def run_retries(self) -> None: ...
+
+
+TASK_RUNNERS: Final = ExtensionPoint[InlineModule]("inline")
 
 
 class Proposed(NamedTuple):
@@ -138,7 +153,8 @@ class Inline(InlineProposer):
         """Move `context.now` and `timezone.now()` forward, and return the new value of `now`.
 
         Each scheduled call that becomes due on the way runs at its own time, and is added to `entries`. That includes
-        the calls that those schedule. `travel(0)` runs the calls that are due already.
+        the calls that those schedule, and the retries and `on_exhausted` of tasks that run_tasks() has started.
+        `travel(0)` runs the calls that are due already.
 
         Args:
             seconds: How far to move.
@@ -157,6 +173,18 @@ class Inline(InlineProposer):
                 self._run_calls_until(end)
         self._clock.advance_to(end)
         return self.now
+
+    def run_tasks(self) -> list[Any]:
+        """Run the due tasks of django-tasks-db, including those that they enqueue, and return their `TaskResult`s.
+
+        A task's exception is recorded in its result, as in `db_worker`.
+
+        Raises:
+            ImproperlyConfigured: `raftlog.contrib.tasks` is not in `INSTALLED_APPS`.
+        """
+        for runner in TASK_RUNNERS.modules():
+            return runner.run_tasks()
+        raise ImproperlyConfigured("run_tasks() needs 'django_tasks_db' and 'raftlog.contrib.tasks' in INSTALLED_APPS.")
 
     def fail_next(self, failure: type[Exception] | Exception, *, applied: bool = False, times: int = 1) -> None:
         """Make the next proposals or commits fail.
@@ -275,13 +303,18 @@ class Inline(InlineProposer):
         if registry.schedules():  # unlike a cluster's, a test's clock is set back in order to repeat something
             with self._commits.paused():
                 periodic.reset(Schedule.objects.using(self.alias).filter(advanced_to__gt=self.log_time))
+        runner = next(TASK_RUNNERS.modules(), None)
         while True:
+            retry_time = runner and runner.next_retry_time()
+            retry_at = log_time_of(retry_time) if retry_time else inf
             advance_at = periodic.next_time(periodic.read_records(self.alias), registry.schedules())
             call_at = schedule_table.next_time(self.alias)
-            if min(advance_at, call_at) > end:
+            if (next_at := min(retry_at, advance_at, call_at)) > end:
                 return
-            self._clock.advance_to(int(min(advance_at, call_at)))
-            if advance_at <= self.log_time:
+            self._clock.advance_to(int(next_at))
+            if runner is not None and retry_at <= self.log_time:
+                runner.run_retries()
+            elif advance_at <= self.log_time:
                 with self._commits.paused():
                     periodic.advance(self.alias, self.log_time, registry.schedules())
             else:

@@ -18,12 +18,14 @@ from raftlog.contrib.feed import testing as feed_testing
 from raftlog.contrib.locks import testing as locks_testing
 from raftlog.contrib.tasks import checks as tasks_checks
 from raftlog.contrib.tasks import components as tasks_components
+from raftlog.contrib.tasks import inline as tasks_inline
 from raftlog.contrib.tasks import status as tasks_status
 from raftlog.node.metrics import MetricsModule
 from raftlog.operations.host_checks import HostChecksModule
 from raftlog.operations.inspection.kept_entries import HistoryModule
 from raftlog.operations.node_context import ComponentsModule
 from raftlog.operations.status.extensions import StatusModule, SummaryModule
+from raftlog.testing.inline import InlineModule
 from raftlog.testing.isolation import TestingModule
 
 checks: list[ChecksModule] = [backups_checks, tasks_checks]
@@ -36,6 +38,7 @@ components: list[ComponentsModule] = [
 ]
 history: list[HistoryModule] = [backups_history]
 host_checks: list[HostChecksModule] = [postgresql_host_checks, backups_host_checks]
+inline: list[InlineModule] = [tasks_inline]
 metrics: list[MetricsModule] = [backups_metrics]
 status: list[StatusModule] = [postgresql_status, alerts_status, backups_status, tasks_status]
 summary: list[SummaryModule] = [backups_summary]

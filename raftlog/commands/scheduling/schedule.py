@@ -39,7 +39,7 @@ def schedule(
     if key is not None:
         _check_key(key)
     _refuse_other_transaction(alias, command.name)
-    due_at = _log_time_of(run_after or datetime.timedelta())
+    due_at = log_time_of(run_after or datetime.timedelta())
     _require_table(alias)
     schedule_table.store(alias, command.name, body, due_at, key, key_namespace())
 
@@ -63,7 +63,7 @@ def _require_table(alias: str) -> None:
         )
 
 
-def _log_time_of(run_after: RunAfter) -> int:
+def log_time_of(run_after: RunAfter) -> int:
     if isinstance(run_after, datetime.timedelta):
         run_after = EPOCH + cluster_time() * _MICROSECOND + run_after
     if not isinstance(run_after, datetime.datetime):

@@ -55,9 +55,9 @@ class Renewer:
             self._kept[lease.owner] = (lease, due)
             self._wake()
 
-    def forget(self, lease: Lease) -> None:
+    def forget(self, owner: str) -> None:
         with self._condition():
-            self._kept.pop(lease.owner, None)
+            self._kept.pop(owner, None)
 
     def release_later(self, owner: str, seconds: float) -> None:
         """Release a claim in the background, trying for the `seconds` until the claim expires anyway."""
@@ -123,7 +123,7 @@ class Renewer:
             self._lose(lease, "it was not renewed in time")
 
     def _lose(self, lease: Lease, reason: str) -> None:
-        self.forget(lease)
+        self.forget(lease.owner)
         logger.warning(
             "the lock %r (token %d) is lost: %s. Stop the work that it protects. If this happens often, raise its ttl",
             lease.name,

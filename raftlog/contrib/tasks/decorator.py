@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple, cast, overload
 
 from django.utils.module_loading import import_string
 
+from raftlog.commands.function import CommandFunction
 from raftlog.contrib.tasks.requirements import require_app
 from raftlog.contrib.tasks.time_limit import with_time_limit
 from raftlog.utils.durations import in_seconds
@@ -21,6 +22,15 @@ _ATTRIBUTE: Final = "_raftlog_retry_policy"
 class RetryPolicy(NamedTuple):
     attempts: int
     time_limit: float
+    on_exhausted: CommandFunction | str | None
+
+    def command_name(self) -> str:
+        """A command's own name is known only once the apps are loaded."""
+        return self.on_exhausted.name if isinstance(self.on_exhausted, CommandFunction) else self.on_exhausted or ""
+
+
+# The dotted paths of the functions with `on_exhausted`, for the system check.
+settling_tasks: Final[set[str]] = set()
 
 
 @overload
@@ -29,18 +39,28 @@ def repeatable[F: Callable[..., Any]](function: F, /) -> F: ...
 
 @overload
 def repeatable[F: Callable[..., Any]](
-    *, attempts: int = DEFAULT_ATTEMPTS, time_limit: float | timedelta = DEFAULT_TIME_LIMIT
+    *,
+    attempts: int = DEFAULT_ATTEMPTS,
+    time_limit: float | timedelta = DEFAULT_TIME_LIMIT,
+    on_exhausted: CommandFunction | str | None = None,
 ) -> Callable[[F], F]: ...
 
 
 def repeatable(
-    function: Any = None, /, *, attempts: int = DEFAULT_ATTEMPTS, time_limit: float | timedelta = DEFAULT_TIME_LIMIT
+    function: Any = None,
+    /,
+    *,
+    attempts: int = DEFAULT_ATTEMPTS,
+    time_limit: float | timedelta = DEFAULT_TIME_LIMIT,
+    on_exhausted: CommandFunction | str | None = None,
 ) -> Any:
     """Mark a task as safe to repeat, so that it is retried if it fails or its worker dies. Put this below `@task`.
 
     Other Parameters:
-        attempts (int): How often a worker may start the task. After that, `raft status` reports it.
+        attempts (int): How often a worker may start the task.
         time_limit (float | timedelta): Seconds after which an attempt is interrupted and fails.
+        on_exhausted (Command | str | None): A command, or its name, to run once with the task's arguments after the
+            last attempt has failed. Without one, `raft status` reports the task.
 
     Raises:
         TypeError: The decorator is above `@task`, or an option is invalid.
@@ -53,6 +73,8 @@ def repeatable(
         raise TypeError(
             f"@repeatable: time_limit is {time_limit!r}; it must be above 0 and at most {MAX_TIME_LIMIT:g} seconds"
         )
+    if not (on_exhausted is None or isinstance(on_exhausted, CommandFunction | str)) or on_exhausted == "":
+        raise TypeError(f"@repeatable: on_exhausted is {on_exhausted!r}; it must be a @command, or the name of one")
 
     def mark[F: Callable[..., Any]](function: F) -> F:
         if not inspect.isfunction(function):
@@ -62,7 +84,9 @@ def repeatable(
             )
         require_app()
         limited = with_time_limit(function, time_limit)
-        setattr(limited, _ATTRIBUTE, RetryPolicy(attempts, time_limit))
+        setattr(limited, _ATTRIBUTE, RetryPolicy(attempts, time_limit, on_exhausted))
+        if on_exhausted is not None:
+            settling_tasks.add(f"{function.__module__}.{function.__qualname__}")
         return cast("F", limited)
 
     return mark if function is None else mark(function)
@@ -74,4 +98,8 @@ def policy_of(task_path: str) -> RetryPolicy | None:
         function = import_string(task_path).func
     except Exception as error:  # one broken module must not keep the other tasks from being retried
         raise LookupError(task_path) from error
+    return policy_of_function(function)
+
+
+def policy_of_function(function: Callable[..., Any]) -> RetryPolicy | None:
     return getattr(function, _ATTRIBUTE, None)

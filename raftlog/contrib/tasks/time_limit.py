@@ -1,4 +1,7 @@
-"""Interrupts an attempt at its time limit. Otherwise a task that hangs would occupy one more worker with each retry."""
+"""Interrupts an attempt at its time limit. Otherwise a task that hangs would occupy one more worker with each retry.
+
+This runs wherever the function is called. worker.py adds what only `db_worker` may do.
+"""
 
 import asyncio
 import functools
@@ -7,11 +10,27 @@ import signal
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from contextvars import ContextVar
+from types import FrameType
+from typing import Any, Final
+
+from raftlog.client.interruptible import current_work
+from raftlog.contrib.tasks.attempt import Attempt
+from raftlog.contrib.tasks.watchdog import INTERVAL, Watchdog
+
+is_supervised: Final = ContextVar("raftlog_task_is_supervised", default=False)  # by worker.py
 
 
 class TaskTimedOut(BaseException):
     """Not an Exception, which the task's own retry loop might catch. `db_worker` records it as a failure."""
+
+
+class _Interruption(SystemExit):
+    """psycopg cancels its query only for a SystemExit or a KeyboardInterrupt. It must not reach the task's caller."""
+
+
+def timed_out(name: str, seconds: float) -> TaskTimedOut:
+    return TaskTimedOut(f"{name} has exceeded its time_limit of {seconds:g} s")
 
 
 def with_time_limit(function: Callable[..., Any], seconds: float) -> Callable[..., Any]:
@@ -19,15 +38,21 @@ def with_time_limit(function: Callable[..., Any], seconds: float) -> Callable[..
 
     @functools.wraps(function)
     async def limited_coroutine(*args: Any, **kwargs: Any) -> Any:
-        async with asyncio.timeout(seconds):
-            return await function(*args, **kwargs)
+        with _attempt(seconds):
+            async with asyncio.timeout(seconds):
+                return await function(*args, **kwargs)
 
     @functools.wraps(function)
     def limited(*args: Any, **kwargs: Any) -> Any:
         if not _is_alarm_available():
             return function(*args, **kwargs)
-        with _alarm(seconds, f"{function.__qualname__} has exceeded its time_limit of {seconds:g} s"):
-            return function(*args, **kwargs)
+        with _attempt(seconds) as attempt:
+            try:
+                return _call_with_alarm(seconds, lambda: function(*args, **kwargs))
+            except (_Interruption, Exception) as error:
+                if attempt.has_expired():  # a cancelled query, or SQLite's callback, gives an error of its own
+                    raise timed_out(function.__qualname__, seconds) from error
+                raise
 
     return limited_coroutine if inspect.iscoroutinefunction(function) else limited
 
@@ -39,15 +64,30 @@ def _is_alarm_available() -> bool:
 
 
 @contextmanager
-def _alarm(seconds: float, message: str) -> Iterator[None]:
-    def interrupt(*_: object) -> None:
-        signal.signal(signal.SIGALRM, signal.SIG_DFL)  # the exception may also interrupt the cleanup below
-        raise TaskTimedOut(message)
+def _attempt(seconds: float) -> Iterator[Attempt]:
+    attempt = Attempt(seconds, is_alone=is_supervised.get())
+    watchdog = None if is_supervised.get() else Watchdog(attempt, lambda thread: thread is attempt.thread)
+    try:
+        with current_work.set(attempt):
+            yield attempt
+    finally:
+        if watchdog is not None:
+            watchdog.stop()
+        attempt.end()
+
+
+def _call_with_alarm(seconds: float, function: Callable[[], Any]) -> Any:
+    is_running = True  # together with the frame, this keeps the exception out of the `finally` clause
+
+    def interrupt(number: int, frame: FrameType | None) -> None:
+        if is_running and frame is not None and frame.f_code is not _call_with_alarm.__code__:
+            raise _Interruption
 
     signal.signal(signal.SIGALRM, interrupt)
-    signal.setitimer(signal.ITIMER_REAL, seconds)
+    signal.setitimer(signal.ITIMER_REAL, seconds, INTERVAL)
     try:
-        yield
+        return function()
     finally:
+        is_running = False
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, signal.SIG_DFL)

@@ -17,19 +17,23 @@ from raftlog.contrib.tasks.requirements import task_model
 GRACE: Final = 10.0  # seconds after the time limit, in which a worker that is alive records the failure itself
 MAX_RETRIED: Final = 500  # in one call, which keeps the command short
 MAX_DELAY: Final = 60  # minutes
+SETTLING_TIME: Final = timedelta(minutes=5)  # a task that waits longer for its `on_exhausted` needs an operator
+# The key in `args_kwargs` that marks a settled task. A worker that was frozen never writes that column.
+SETTLED: Final = "settled_by"
 
 
 class UnfinishedTasks(NamedTuple):
     retryable: QuerySet[Any]
-    exhausted: QuerySet[Any]  # they have used up their attempts
+    to_settle: QuerySet[Any]  # they have used up their attempts, and have an `on_exhausted`
+    exhausted: QuerySet[Any]  # they have used up their attempts, and nothing is about to settle them
     unknown: QuerySet[Any]  # their code cannot be imported, so nothing says whether they are safe to repeat
 
 
 def find_unfinished() -> UnfinishedTasks:
-    """Tasks without `@repeatable` are left out."""
-    tasks = task_model().objects.order_by()
+    """Tasks without `@repeatable` are left out, and so are settled ones."""
+    tasks = task_model().objects.order_by().exclude(args_kwargs__has_key=SETTLED)
     paths = tasks.filter(status__in=("RUNNING", "FAILED")).values_list("task_path", flat=True).distinct()
-    retryable = exhausted = unknown = Q(pk__in=[])
+    retryable = to_settle = exhausted = unknown = Q(pk__in=[])
     for path in list(paths):
         try:
             policy = policy_of(path)
@@ -40,14 +44,24 @@ def find_unfinished() -> UnfinishedTasks:
             has_ended = _has_ended(path, policy.time_limit)
             lacks_last_attempt = f"worker_ids__{policy.attempts - 1}__isnull"
             retryable |= has_ended & Q(**{lacks_last_attempt: True})
-            exhausted |= has_ended & Q(**{lacks_last_attempt: False})
-    return UnfinishedTasks(tasks.filter(retryable), tasks.filter(exhausted), tasks.filter(unknown))
+            has_no_attempt_left = has_ended & Q(**{lacks_last_attempt: False})
+            if policy.on_exhausted is None:
+                exhausted |= has_no_attempt_left
+            else:
+                to_settle |= has_no_attempt_left
+                exhausted |= has_no_attempt_left & _has_ended_long_ago(policy.time_limit)
+    return UnfinishedTasks(*map(tasks.filter, (retryable, to_settle, exhausted, unknown)))
 
 
 def _has_ended(path: str, time_limit: float) -> Q:
     """Match the tasks whose attempt has failed, or whose worker must be presumed dead."""
     started_before = timezone.now() - timedelta(seconds=time_limit + GRACE)
     return Q(task_path=path) & (Q(status="FAILED") | Q(status="RUNNING", started_at__lt=started_before))
+
+
+def _has_ended_long_ago(time_limit: float) -> Q:
+    long_ago = timezone.now() - SETTLING_TIME
+    return Q(finished_at__lt=long_ago) | Q(started_at__lt=long_ago - timedelta(seconds=time_limit + GRACE))
 
 
 def retry_with_backoff(tasks: QuerySet[Any]) -> int:
@@ -59,7 +73,7 @@ def retry_with_backoff(tasks: QuerySet[Any]) -> int:
 
 
 def _delay_after(attempts: int) -> timedelta:
-    """The first retry is immediate, because a failover is soon over. Later ones must outlast a mail server's outage."""
+    """The first retry has no delay, because a failover is soon over. Later ones must outlast a mail server's outage."""
     return timedelta(minutes=0 if attempts < 2 else min(2 ** (attempts - 2), MAX_DELAY))
 
 

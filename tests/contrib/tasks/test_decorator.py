@@ -15,7 +15,16 @@ from raftlog.parts import available_apps
 
 
 @pytest.mark.parametrize(
-    "options", [{"attempts": 0}, {"attempts": 2.5}, {"time_limit": 0}, {"time_limit": None}, {"time_limit": 1e99}]
+    "options",
+    [
+        {"attempts": 0},
+        {"attempts": 2.5},
+        {"time_limit": 0},
+        {"time_limit": None},
+        {"time_limit": 1e99},
+        {"on_exhausted": print},
+        {"on_exhausted": ""},
+    ],
 )
 def test_an_invalid_option_is_refused(options):
     with pytest.raises(TypeError, match=f"{next(iter(options))} is .*; it must be"):

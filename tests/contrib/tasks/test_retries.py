@@ -1,15 +1,16 @@
 """Which tasks are retried, reported and discarded, with django-tasks-db's own worker in a project of one host."""
 
+from functools import partial
+
 import pytest
 
+from tests.contrib.tasks.project import APPS, run_project
 from tests.lone_process import BESIDE_DEFAULT, run_alone
 
 pytestmark = pytest.mark.long("deployment")
 
-APPS = ["django_tasks_db", "raftlog.contrib.tasks"]
-SETTINGS = "\nTASKS = {'default': {'BACKEND': 'django_tasks_db.DatabaseBackend'}}\n"
 JOBS = """
-import time
+import time, uuid
 from raftlog.contrib.tasks import repeatable
 from django.tasks import task
 
@@ -35,44 +36,20 @@ def hangs_once(context):
 @repeatable
 async def works():
     return 7
-"""
-BEGIN = """
-import django, io, json
-django.setup()
-from datetime import timedelta
-from django.core.management import CommandError, call_command
-from django.utils import timezone
-from django_tasks_db.models import DBTaskResult
-from raftlog.contrib.tasks.commands import retry_tasks
-from raftlog.contrib.tasks.components import count_tasks
-import jobs
-call_command("migrate", verbosity=0)
-rows = DBTaskResult.objects
 
-def work():
-    call_command("db_worker", "--batch", "--no-startup-delay", "--no-reload", verbosity=0)
+calls = []
 
-def raft_tasks(*arguments):
-    call_command("raft", "tasks", "--json", *arguments, stdout=(printed := io.StringIO()))
-    return json.loads(printed.getvalue())
-
-def start(task, minutes_ago):
-    row = rows.get(pk=task.enqueue().id)
-    row.claim("a worker")
-    rows.filter(pk=row.pk).update(started_at=timezone.now() - timedelta(minutes=minutes_ago))
-    return row
+@task
+@repeatable
+def returns(kind):
+    calls.append(kind)
+    return {"uuid": uuid.uuid4(), "nan": float("nan"), "number": 7}[kind]
 """
 
 
 @pytest.fixture
 def run(tmp_path):
-    (tmp_path / "jobs.py").write_text(JOBS)
-
-    def run(program):
-        done = run_alone(tmp_path, BEGIN + program, apps=APPS, settings=SETTINGS)
-        assert done.returncode == 0, done.stderr
-
-    return run
+    return partial(run_project, tmp_path, JOBS)
 
 
 def test_a_marked_task_is_retried_with_backoff_until_an_operator_must_decide(run):
@@ -125,6 +102,39 @@ assert requeue(found) == 0 and retry_tasks.propose() == 2
 later.set_successful(2)
 work()
 assert [rows.get(pk=row.pk).return_value for row in (slow, late, later, dead)] == [None, 1, 2, 7]
+""")
+
+
+def test_a_function_that_has_returned_is_not_repeated(run):
+    logged = run("""
+from django.tasks.signals import task_finished
+
+def break_once(task_result, **kwargs):
+    if task_result.args == ["number"] and task_finished.disconnect(break_once):
+        raise ValueError
+
+task_finished.connect(break_once)
+results = [jobs.returns.enqueue(kind) for kind in ("uuid", "nan", "number")]
+work()
+assert retry_tasks.propose() == 0 and jobs.calls == ["uuid", "nan", "number"]
+assert [jobs.returns.get_result(each.id).return_value for each in results] == [None, None, 7]
+""")
+    assert "has returned and counts as successful, although builtins.TypeError" in logged
+
+
+def test_a_worker_that_was_frozen_does_not_record_its_failure_over_later_events(run):
+    run("""
+from django.tasks.signals import task_started
+
+for later in ({"status": "SUCCESSFUL"}, {"started_at": timezone.now() + timedelta(hours=1)}):
+    def freeze(task_result, **kwargs):
+        rows.update(**later)
+
+    rows.all().delete()
+    jobs.fails.enqueue("")
+    task_started.connect(freeze)
+    work()
+    assert (rows.get().status, rows.get().traceback) == (later.get("status", "RUNNING"), "")
 """)
 
 

@@ -1,0 +1,57 @@
+"""Runs tasks in a test's own thread and transaction, for `raft_inline` (parts.py)."""
+
+from datetime import datetime, timedelta
+from typing import Any, Final
+
+from django.db.models import Min, QuerySet
+from django.utils import timezone
+lazy from django_tasks_db.management.commands.db_worker import Worker
+
+from raftlog.contrib.tasks.commands import retry_tasks
+from raftlog.contrib.tasks.requirements import task_model
+from raftlog.contrib.tasks.unfinished import find_unfinished
+
+WORKER_ID: Final = "raft_inline"
+
+
+def run_tasks() -> list[Any]:
+    return _run(task_model().objects.ready())
+
+
+def next_retry_time() -> datetime | None:
+    times = [_retries().filter(status="READY").aggregate(first=Min("run_after"))["first"]]
+    unfinished = find_unfinished()
+    if (unfinished.retryable | unfinished.to_settle).exists():
+        times.append(timezone.now().replace(second=0, microsecond=0) + timedelta(minutes=1))  # as `retry_tasks` runs
+    return min(filter(None, times), default=None)
+
+
+def run_retries() -> None:
+    now = timezone.now()
+    if now.second == now.microsecond == 0:
+        retry_tasks()
+    _run(_retries().ready())
+
+
+def _retries() -> Any:
+    return task_model().objects.filter(worker_ids__0__isnull=False)
+
+
+def _run(tasks: QuerySet[Any]) -> list[Any]:
+    """The worker's own loop would close the test's connection."""
+    worker = Worker(
+        queue_names=["*"],
+        excluded_queue_names=[],
+        backend_name="",
+        worker_id=WORKER_ID,
+        interval=0,
+        batch=True,
+        startup_delay=False,
+        max_tasks=None,
+    )
+    results = []
+    while row := tasks.first():
+        row.claim(WORKER_ID)
+        worker.run_task(row)
+        results.append(row.task_result)
+    return results
