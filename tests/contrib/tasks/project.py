@@ -1,6 +1,9 @@
 """A project of one host with django-tasks-db, whose tasks are in the module `jobs`."""
 
+import re
+
 from tests.lone_process import run_alone
+from tests.recipes import ROOT
 
 APPS = ["django_tasks_db", "raftlog.contrib.tasks"]
 SETTINGS = "\nTASKS = {'default': {'BACKEND': 'django_tasks_db.DatabaseBackend'}}\n"
@@ -30,6 +33,12 @@ def start(task, minutes_ago):
     rows.filter(pk=row.pk).update(started_at=timezone.now() - timedelta(minutes=minutes_ago))
     return row
 """
+
+
+def booking_files():
+    """Return the files of the guide's booking, by path."""
+    guide = (ROOT / "docs/howto/effects.md").read_text()
+    return dict(re.findall(r"<!-- file: (\S+) -->\n```python\n(.*?)```", guide, re.DOTALL))
 
 
 def run_project(directory, jobs, program, settings="", status=0):

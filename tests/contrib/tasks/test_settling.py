@@ -1,13 +1,11 @@
 """`on_exhausted` runs once, and the guide's booking can be tested as it is printed."""
 
-import re
 from functools import partial
 
 import pytest
 
-from tests.contrib.tasks.project import APPS, SETTINGS, run_project
+from tests.contrib.tasks.project import APPS, SETTINGS, booking_files, run_project
 from tests.lone_process import run_alone
-from tests.recipes import ROOT
 
 pytestmark = pytest.mark.long("deployment")
 
@@ -132,12 +130,6 @@ for parameters, name, expected in [
     assert re.search(expected, found), found
 """
     run(program)
-
-
-def booking_files():
-    return dict(
-        re.findall(r"<!-- file: (\S+) -->\n```python\n(.*?)```", (ROOT / "docs/howto/effects.md").read_text(), re.S)
-    )
 
 
 MORE_TESTS = """

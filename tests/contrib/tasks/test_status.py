@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.contrib.tasks.test_retries import APPS, SETTINGS
+from tests.contrib.tasks.project import APPS, SETTINGS
 from tests.lone_process import run_alone
 
 pytestmark = pytest.mark.long("integration")
