@@ -68,7 +68,8 @@ from raftlog.exceptions import RaftlogError
 while True:
     with contextlib.suppress(RaftlogError):
         now, tasks = timezone.now(), DBTaskResult.objects
-        tasks.filter(status="RUNNING", started_at__lt=now - timedelta(seconds=4)).update(started_at=now - timedelta(hours=1))
+        silent = tasks.filter(status="RUNNING", started_at__lt=now - timedelta(seconds=4))
+        silent.update(started_at=now - timedelta(minutes=11))
         retry_tasks.propose()
         tasks.filter(status="READY", run_after__gt=now, task_path__endswith="pay").update(run_after=now)
     time.sleep(0.5)
@@ -84,7 +85,7 @@ tasks, bookings = DBTaskResult.objects, Booking.objects
 UNDECIDED = "bookings.filter(seat__isnull=False, is_paid=False).count() + tasks.filter(status='RUNNING').count()"
 
 
-@pytest.mark.parametrize("setup", SETUPS)
+@pytest.mark.parametrize("setup", [SETUPS[1], SETUPS[2]])  # each engine and each alias once
 def test_each_booking_ends_paid_or_released_once_with_any_payment_refunded(tmp_path, setup):
     settings = recipe("docs/howto/recipes.md", "settings").partition("CACHES")[0]
     settings += recipe("docs/howto/effects.md", "settings") + "INSTALLED_APPS += ['booking']"
@@ -123,7 +124,9 @@ def test_each_booking_ends_paid_or_released_once_with_any_payment_refunded(tmp_p
         paid = {key for key, seat, is_paid in bookings if seat and is_paid}
         released = {key for key, seat, is_paid in bookings if not seat and not is_paid}
         assert len(paid) + len(released) == BOOKINGS
-        assert {key for key, _, _ in bookings if key % 3 == 0} <= released and len(paid) > BOOKINGS / 2
-        assert paid <= set(noted("charge")) and set(noted("refund")) == released
+        assert {key for key, _, _ in bookings if key % 3 == 0} <= released
+        assert len(paid) > BOOKINGS / 2
+        assert paid <= set(noted("charge"))
+        assert set(noted("refund")) == released
         calls = "[call.arguments['booking_id'] for call in raftlog.history() if call.command == 'booking.release']"
         assert Counter(evaluate(host, STATE, calls)) == dict.fromkeys(released, 1)
