@@ -23,6 +23,7 @@ CHILDREN: Final = (
     "runtime",
     "singleton",
     "snapshots",
+    "tasks",
     "transport",
     "transport.websockets",
     "waits",

@@ -69,8 +69,10 @@ INTERNAL_EXCEPTIONS = {
     "exceptions.proposals.NodeUnavailable",
     "exceptions.proposals.NotLeader",
 }
-# A lock ends with the transaction of a TestCase, and outlasts that of an admin action.
+# A lock ends with the transaction of a TestCase, outlasts that of an admin action, and ends with an interrupted task.
 LOCK_SCOPE = {
+    "client.interruptible",
+    "client.interruptible.current_work",
     "client.beside_default.writes",
     "client.beside_default.writes.defer_past_action",
     "django_internals.transactions",

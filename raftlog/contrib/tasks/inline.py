@@ -7,9 +7,9 @@ from django.db.models import Min, QuerySet
 from django.utils import timezone
 lazy from django_tasks_db.management.commands.db_worker import Worker
 
-from raftlog.contrib.tasks.commands import retry_tasks
 from raftlog.contrib.tasks.requirements import task_model
 from raftlog.contrib.tasks.unfinished import find_unfinished
+lazy from raftlog.contrib.tasks.commands import retry_tasks
 
 WORKER_ID: Final = "raft_inline"
 

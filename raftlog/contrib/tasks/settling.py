@@ -1,4 +1,7 @@
-"""Settles a task that has used up its attempts, by scheduling its `on_exhausted` in the transaction that marks it."""
+"""Settles a task that has used up its attempts, by scheduling its `on_exhausted` in the transaction that marks it.
+
+Rule: tasks.
+"""
 
 import inspect
 from collections.abc import Iterator

@@ -1,8 +1,5 @@
 """Real nodes mail a real SMTP server, with the default timeouts. These tests mostly wait."""
 
-import email
-import email.policy
-import queue
 import socket
 
 import pytest
@@ -11,25 +8,13 @@ from aiosmtpd.controller import Controller
 from raftlog.contrib.alerts.mailer import REPORT_INTERVAL
 from raftlog.contrib.alerts.tracker import BEGINS_AFTER, ENDS_AFTER
 from raftlog.testing.processes import free_ports
+from tests.contrib.alerts.inbox import Inbox
 from tests.hosts import TIMEOUT, HostCluster
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.processes, pytest.mark.long("deployment"), pytest.mark.timeout(900)]
 
 UNTIL_MAILED = BEGINS_AFTER + 3 * REPORT_INTERVAL
-
-
-class Inbox(queue.Queue):
-    async def handle_DATA(self, server, session, envelope):
-        self.put(email.message_from_bytes(envelope.content, policy=email.policy.default))
-        return "250 OK"
-
-    def next_body(self):
-        return self.get(timeout=TIMEOUT).get_content()
-
-    def assert_stays_empty(self, seconds):
-        with pytest.raises(queue.Empty):
-            pytest.fail(str(self.get(timeout=seconds)))
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from raftlog.contrib.alerts import mailer
 from raftlog.contrib.alerts.mailer import REPORT_INTERVAL, Mailer
 from raftlog.contrib.alerts.shared_state import FILE_NAME, AlertState, Flag
 from raftlog.testing.processes import free_ports
-from tests.contrib.alerts.test_mail import Inbox
-from tests.contrib.alerts.test_tracker import NO_LEADER, cluster
+from tests.contrib.alerts.inbox import Inbox
+from tests.contrib.alerts.reports import NO_LEADER, cluster
 from tests.operations.status.reports import REFUSED
 from tests.operations.status.reports import settings as raft_settings
 

@@ -11,22 +11,12 @@ from raftlog.contrib.alerts.shared_state import FILE_NAME, StoredState
 from raftlog.contrib.alerts.tracker import Tracker
 from raftlog.operations.node_context import NodeContext
 from raftlog.operations.status.conditions import describe_condition
-from tests.operations.status.reports import REFUSED, report_of, settings, status
+from tests.contrib.alerts.reports import NO_LEADER, cluster
+from tests.operations.status.reports import REFUSED, settings
 
 FULL_DISK = {"disk": {"free": 1, "total": 100}}
 FAILED_CALL = {"warnings": [{"code": "failed_calls", "text": "1 scheduled call has failed"}]}
 DIVERGED = {"problems": [{"code": "diverged", "text": "the database has diverged"}]}
-NO_LEADER = {"role": "follower", "leader_id": ""}
-
-
-def cluster(**changes):
-    """The report of a, b and c, of which b leads. Each change is an error, or fields of that node's status."""
-    answers = {}
-    for node_id in "abc":
-        change = changes.get(node_id, {})
-        usual = {"uptime": 1000, "role": "leader" if node_id == "b" else "follower"}
-        answers[node_id] = change if isinstance(change, Exception) else status(node_id, **usual | change)
-    return report_of(settings(), **answers)
 
 
 class Inbox:
