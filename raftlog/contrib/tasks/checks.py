@@ -2,8 +2,11 @@
 
 import difflib
 from collections.abc import Iterator
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from inspect import Parameter
 from typing import Final
+from uuid import UUID
 
 from django.core.checks import CheckMessage
 from django.core.exceptions import ImproperlyConfigured
@@ -20,7 +23,9 @@ from raftlog.contrib.tasks.decorator import policy_of, settling_tasks
 from raftlog.contrib.tasks.requirements import APP, QUEUE_APP, task_model
 from raftlog.contrib.tasks.settling import parameters_of
 
-_SAMPLES: Final = {int: 1, float: 1.5, bool: True}  # a str may stand for an enum's value, so no sample would do
+_SAMPLES: Final = {int: 1, float: 1.5, bool: True}
+_JSON: Final = _SAMPLES | {str: "text", list: [], dict: {}}
+_NOT_JSON: Final = (UUID(int=0), Decimal(), date.min, datetime.min, time.min, timedelta(), b"")
 
 
 def find_problems(settings: Settings) -> Iterator[CheckMessage]:
@@ -67,12 +72,20 @@ def _mismatches(parameters: list[Parameter], command: CommandFunction) -> Iterat
             yield f"does not take {str(each.replace(annotation=each.empty, default=each.empty))!r}"
         elif not _accepts_default(command, each):
             yield f"cannot take the default of {each.name!r}"
-        elif any(
-            each.annotation is kind and not _accepts(command, each.name, value) for kind, value in _SAMPLES.items()
-        ):
-            yield f"takes no {each.annotation.__name__} for {each.name!r}"
+        elif kind := _refused_type(command, each):
+            yield f"takes no {kind} for {each.name!r}"
     names = {each.name for each in parameters}
     yield from (f"requires {name!r}" for name in command.arguments.required if name not in names)
+
+
+def _refused_type(command: CommandFunction, parameter: Parameter) -> str | None:
+    """A sample of a text proves nothing about an enum or a Literal, but it does about a UUID or a date."""
+    name = parameter.name
+    is_scalar = any(_accepts(command, name, value) for value in _NOT_JSON)
+    for kind, value in (_JSON if is_scalar else _SAMPLES).items():
+        if parameter.annotation is kind:
+            return None if _accepts(command, name, value) else kind.__name__
+    return "JSON" if is_scalar and not any(_accepts(command, name, value) for value in _JSON.values()) else None
 
 
 def _accepts_default(command: CommandFunction, parameter: Parameter) -> bool:

@@ -60,8 +60,8 @@ def _encode_call(name: str, row: Any) -> bytes:
     differing = without_defaults(theirs, {key: value for key, value in defaults.items() if key in theirs})
     try:
         return codec.encode_command(name, differing | given)
-    except codec.CannotEncode:  # a default, which the system check has reported
-        return codec.encode_command(name, given)
+    except codec.CannotEncode as error:  # no command takes this argument, so only the call fails
+        return codec.encode_command(name, {f"unusable argument of the task {row.pk}": str(error)})
 
 
 def _task_of(row: Any) -> Any:

@@ -10,7 +10,7 @@ from tests.lone_process import run_alone
 pytestmark = pytest.mark.long("deployment")
 
 JOBS = """
-import uuid
+import datetime, decimal, enum, uuid
 from django.tasks import task
 from raftlog import command
 from raftlog.contrib.tasks import repeatable
@@ -18,6 +18,13 @@ from raftlog.contrib.tasks import repeatable
 @command
 def release(seat: str, price: int = 0, note: str = "") -> list:
     return [seat, price, note]
+
+class Kind(enum.StrEnum):
+    SEAT = "seat"
+
+@command
+def typed(key: uuid.UUID | None, price: decimal.Decimal, day: datetime.date | int, kind: Kind) -> None:
+    pass
 
 @task(takes_context=True)
 @repeatable(attempts=2, on_exhausted=release)
@@ -91,13 +98,14 @@ assert not calls() and count_tasks().exhausted == {"jobs.pay_once": 1}
     run(CALLS + program)
 
 
-def test_arguments_of_an_earlier_release_fail_the_call_and_not_the_settling(run):
-    program = """
+@pytest.mark.parametrize("arguments", [("12A", "removed since"), (2**70,)])
+def test_arguments_that_do_not_fit_fail_the_call_and_not_the_settling(run, arguments):
+    program = f"""
 from raftlog.testing.inline import Inline
 from django.db import connection
 connection.close()  # it is bound to the node's log
 with Inline() as inline:
-    jobs.pay_once.enqueue("12A", "removed since")
+    jobs.pay_once.enqueue(*{arguments})
     jobs.pay_once.enqueue("12B")
     assert [result.status for result in inline.run_tasks()] == ["FAILED", "FAILED"]
     inline.travel(7200)
@@ -123,6 +131,7 @@ for parameters, name, expected in [
     ("place", "jobs.release", "does not take 'place', and requires 'seat'"),
     ("seat, **rest", "jobs.release", "does not take '..rest'"),
     ("seat: int", "jobs.release", "takes no int for 'seat'"),
+    ("key, price: str, day, kind: str", "jobs.typed", "but takes no JSON for 'key', and takes no str for 'price'[.]"),
     ("seat, note=object()", "jobs.release", "cannot take the default of 'note'"),
 ]:
     exec(f"@task\\n@repeatable(on_exhausted={name!r})\\ndef other({parameters}): pass", vars(jobs))
