@@ -32,6 +32,7 @@ RETRY_INTERVAL: Final = 0.05  # seconds between attempts to reach a node that is
 
 
 _is_for_commands: ContextVar[bool] = ContextVar("raftlog_claims_for_commands", default=False)
+_this_thread: Final = threading.local()  # `latest` is the HeldWriteLock that it has last asked for
 
 
 @contextmanager
@@ -147,6 +148,13 @@ class HeldWriteLock:
             self._proposer.release_write_lock(self.claim.key)
 
 
+def abandon_write_lock() -> None:
+    """Release this thread's lock, even if taking or releasing it was interrupted. Close its connections first."""
+    if (held := vars(_this_thread).pop("latest", None)) is not None:
+        held.is_released = False  # the node may not have been told
+        held.release()
+
+
 def lost(reason: str) -> WriteLockLost:
     return WriteLockLost(
         f"the transaction lost the cluster's write lock and was rolled back ({reason}). That happens if its process is "
@@ -190,7 +198,7 @@ class ClusterWriteLocks:
             claim = WriteLockClaim(
                 key, owner(), timeout, leader_timeout, is_schema_lock, is_for_commands=_is_for_commands.get()
             )
-            held = HeldWriteLock(session, sequence, claim)
+            held = _this_thread.latest = HeldWriteLock(session, sequence, claim)
             if claim.is_schema_lock:  # the claim must not keep other proposals unacknowledged
                 session.forget(sequence)
             try:

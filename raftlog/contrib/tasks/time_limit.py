@@ -25,8 +25,11 @@ class TaskTimedOut(BaseException):
     """Not an Exception, which the task's own retry loop might catch. `db_worker` records it as a failure."""
 
 
-class _Interruption(SystemExit):
-    """psycopg cancels its query only for a SystemExit or a KeyboardInterrupt. It must not reach the task's caller."""
+class _Interruption(KeyboardInterrupt):
+    """It must not reach the task's caller.
+
+    psycopg cancels its query only for this class or a SystemExit, which ends the process if C code prints it.
+    """
 
 
 def timed_out(name: str, seconds: float) -> TaskTimedOut:

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from django.db import InterfaceError, OperationalError, connections, router, transaction
 
+from raftlog.client.write_lock import abandon_write_lock
 from raftlog.contrib.tasks.attempt import GRACE, POLL_INTERVAL, Attempt, is_raftlogs
 from raftlog.contrib.tasks.decorator import policy_of_function
 from raftlog.contrib.tasks.time_limit import TaskTimedOut, is_supervised, timed_out
@@ -115,6 +116,7 @@ class Supervisor:
             while self._attempt.other_threads():
                 clock.sleep(POLL_INTERVAL)
             _replace_connections()
+            abandon_write_lock()
         self._watchdog.stop()
         faulthandler.cancel_dump_traceback_later()
         is_supervised.set(False)

@@ -11,7 +11,7 @@ from tests.processes.postgresql_databases import node_databases
 pytestmark = pytest.mark.long("deployment")
 
 JOBS = """
-import asyncio, re, time
+import asyncio, ctypes, re, time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from asgiref.sync import sync_to_async
@@ -43,6 +43,10 @@ def in_own_pool(work=query):
 def swallowing():
     with suppress(BaseException):
         time.sleep(60)
+    time.sleep(60)
+
+def printing():
+    ctypes.pythonapi.PyRun_SimpleString(b"import time; time.sleep(60)")  # C code that prints what it cannot raise
     time.sleep(60)
 
 def outlast_the_limit():
@@ -112,6 +116,36 @@ for task, way in [*((jobs.hangs, way) for way in ways), (jobs.awaits, "query")]:
 assert jobs.held == [True] and not rows.filter(queue_name="lost")
 """
     run_project(tmp_path, JOBS, program + NO_QUERY_RUNS, database)
+
+
+def test_the_worker_goes_on_if_an_extension_prints_the_interruption(tmp_path):
+    # After printing a KeyboardInterrupt, Python would change the status of a normal exit.
+    run_project(tmp_path, JOBS, "jobs.hangs.enqueue('printing'); work(); import os; os._exit(0)")
+    run_project(tmp_path, JOBS, "assert rows.get().status == 'FAILED'")
+
+
+def test_the_worker_releases_a_write_lock_that_its_connection_never_got(tmp_path):
+    program = """
+import gc, time
+from raftlog.client.write_lock import ClusterWriteLocks
+
+def interrupted():
+    keep = ClusterWriteLocks._keep
+    def keep_slowly(*arguments):
+        ClusterWriteLocks._keep = keep
+        keep(*arguments)
+        time.sleep(60)
+    ClusterWriteLocks._keep = keep_slowly
+    with jobs.transaction.atomic():
+        rows.update(queue_name="lost")
+
+gc.disable()
+jobs.WAYS["interrupted"] = interrupted
+jobs.hangs.enqueue("interrupted")
+work()
+assert rows.get().status == "FAILED"
+"""
+    run_project(tmp_path, JOBS, program, "DATABASES['default']['OPTIONS'] = {'timeout': 1}")
 
 
 @pytest.mark.parametrize(
