@@ -177,7 +177,7 @@ class Inline(InlineProposer):
     def run_tasks(self) -> list[Any]:
         """Run the due tasks of django-tasks-db, including those that they enqueue, and return their `TaskResult`s.
 
-        A task's exception is recorded in its result, as in `db_worker`.
+        A task's exception is recorded in its result. As usual, a failed query breaks a test's own transaction.
 
         Raises:
             ImproperlyConfigured: `raftlog.contrib.tasks` is not in `INSTALLED_APPS`.

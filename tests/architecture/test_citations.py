@@ -15,7 +15,7 @@ DEFINITION = re.compile(r"^[ ]*(?:def|async def|class) (\w+)", re.MULTILINE)
 
 DIRECTORIES = ("benchmarks", "demo_site", "docs", "raftlog", "tests")
 # The projects and apps of the tutorials.
-USERS_DIRECTORIES = ("catalog/", "flags/", "mysite/", "project/", "shop/")
+USERS_DIRECTORIES = ("booking/", "catalog/", "flags/", "mysite/", "project/", "shop/")
 # Other files that the reader writes, and those of Django and PostgreSQL.
 OTHER_FILES = {"test_NAME.py", "test_deterministic.py", "test_shop.py", "runtests.py", "test_setup.sql"}
 # Functions of Django, of SQL and of the pages' examples.
