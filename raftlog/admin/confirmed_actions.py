@@ -3,19 +3,21 @@
 import datetime
 from typing import Any, ClassVar, Final
 
-from django.contrib import admin
+from django.contrib import admin, messages
 from django.contrib.admin.helpers import ACTION_CHECKBOX_NAME
 from django.contrib.admin.options import ActionLocation
 from django.db import connections, transaction
 from django.db.models import QuerySet
-from django.http import HttpRequest, HttpResponse
+from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
 from django.template.response import TemplateResponse
 from django.urls import URLPattern
 from django.utils import formats, timezone
+from django.utils.translation import gettext as _
 
 from raftlog.admin.base import ReadOnlyAdmin
 from raftlog.commands.context import EPOCH
 from raftlog.conf import current_settings
+from raftlog.exceptions.database import DatabaseLocked, TransactionConflict
 
 # Every process imports the admin, but few show these pages.
 lazy from raftlog.commands.scheduling.schedule_table import operator_transaction
@@ -32,7 +34,7 @@ class ConfirmedActionsAdmin(ReadOnlyAdmin):
 
     class Media:
         css: ClassVar = {"all": ["raftlog/scheduled.css"]}
-        js = ("raftlog/submit_once.js",)
+        js = ("raftlog/submit_once.js", "raftlog/labelled_cells.js")
 
     def get_urls(self) -> list[URLPattern]:
         """With ATOMIC_REQUESTS, an action would have read first, and could not wait for the running call."""
@@ -49,6 +51,15 @@ class ConfirmedActionsAdmin(ReadOnlyAdmin):
         """Leave out the site's global actions, because an export would show the values that the pages hide."""
         actions = super().get_actions(request, action_location=action_location)
         return {name: action for name, action in actions.items() if name in (self.actions or ())}
+
+    def response_action(self, request: HttpRequest, *args: Any, **kwargs: Any) -> Any:
+        """The leader's release may let the running call take longer than this one's, by which an action waits."""
+        try:
+            return super().response_action(request, *args, **kwargs)
+        except DatabaseLocked, TransactionConflict:
+            text = _("A command is still running, so this could not be finished. Check the list, and try again.")
+            self.message_user(request, text, messages.ERROR)
+            return HttpResponseRedirect(request.get_full_path())
 
     def has_cancel_permission(self, request: HttpRequest) -> bool:
         return self.has_view_permission(request) and admin.ModelAdmin.has_delete_permission(self, request)

@@ -21,6 +21,7 @@ from django.template.loader import render_to_string
 from django.utils.translation import gettext as _
 
 from raftlog.admin import tickets
+from raftlog.admin.member_history import history_context
 from raftlog.admin.pages import TIMEOUT, node_not_responding, path_of, report_of_cluster, rights_of
 from raftlog.admin.tabs import module_of
 from raftlog.admin.tickets import Ticket
@@ -138,7 +139,10 @@ def fragment(page: str, report: ClusterReport, rights: set[str]) -> str:
     context = module_of(page).fragment_context(report)
     context["rights"] = rights
     context |= {"may_change": "change_members" in rights, "may_transfer": "transfer_leadership" in rights}
-    return render_to_string(f"admin/raftlog/cluster/_{page}.html", context)
+    html = render_to_string(f"admin/raftlog/cluster/_{page}.html", context)
+    if page == "members" and not report.runs_in_clients:  # the standalone dashboard must not show who made a change
+        html += render_to_string("admin/raftlog/cluster/_member_history.html", history_context())
+    return html
 
 
 def poll(request: HttpRequest, page: str) -> JsonResponse:

@@ -16,6 +16,7 @@ import msgspec
 from django import forms
 from django.apps import apps
 from django.db.models import Model
+from django.utils.text import smart_split, unescape_string_literal
 from django.utils.translation import gettext_lazy as _
 
 from raftlog import parts
@@ -94,7 +95,7 @@ class LogFilter:
         self._visible = visibility_for(access)
         # Each word of the search, and the keys of the users with that name. An entry has only its actor's key.
         self._words = {
-            word.lower(): users_named(access, word) if self._visible.arguments else [] for word in wanted["q"].split()
+            word.lower(): users_named(access, word) if self._visible.arguments else [] for word in _terms(wanted["q"])
         }
         model, key = wanted["model"], wanted["object"]
         # Asking first also exempts a row from the limit on lookups in a large entry.
@@ -218,6 +219,14 @@ def _stored_forms(model: type[Model], key: str) -> list[Any]:
     return [key, value] if isinstance(value, int | str) and not isinstance(value, bool) else []
 
 
+def _terms(query: str) -> Iterator[str]:
+    """Split a search as the admin does, where quotes keep a phrase together."""
+    for term in smart_split(query):
+        is_quoted = len(term) > 1 and term[0] in "\"'" and term[-1] == term[0]
+        if term := unescape_string_literal(term) if is_quoted else term:
+            yield term
+
+
 def _mentions(item: dict[str, Any], word: str) -> bool:
     return any(_has_word(value, word) for value in _searched_values(item))
 
@@ -240,7 +249,7 @@ def _leaves(value: Any) -> Iterator[Any]:
 def _has_word(value: Any, word: str) -> bool:
     if type(value) in (str, Decimal, datetime.date):
         return word in str(value).lower()
-    return type(value) in (int, uuid.UUID) and word == str(value)
+    return type(value) in (int, float, uuid.UUID) and word == str(value)
 
 
 def _needles(word: str) -> list[bytes]:
@@ -248,6 +257,8 @@ def _needles(word: str) -> list[bytes]:
     needles = [max(re.split(r"[^\x00-\x7f]", word), key=len).encode()]  # bytes.lower() only knows ASCII
     with suppress(ValueError, OverflowError):
         needles.append(msgspec.msgpack.encode(int(word)).lower())
+    with suppress(ValueError):
+        needles.append(msgspec.msgpack.encode(float(word)).lower())
     with suppress(ValueError):
         needles.append(uuid.UUID(word).bytes.lower())
     return needles

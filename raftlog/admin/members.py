@@ -54,8 +54,7 @@ class AddressField(forms.CharField):
         try:
             return addresses.clean_address(super().clean(value))
         except ValueError as error:
-            message = _("%(error)s. Use ws://host:port or wss://host:port.")
-            raise forms.ValidationError(message, params={"error": error}) from error
+            raise forms.ValidationError(_("This is not an address: %(error)s."), params={"error": error}) from error
 
 
 class NodeForm(forms.Form):
@@ -73,7 +72,11 @@ class NodeForm(forms.Form):
 class ReplaceForm(forms.Form):
     node_id = forms.CharField(widget=forms.HiddenInput)
     by = forms.CharField(max_length=NODE_ID_LENGTH, label=_("ID of the new node"))
-    address = AddressField(max_length=200, label=_("Address of the new node"))
+    address = AddressField(
+        max_length=200,
+        label=_("Address of the new node"),
+        help_text=_("Its ADDRESS: ws://host:port or wss://host:port."),
+    )
 
 
 # The actions for which something is typed.
@@ -211,7 +214,7 @@ def act(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
     except RaftlogError as error:
         if not (is_confirmed and has_taken_effect(action, data)):
             return show_refusal(request, context, form, title, error)
-    messages.success(request, _("%(change)s: started. This page shows the progress.") % {"change": title})
+    messages.success(request, _("%(change)s: accepted by the leader.") % {"change": title})
     return HttpResponseRedirect(request.path)  # works with any AdminSite
 
 

@@ -34,7 +34,7 @@ class ScheduleAdmin(ConfirmedActionsAdmin):
     def cron(self, record: Schedule) -> str:
         if not record.expression:
             return self.get_empty_value_display()
-        return format_html("<code>{}</code> {}", record.expression, record.time_zone)
+        return format_html("<span><code>{}</code> {}</span>", record.expression, record.time_zone)
 
     @admin.display(description=_("last outcome"))
     def last_outcome(self, record: Schedule) -> str:

@@ -9,7 +9,7 @@ def parse_address(address: str) -> tuple[str, str, int]:
     """ws://host:port -> (scheme, host, port). Raises ValueError, which says what is wrong."""
     parts = urlsplit(address)
     if parts.scheme not in ("ws", "wss"):
-        raise ValueError(f"it must begin with ws:// or wss://, not with {parts.scheme or 'a host'}")
+        raise ValueError("it must begin with ws:// or wss://")
     if not parts.hostname:
         raise ValueError("the host is missing")
     try:

@@ -1,16 +1,19 @@
 """Template tags and filters for the cluster's admin pages: `{% load raftlog_cluster %}`. They are thread-safe."""
 
 import re
+from datetime import UTC, datetime, timedelta
 from typing import Any
 
 from django import template
 from django.apps import apps
 from django.utils.html import escape
 from django.utils.safestring import SafeString
+from django.utils.timesince import timesince
+from django.utils.translation import gettext as _
 from rich.filesize import decimal
 
 from raftlog.operations.status import cells
-from raftlog.utils import hints
+from raftlog.utils import clock, hints
 
 register = template.Library()
 register.filter(cells.role_word)
@@ -36,6 +39,13 @@ def size_or_dash(value: Any) -> str:
 def milliseconds(value: Any) -> str | None:
     """Format a duration given in seconds, or return None if it is unknown."""
     return cells.milliseconds(value or None)
+
+
+@register.filter
+def age(moment: datetime) -> str:
+    """Like Django's `timesince`, which says "0 minutes" at first."""
+    now = datetime.fromtimestamp(clock.wall_microseconds() / 1e6, UTC)
+    return timesince(moment, now) if now - moment >= timedelta(minutes=1) else _("less than a minute")
 
 
 @register.filter

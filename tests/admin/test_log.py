@@ -98,6 +98,13 @@ def test_the_search_finds_the_same_with_and_without_its_shortcut(bank, permissio
     assert {text: bank.indices(f"q={text}", permissions) for text in expected} == expected
 
 
+def test_a_search_finds_a_float_and_a_quoted_phrase(pages):
+    values = [{"amount": 12.5, "memo": "first try"}, {"amount": 12, "memo": "try first"}]
+    pages.payloads += [call("shop.note", each) for each in values]
+    expected = {"12.5": [1], '"first try"': [1], "'try first' 12": [2], "first try": [2, 1], '""': [2, 1]}
+    assert {text: pages.indices(f"q={text}") for text in expected} == expected
+
+
 def test_a_search_takes_text_and_no_pattern(pages):
     """This regular expression would hold the interpreter's lock for years. The node would stand still."""
     pages.payloads += [call("shop.note", {"text": "a" * 40 + "!"}), call("shop.note", {"text": "(A+)+$"})]
@@ -260,7 +267,7 @@ def test_raftlogs_own_tables_appear_only_with_the_bookkeeping(pages):
 
 def test_the_first_entry_has_no_date(pages):
     pages.payloads.append(NO_OP_PAYLOAD)
-    assert pages.rows("?kind=all") == ["1 No-op – – –"]
+    assert pages.rows("?kind=all") == ["1 No-op – – not recorded"]
 
 
 def test_a_renamed_column_is_hidden_only_if_it_may_have_become_a_secret(pages):

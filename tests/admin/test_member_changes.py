@@ -83,7 +83,7 @@ def test_a_confirmation_counts_only_voters_that_are_up(post, data, after):
 )
 def test_a_confirmation_that_is_sent_twice_reports_the_success(post, data):
     for _ in range(2):
-        assert ": started." in post(**data, confirmed="yes")
+        assert ": accepted by the leader." in post(**data, confirmed="yes")
 
 
 def test_a_refusal_is_no_success_and_keeps_the_case_of_a_node_id(post):

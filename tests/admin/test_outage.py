@@ -45,11 +45,16 @@ def request_for(rf, url, user):
         ("/shop/", User(is_staff=True, is_superuser=True), False),
     ],
 )
-def test_only_the_staff_learn_that_most_hosts_are_unreachable(outage, rf, url, user, is_told):
+def test_only_the_staff_learn_that_there_is_no_majority(outage, rf, url, user, is_told):
     response = unavailable(request_for(rf, url, user), ReadNotConfirmed("use max_staleness()"), Effects())
     text = response.content.decode()
     assert response.status_code == 503
-    assert [each in text for each in ("Most hosts", "dashboard-url", "max_staleness")] == [is_told, is_told, False]
+    phrases = ("cannot reach a majority", "dashboard-url", "max_staleness")
+    assert [each in text for each in phrases] == [
+        is_told,
+        is_told,
+        False,
+    ]
 
 
 @pytest.mark.parametrize(
@@ -79,4 +84,4 @@ def test_a_leader_whose_majority_has_just_died_is_not_waited_for(outage, rf, mon
 def test_with_debug_the_login_page_is_told_too(outage, rf, settings):
     settings.DEBUG = True
     response = unavailable(request_for(rf, "/office/login/", AnonymousUser()), ReadNotConfirmed(""), Effects())
-    assert "Most hosts" in response.content.decode()
+    assert "cannot reach a majority" in response.content.decode()

@@ -2,6 +2,7 @@
 
 import datetime
 import types
+from unittest import mock
 
 import pytest
 from django.contrib.auth.models import Permission, User
@@ -182,6 +183,16 @@ def test_a_schedule_is_paused_and_resumed_with_the_permission_to_change_it(as_st
     assert f"Paused by {escape(user.username)} at " in client.get(url).text
     client.post(url, pause | {"action": "resume"})
     assert not Schedule.objects.get().paused_at
+
+
+def test_an_action_that_a_running_call_outlasts_asks_to_try_again(as_staff, declare, monkeypatch):
+    command = declare(lambda: None, cron="0 3 * * *")
+    periodic.advance("default", clock.wall_microseconds(), registry.schedules())
+    monkeypatch.setattr(periodic, "pause", mock.Mock(side_effect=DatabaseLocked("database is locked")))
+    pause = {"action": "pause", "_selected_action": command.name, "post": "yes"}
+    response = as_staff("view_schedule", "change_schedule").post("/admin/raftlog/schedule/", pause)
+    assert response.status_code == 302
+    assert "try again" in str(*get_messages(response.wsgi_request))
 
 
 def test_a_traceback_does_not_quote_the_failing_row(as_staff, failed):

@@ -35,10 +35,10 @@ transfer.using(schedule_key="rent").schedule(source="Ada", target="Bob", amount=
 
 
 @contextmanager
-def running_site(directory, nodes=3, **options):
+def running_site(directory, nodes=3, cluster_class=HostCluster, **options):
     """The nodes and their users."""
     services.chromium()
-    with HostCluster(nodes, directory, **options) as site:
+    with cluster_class(nodes, directory, **options) as site:
         site.begin()
         site.leader.shell(USERS)
         site.wait_all_applied(60)
@@ -86,9 +86,9 @@ class Tab:
         )
 
     def shoot(self, directory, name, *, full_page=True):
-        """A picture; into docs/images too where RAFTLOG_SCREENSHOTS is set, which is how those there were made."""
+        """Take a picture. With RAFTLOG_SCREENSHOTS, it also replaces the one of that name in docs/images."""
         self.page.screenshot(path=str(directory / f"{name}.png"), full_page=full_page)
-        if os.environ.get("RAFTLOG_SCREENSHOTS"):
+        if os.environ.get("RAFTLOG_SCREENSHOTS") and (IMAGES / f"{name}.png").exists():
             self.page.screenshot(path=str(IMAGES / f"{name}.png"), full_page=full_page)
 
 

@@ -143,7 +143,7 @@ def test_the_history_names_who_changed_the_members_and_an_outage_page_leads_to_t
     assert page.goto(admin.products).status == 503
     assert time.monotonic() - began_at < PROPOSAL_TIMEOUT
     text = page.inner_text("#content")
-    assert "Most hosts of the cluster are unreachable" in text
+    assert "This host cannot reach a majority" in text
     assert "raft dashboard-url" in text
     assert "max_staleness" not in text
     look_at(page, tmp_path / "outage")

@@ -12,7 +12,7 @@ PART: Final = "alerts"
 CONDITIONS: Final = {
     "mail_fails": Condition(
         "cannot mail a problem to ADMINS: {detail}",
-        "It retries every minute. Test the mail settings on its host with `manage.py sendtestemail --admins`.",
+        "It retries every minute. Test the mail settings with `manage.py sendtestemail --admins` on {node}.",
         is_up=True,
         is_mailed=False,
     ),

@@ -55,7 +55,7 @@ HELD_INTERVAL: Final = 0.05  # the same, while an entry is waiting for the resul
 DIAGNOSIS_TIME: Final = 3.0  # seconds allowed for finding the rows that differ
 
 REPAIR_ADVICE: Final = (
-    "Stop the node, run `manage.py raft repair --database` on its host, and start it again to rebuild its database"
+    "Stop the node, run `manage.py raft repair --database` on {node_id}, and start it again to rebuild its database"
     " from the log"
 )
 REPLACED_AFTER_DIVERGENCE: Final = (
@@ -463,7 +463,8 @@ class Comparison(Component):
             divergence = self._diagnose(name)
             text = f"this node's database has diverged {divergence}"
             if stop_serving:
-                text = f"{text}. It refuses linearizable reads and proposals. {REPAIR_ADVICE}"
+                advice = REPAIR_ADVICE.format(node_id=self._node_id)
+                text = f"{text}. It refuses linearizable reads and proposals. {advice}"
                 if not self._watch.diverge(history, text):
                     self._ask_for_restart()
                     return

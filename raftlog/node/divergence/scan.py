@@ -93,7 +93,7 @@ class Scanner(Component):
             Problem(
                 WarningCode.MAY_DIFFER,
                 f"an index of {table} differs from what this host now computes ({text}), so queries may miss rows. "
-                f"This can happen when SQLite or a function changes. {REPAIR_ADVICE}",
+                f"This can happen when SQLite or a function changes. {REPAIR_ADVICE.format(node_id=self._node_id)}",
             )
             for table, text in sorted(self._stale.items())
         ]
@@ -167,7 +167,8 @@ class Scanner(Component):
             if is_damage(error) or is_invalid_text(error):
                 self._damaged_at = clock.monotonic()
             if before_snapshot and not is_damage(error):
-                raise SnapshotError(f"the scan for edits failed: {error}. If this persists: {REPAIR_ADVICE}") from error
+                advice = REPAIR_ADVICE.format(node_id=self._node_id)
+                raise SnapshotError(f"the scan for edits failed: {error}. If this persists: {advice}") from error
             self._comparison.log_unreadable("the tables could not be scanned; the node will retry", error)
             return False
         if not tables:

@@ -402,7 +402,8 @@ def sentence(found: dict[str, Any], *, differs_otherwise: bool = False) -> str:
     if found["reference"] is None:
         return "No node could hash its rows. Fix the problems in the table, then compare again."
     if found["differences"]:
-        nodes = ", ".join(sorted({each["node"] for each in found["differences"]}))
+        differing = sorted({each["node"] for each in found["differences"]})
+        nodes = ", ".join(differing)
         if all(each["cause"] == BY_HOST for each in found["differences"]):
             return (
                 f"The rows are the same, but the values computed from them differ on {nodes}. Install one database "
@@ -411,7 +412,10 @@ def sentence(found: dict[str, Any], *, differs_otherwise: bool = False) -> str:
             )
         if not found["majority"]:
             return f"The data differs ({nodes}) and no majority agrees. Decide which copy is right before repairing."
-        return f"The data on {nodes} differs from the majority's. To rebuild it there: manage.py raft repair --database"
+        repairs = " and ".join(f"`manage.py raft repair --database` on {node_id}" for node_id in differing)
+        return (
+            f"The data on {nodes} differs from the majority's. To rebuild it, stop the node there, and run {repairs}."
+        )
     verdict = "have the same rows" if differs_otherwise else "are identical"
     text = f"{', '.join(found['identical'])} {verdict} at entry {found['index']}"
     text += f": {len(found['tables'])} tables, {rows:,} rows"

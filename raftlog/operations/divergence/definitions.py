@@ -35,7 +35,7 @@ MISSING, EXTRA, DIFFERENT = "missing", "extra", "different"
 _PHRASES: Final = {MISSING: "is missing", EXTRA: "exists only there", DIFFERENT: "has another definition"}
 _ADVICE: Final = (
     "If another program has changed that server, undo the change there, and make it through Django. Otherwise stop the "
-    "node and run `manage.py raft repair --database --from-peers` on its host"
+    "node and run `manage.py raft repair --database --from-peers` on {node_id}"
 )
 
 
@@ -79,7 +79,8 @@ class DefinitionReport(NamedTuple):
         for node_id, phrases in by_node.items():
             more = f"; and {len(phrases) - SHOWN:,} more" if len(phrases) > SHOWN else ""
             listed = "; ".join(phrases[:SHOWN]) + more
-            sentences[node_id] = f"the definitions on {node_id} differ from the other hosts': {listed}. {_ADVICE}"
+            advice = _ADVICE.format(node_id=node_id)
+            sentences[node_id] = f"the definitions on {node_id} differ from the other hosts': {listed}. {advice}"
         return sentences
 
 

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.storage import LogCompacted, RecoveryError
-from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch
+from raftlog.raft.consensus.entries import EntryBatch
 from raftlog.raft.consensus.log_base import LogBase
 from raftlog.raft.consensus.state import Role
 from raftlog.raft.server import snapshots
@@ -111,7 +111,7 @@ class CommittedLog:
 
     def append_no_op(self) -> None:
         """As the leader, add an entry that no copy of the cluster has. Raises NotProposed."""
-        self._state.call_locked(lambda raft, now: raft.propose([NO_OP_PAYLOAD], self._state.log_time(now), now))
+        self._state.call_locked(lambda raft, now: raft.propose_no_op(now))
 
     def read_fresh(self, timeout: float) -> bool:
         """After a linearizable read, this node has every entry that was committed before (§8)."""

@@ -46,8 +46,9 @@ from raftlog.commands.values import codec, named
 from raftlog.commands.values.encryption import ENCRYPTED, is_encrypted
 from raftlog.exceptions.consensus import InvalidEntry
 from raftlog.raft.consensus import entries as kinds
-from raftlog.raft.consensus.configuration import decode_configuration
+from raftlog.raft.consensus.configuration import Configuration, decode_configuration
 from raftlog.raft.consensus.entries import CLIENT_KINDS, HEADER_BYTES, WRITE_SET_KINDS, EntryBatch, client_header
+from raftlog.raft.consensus.no_op import stamp_of
 from raftlog.raft.server.ports import APPLIED
 from raftlog.utils.redaction import OMITTED
 from raftlog.utils.times import format_log_time
@@ -125,7 +126,7 @@ def describe_position(index: int, term: int, log_time: int) -> dict[str, Any]:
 def describe_entry(
     index: int, payload: bytes, columns_of: ColumnsOf, visible: Visibility, first_key: int = 0
 ) -> list[dict[str, Any]]:
-    """Describe one entry like describe(), but without its term and time. Apply has assigned `first_key`, if any."""
+    """Describe one entry like describe(), but without its term and log time. Apply has assigned `first_key`, if any."""
     kind = payload[0]
     entry: dict[str, Any] = {"index": index, "kind": KIND_NAMES.get(kind, f"kind {kind}"), "bytes": len(payload)}
     try:
@@ -144,7 +145,9 @@ def describe_entry(
                 return calls
             entry |= _actor(write_set.actor, visible) | _write_set(write_set, columns_of, visible)
         elif kind == kinds.CONFIGURATION:
-            entry["members"] = _members(payload)
+            entry |= _configuration(decode_configuration(payload))
+        elif kind == kinds.NO_OP:
+            entry |= _own_time(stamp_of(payload).time)
         elif kind == kinds.FEATURE_VERSION:
             entry["feature_version"] = features.decode(payload)
     except (InvalidEntry, msgspec.DecodeError, IndexError, UnicodeDecodeError) as error:
@@ -160,14 +163,23 @@ def _fill_in_keys(write_set: WriteSet, first_key: int, columns_of: ColumnsOf) ->
                 row[columns.key[0]] = key
 
 
+def _own_time(time: int) -> dict[str, Any]:
+    """The log time of a no-op or a configuration is only that of the last write before it."""
+    return {"time": format_log_time(time)} if time else {"is_undated": True}
+
+
 def time_of(entry: dict[str, Any]) -> datetime.datetime | None:
-    """Return a described entry's log time, or None for the first entry of a cluster, which no leader has dated."""
+    """Return a described entry's time, or None if it has none."""
     moment = datetime.datetime.fromisoformat(entry["time"])
-    return moment if moment.timestamp() else None
+    return moment if moment.timestamp() and not entry.get("is_undated") else None
 
 
-def _members(payload: bytes) -> dict[str, Any]:
-    configuration = decode_configuration(payload)
+def _configuration(configuration: Configuration) -> dict[str, Any]:
+    transfer = {"transfer_to": configuration.transfer_to} if configuration.transfer_to else {}
+    return {"members": _members(configuration), **transfer, **_own_time(configuration.changed_at)}
+
+
+def _members(configuration: Configuration) -> dict[str, Any]:
     return {
         "voters": list(configuration.voters),
         "outgoing": list(configuration.outgoing),
@@ -373,6 +385,8 @@ def summary_of(entry: dict[str, Any]) -> str:
         return "; ".join(map(change_line, entry["changes"])) or "changes nothing"
     if "feature_version" in entry:
         return f"raised to {entry['feature_version']}"
+    if "transfer_to" in entry:
+        return f"transfer of leadership to {entry['transfer_to']} requested"
     if "members" in entry:
         members = entry["members"]
         parts = [f"{name} {', '.join(members[name])}" for name in ("voters", "outgoing", "learners") if members[name]]

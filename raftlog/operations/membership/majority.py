@@ -49,5 +49,5 @@ def _why_no_leader(report: ClusterReport, voters: Collection[str], counted: set[
         return ""
     return (
         f"The voters would be {', '.join(sorted(voters))}, but none could lead, because {' and '.join(drained)} "
-        f"{'is' if len(drained) == 1 else 'are'} drained. First run `manage.py raft drain --undo` there."
+        f"{'is' if len(drained) == 1 else 'are'} drained. First run `manage.py raft drain --undo` on {drained[0]}."
     )

@@ -8,16 +8,18 @@ from raftlog.raft.consensus.configuration import Configuration
 
 
 def past_changes(configurations: Sequence[tuple[int, Configuration]]) -> Iterator[PastChange]:
-    """Yield the changes from the oldest on, without their times. `configurations` have their indexes."""
+    """Yield the changes from the oldest on. `configurations` have their indexes."""
     for (_, before), (index, after) in pairwise([(0, Configuration()), *configurations]):
         if before.cluster_id != after.cluster_id:
-            yield PastChange(index, _beginning(after), "")
+            yield PastChange(index, _beginning(after), "", after.changed_at)
+        elif after.transfer_to:
+            yield PastChange(index, f"Transfer leadership to {after.transfer_to}", after.changed_by, after.changed_at)
         elif before.goal_voters:
             if not after.goal_voters and after.voters != before.goal_voters:
-                yield PastChange(index, "Abandon the change in progress", after.changed_by)
+                yield PastChange(index, "Abandon the change in progress", after.changed_by, after.changed_at)
         elif steps := list(_differences(before, _goal_of(after))):
             text = ", ".join(steps)
-            yield PastChange(index, text[0].upper() + text[1:], after.changed_by)
+            yield PastChange(index, text[0].upper() + text[1:], after.changed_by, after.changed_at)
 
 
 def _beginning(first: Configuration) -> str:

@@ -29,7 +29,7 @@ class PastChange(msgspec.Struct, frozen=True):
     index: int  # of its first entry
     text: str
     asked_by: str  # "" if the cluster has made the change by itself, or release 0.1.0 has
-    log_time: int = 0  # 0 for the entry that forms a cluster
+    log_time: int = 0  # the entry's own time, or 0 if release 0.2.0 has made it
 
 
 class PastChanges(msgspec.Struct, frozen=True):

@@ -104,6 +104,7 @@ def _adapt_steps(report: ClusterReport, settings: Settings) -> None:
         if settings.is_temporary and condition.node_id == settings.node_id:
             condition.steps = steps_for_temporary_learner(condition.steps)
         condition.text = hints.for_playground(condition.text, condition.node_id)
+        condition.advice = hints.for_playground(condition.advice, condition.node_id)
         for step in condition.steps:
             step["run"] = hints.for_playground(step["run"], step["on"])
 

@@ -43,5 +43,5 @@ def date_sentences(report: ClusterReport, now: float) -> list[str]:
 def describe_moment(at: float, now: float) -> str:
     earlier, later = (datetime.fromtimestamp(each, UTC) for each in sorted((at, now)))
     with translation.override(None):
-        span = timesince(earlier, later).replace("\xa0", " ")
+        span = timesince(earlier, later).replace("\xa0", " ") if abs(at - now) >= 60 else "less than a minute"
     return f"{f'in {span}' if at > now else f'{span} ago'}, at {datetime.fromtimestamp(at, UTC):%Y-%m-%d %H:%M} UTC"

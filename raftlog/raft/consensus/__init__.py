@@ -21,7 +21,7 @@ seeded `random.Random`) are passed in. Nothing here is thread-safe, so the serve
 | primary.py | followers stay behind PostgreSQL's primary | |
 | reads.py, leases.py | reads without the log; the leader's lease | dissertation §6.4 |
 | read_leases.py | reads without a message, on every host | Moraru, Andersen and Kaminsky |
-| clocks.py, log_time.py | the time that entries carry | |
+| clocks.py, log_time.py, no_op.py | the time that entries carry | |
 | recovery.py | a disk that lost acknowledged data | |
 | raft.py | class Raft, with one short method per input, and Ready, its output | |
 """

@@ -59,6 +59,8 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     temporary_learners: dict[str, Server] = {}  # only temporary_learners.py changes these
     is_adopted: bool = False
     changed_by: str = ""  # who has asked for this change, for display. Its later steps and release 0.1.0 have no name
+    changed_at: int = 0  # for display, in microseconds since the epoch (no_op.py). Release 0.2.0 has no time
+    transfer_to: str = ""  # for display: the entry changes no member, and records a requested transfer of leadership
 
     @property
     def is_joint(self) -> bool:
@@ -82,7 +84,7 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
     def permanent_part(self) -> Configuration:
         """What an operator sees and changes. It lacks the temporary learners, and how it came about."""
         origin = {"recovered_from": "", "shared_index": 0, "is_adopted": False, "changed_by": ""}
-        return msgspec.structs.replace(self, temporary_learners={}, **origin)
+        return msgspec.structs.replace(self, temporary_learners={}, changed_at=0, transfer_to="", **origin)
 
     def find(self, node_id: str) -> Server | None:
         """The permanent member or temporary learner with this ID, or None."""

@@ -26,6 +26,7 @@ from raftlog.raft.consensus import read_leases, roles
 from raftlog.raft.consensus.configuration import Configuration, encode_configuration
 from raftlog.raft.consensus.entries import EntryId
 from raftlog.raft.consensus.events import ChangeAbandoned, MemberLeft, MemberMoved
+from raftlog.raft.consensus.no_op import display_time
 from raftlog.raft.consensus.priority import best_successor
 from raftlog.raft.consensus.progress import Progress
 from raftlog.raft.consensus.server_state import Leadership, ServerState
@@ -144,17 +145,29 @@ def _joint(current: Configuration, target: Configuration) -> Configuration:
     return msgspec.structs.replace(step, goal_voters=target.voters, goal_members=tuple(sorted(target.servers)))
 
 
-def _append(state: ServerState, configuration: Configuration, now: float, changed_by: str = "") -> EntryId:
+def _append(
+    state: ServerState, configuration: Configuration, now: float, changed_by: str = "", *, transfer_to: str = ""
+) -> EntryId:
     """Append a change of the permanent members, which keeps the temporary learners."""
     learners = state.configuration.temporary_learners
     complete = msgspec.structs.replace(configuration, temporary_learners=learners, changed_by=changed_by)
-    return append_configuration(state, complete, now)
+    return append_configuration(state, complete, now, transfer_to=transfer_to)
 
 
-def append_configuration(state: ServerState, configuration: Configuration, now: float) -> EntryId:
+def request_transfer(state: ServerState, to: str, now: float, asked_by: str) -> None:
+    """Like transfer_leadership(), but for a person, whose request the history of the members shows."""
+    transfer_leadership(state, to, now, f"asked for by {asked_by}" if asked_by else "")
+    if can_append(state):
+        _append(state, state.configuration.permanent_part, now, asked_by, transfer_to=to)
+
+
+def append_configuration(
+    state: ServerState, configuration: Configuration, now: float, *, transfer_to: str = ""
+) -> EntryId:
     """Append `configuration`, which is in force at once. The caller has checked can_append()."""
     configuration.check()
-    index = state.append_own([encode_configuration(configuration)])
+    dated = msgspec.structs.replace(configuration, changed_at=display_time(state, now), transfer_to=transfer_to)
+    index = state.append_own([encode_configuration(dated)])
     roles.refresh_configuration(state, now)
     read_leases.release(state)
     return EntryId(index, state.current_term)

@@ -26,6 +26,7 @@ from raftlog.raft.consensus import (
     log_time,
     membership,
     messages,
+    no_op,
     primary,
     priority,
     read_leases,
@@ -182,6 +183,11 @@ class Raft(ServerState):
     request_read = reads.request_read
     want_lease = read_leases.want_lease
 
+    def propose_no_op(self, now: float) -> None:
+        """Raises like must_accept_proposals()."""
+        self.must_accept_proposals(now)
+        no_op.append_no_op(self, now)
+
     def expect_commit(self, peer: str, index: int) -> None:
         """Callers on `peer` wait for the entries up to `index`. So `peer` hears at once when they are committed."""
         progress = self.progress.get(peer)
@@ -209,6 +215,7 @@ class Raft(ServerState):
     must_ask_to_join = temporary_learners.must_ask_to_join
     is_silent_learner = temporary_learners.is_silent
     transfer_leadership = timeout_now.transfer_leadership
+    request_transfer = membership.request_transfer
     best_successor = priority.best_successor
     has_faster_majority = priority.has_faster_majority
     set_ineligible = priority.set_ineligible

@@ -27,9 +27,9 @@ Invariants:
   may do so again and forget the recovery too.
 """
 
-from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.events import RecoveryBegan, RecoveryEnded
 from raftlog.raft.consensus.messages import AppendEntriesResponse, Heartbeat, HeartbeatResponse
+from raftlog.raft.consensus.no_op import append_no_op
 from raftlog.raft.consensus.progress import Progress
 from raftlog.raft.consensus.rounds import begin_round, recount_quorum
 from raftlog.raft.consensus.server_state import ServerState
@@ -54,16 +54,16 @@ def notice(state: ServerState, progress: Progress, message: HeartbeatResponse, n
     if has_lost_entries or recovery_id != progress.recovery_id:
         progress.recovery_id = recovery_id
         if recovery_id:
-            _append_barrier(state, progress, message)
+            _append_barrier(state, progress, message, now)
         begin_round(state, now)
         progress.recovery_round = state.as_leader.round
         recount_quorum(state)
     return False
 
 
-def _append_barrier(state: ServerState, progress: Progress, message: HeartbeatResponse) -> None:
+def _append_barrier(state: ServerState, progress: Progress, message: HeartbeatResponse, now: float) -> None:
     progress.forget_match(min(message.last_log_index, state.log.last_index) + 1)
-    progress.recovery_index = state.append_own([NO_OP_PAYLOAD])
+    progress.recovery_index = append_no_op(state, now)
     state.events.append(RecoveryBegan(state.current_term, message.sender, progress.recovery_index))
 
 

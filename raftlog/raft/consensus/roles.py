@@ -3,10 +3,12 @@
 from math import inf
 from typing import Final
 
+from msgspec.structs import replace
+
 from raftlog.raft.consensus import delays, events, read_leases, reads
 from raftlog.raft.consensus.configuration import Configuration, Server, encode_configuration
-from raftlog.raft.consensus.entries import NO_OP_PAYLOAD
 from raftlog.raft.consensus.messages import Message
+from raftlog.raft.consensus.no_op import append_no_op, display_time
 from raftlog.raft.consensus.progress import Progress
 from raftlog.raft.consensus.rounds import recount_quorum
 from raftlog.raft.consensus.server_state import Candidacy, Leadership, ServerState
@@ -121,16 +123,17 @@ def become_leader(state: ServerState, now: float) -> None:
     set_role(state, Role.LEADER)
     first_own_index = state.log.last_index + 1
     state.events.append(events.BecameLeader(state.current_term, state.log.last_index, state.commit_index))
-    payload = NO_OP_PAYLOAD
-    if candidacy.is_first_election:
-        payload = encode_configuration(first_configuration(state, candidacy))
     state.candidacy = None
     state.leader_id = state.node_id
     state.voted_at = -inf
     state.leadership = Leadership(first_own_index, now, candidacy.clocks)
     state.snapshot_offer = None
     state.election_deadline = inf
-    state.append_own([payload])
+    if candidacy.is_first_election:
+        first = replace(first_configuration(state, candidacy), changed_at=display_time(state, now))
+        state.append_own([encode_configuration(first)])
+    else:
+        append_no_op(state, now)
     refresh_configuration(state, now)
 
 

@@ -100,6 +100,11 @@
         made.content.querySelectorAll("input[name=csrfmiddlewaretoken]").forEach((input) => {
             if (token) input.setAttribute("value", token.value);
         });
+        for (const part of made.content.querySelectorAll("[data-elsewhere]")) {
+            const shown = document.getElementById(part.id);
+            part.remove();
+            if (shown) updateChildren(shown, part);
+        }
         updateChildren(fragment, made.content);
         fragment.classList.remove("rl-outdated");
         shownAt = Date.now();

@@ -83,6 +83,7 @@ def rows(*steps, tables=(("shop_item", SCHEMA_DIGEST),)):
 
 def test_every_entry_has_index_term_time_kind_and_size():
     entry = entry_of(NO_OP_PAYLOAD)
+    assert entry.pop("is_undated")  # as a no-op of 0.2.0, which has only the time of the entry before it
     assert entry == {"index": 7, "term": 3, "time": "2023-11-14T22:13:20.000000+00:00", "kind": "no-op", "bytes": 1}
     assert entry_of(client(OPEN_SESSION))["session"] == SESSION.hex()
 

@@ -58,6 +58,15 @@ def test_in_a_playground_a_nodes_problem_names_that_nodes_script(monkeypatch):
     assert [each.text for each in report.conditions] == ["run `playground/c raft repair --database` on its host"]
 
 
+@pytest.mark.parametrize(
+    ("place", "script"), [("on d.", "d"), ("on d, and", "d"), ("on each host", "NODE"), ("once", "b"), ("on a", "a")]
+)
+def test_in_a_playground_a_command_names_the_script_of_the_host_that_follows_it(monkeypatch, place, script):
+    monkeypatch.setenv(hints.PLAYGROUND, "playground")
+    monkeypatch.setenv("RAFTLOG_NODE_ID", "b")
+    assert hints.for_playground(f"`manage.py raft run` {place}") == f"`playground/{script} raft run` {place}"
+
+
 @pytest.mark.parametrize("last_contact", [4.0, None])
 def test_a_follower_that_no_longer_hears_its_leader_is_no_witness(last_contact):
     own = status("a")

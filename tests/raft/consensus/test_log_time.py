@@ -4,6 +4,7 @@ import pytest
 
 from raftlog.exceptions import NotProposed
 from raftlog.exceptions.proposals import NotLeader
+from raftlog.raft.consensus.no_op import stamp_of
 from tests.raft.consensus.clocks import DECADE, HOUR, SECOND, set_clock, true_time, with_clocks
 from tests.raft.consensus.cluster import ConsensusCluster
 
@@ -23,6 +24,34 @@ def alone():
     cluster = with_clocks({"a": 0})
     cluster.run(0.1)
     return cluster
+
+
+def newest_payload(raft):
+    return raft.log.slice(raft.log.last_index, raft.log.last_index, 1).payloads[0]
+
+
+def test_a_transfer_and_the_next_no_op_have_their_own_times_and_do_not_move_log_time():
+    cluster = with_clocks({"a": 0, "b": 0, "c": 0})
+    cluster.run(5.0)
+    old = cluster.leader
+    target = next(name for name in "abc" if name != old.node_id)
+    written_at = log_time(cluster, old.node_id)
+    cluster.run(100.0, step=0.1)
+    asked_at = true_time(cluster)
+    cluster.do(old.node_id, lambda raft: raft.request_transfer(target, cluster.now, "ada"))
+    cluster.run(1.0)
+
+    new, stamp = cluster.leader, stamp_of(newest_payload(cluster.leader))
+    assert (new.node_id, new.configuration.transfer_to, new.configuration.changed_by) == (target, target, "ada")
+    assert new.configuration.changed_at == pytest.approx(asked_at, abs=SECOND)
+    assert (stamp.leader_id, stamp.time) == (target, pytest.approx(asked_at, abs=SECOND))
+    assert new.log.last_log_time == written_at
+
+
+def test_a_leader_appends_a_no_op_on_request(alone):
+    before = alone.leader.log.last_index
+    alone.do("a", lambda raft: raft.propose_no_op(alone.now))
+    assert (alone.leader.log.last_index, stamp_of(newest_payload(alone.leader)).leader_id) == (before + 1, "a")
 
 
 def test_log_time_follows_a_jump_of_the_clocks_at_a_limited_rate(alone):
