@@ -88,7 +88,7 @@ def test_a_confirmation_that_is_sent_twice_reports_the_success(post, data):
 
 def test_a_refusal_is_no_success_and_keeps_the_case_of_a_node_id(post):
     assert "Remove x: x is not a member." in post(action="remove", node_id="x", confirmed="yes")
-    assert "started" not in post(action="add", node_id="c", address="ws://e:5", confirmed="yes")
+    assert "accepted by" not in post(action="add", node_id="c", address="ws://e:5", confirmed="yes")
 
 
 @pytest.mark.parametrize(("action", "field"), [("add", "node_id"), ("replace", "by")])
