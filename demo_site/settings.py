@@ -24,7 +24,11 @@ NODE_ID = os.environ.get("RAFTLOG_NODE_ID", "node1")
 NODE_DIR = Path(os.environ.get("RAFTLOG_DATA_DIR", BASE_DIR / "demo-data" / NODE_ID))
 NODE_DIR.mkdir(parents=True, exist_ok=True)
 
-RAFTLOG = {"CLUSTER": "demo", "NODE_ID": NODE_ID, "DATA_DIR": NODE_DIR}
+RAFTLOG = {
+    "CLUSTER": "demo",
+    "NODE_ID": NODE_ID,
+    "DATA_DIR": NODE_DIR,
+}
 RAFTLOG |= json.loads(os.environ.get("RAFTLOG_OPTIONS", "{}"))
 
 INSTALLED_APPS = [
@@ -57,6 +61,7 @@ TEMPLATES: list[dict[str, Any]] = [
         "APP_DIRS": True,
         "OPTIONS": {
             "context_processors": [
+                "django.template.context_processors.csp",
                 "django.template.context_processors.request",
                 "django.contrib.auth.context_processors.auth",
                 "django.contrib.messages.context_processors.messages",

@@ -1,13 +1,17 @@
 """The bank in Django's admin. Changes made here are replicated like any other write."""
 
 from django import forms
-from django.contrib import admin
-from django.db.models import F
+from django.contrib import admin, messages
+from django.contrib.admin.helpers import ActionForm
+from django.db.models import F, QuerySet
+from django.http import HttpRequest
 
-from demo_site.bank.forms import NameField
-from demo_site.bank.models import Account, Note, Payment, Transfer
+from demo_site.bank.forms import IdempotencyKeyField, NameField
+from demo_site.bank.models import Account, Note, Transfer
 from demo_site.bank.money import euros
+from raftlog import idempotent
 from raftlog.admin.mixins import LogLinkMixin
+from raftlog.exceptions import IdempotencyKeyReused
 
 BONUS = 100  # cents
 
@@ -17,9 +21,24 @@ class NoteInline(admin.TabularInline):
     extra = 1
 
 
+class KeyedActionForm(ActionForm):
+    key = IdempotencyKeyField()
+
+
 @admin.action(description="Pay a bonus of one euro into the selected accounts")
-def pay_bonus(modeladmin, request, queryset):
-    queryset.update(balance=F("balance") + BONUS, paid_in=F("paid_in") + BONUS)
+def pay_bonus(modeladmin: admin.ModelAdmin, request: HttpRequest, queryset: QuerySet[Account]) -> None:
+    """Plain ORM code, which the key of the action form makes safe to repeat."""
+    selected = sorted(queryset.values_list("pk", flat=True))
+    try:
+        with idempotent(request.POST["key"], scope=f"user {request.user.pk}", request_fingerprint=selected) as once:
+            if not once.is_repeat:
+                once.result = queryset.update(balance=F("balance") + BONUS, paid_in=F("paid_in") + BONUS)
+    except IdempotencyKeyReused:
+        text = "No bonus was paid, because that page had already paid one into other accounts. Select them again."
+        modeladmin.message_user(request, text, messages.ERROR)
+    else:
+        accounts = "1 account" if once.result == 1 else f"each of {once.result:,} accounts"
+        modeladmin.message_user(request, f"Paid a bonus of €{euros(BONUS)} into {accounts}.", messages.SUCCESS)
 
 
 class AccountForm(forms.ModelForm):
@@ -48,6 +67,10 @@ class AccountAdmin(LogLinkMixin, admin.ModelAdmin):
     search_fields = ["name"]
     inlines = [NoteInline]
     actions = [pay_bonus]
+    action_form = KeyedActionForm
+
+    class Media:
+        js = ["bank/busy.js"]
 
     @admin.display(description="Balance (euros)", ordering="balance")
     def balance_in_euros(self, account):
@@ -66,9 +89,12 @@ class AccountAdmin(LogLinkMixin, admin.ModelAdmin):
         return False
 
 
-class ReadOnlyAdmin(LogLinkMixin, admin.ModelAdmin):
+@admin.register(Transfer)
+class TransferAdmin(LogLinkMixin, admin.ModelAdmin):
     """Read-only, because adding or editing a row would not move any money."""
 
+    list_display = ["number", "reference", "source", "target", "amount_in_euros", "made_at"]
+    fieldsets = with_cents(list_display, ["amount"])
     list_select_related = ["source", "target"]
 
     @admin.display(description="Amount (euros)", ordering="amount")
@@ -83,15 +109,3 @@ class ReadOnlyAdmin(LogLinkMixin, admin.ModelAdmin):
 
     def has_delete_permission(self, request, obj=None):
         return False
-
-
-@admin.register(Transfer)
-class TransferAdmin(ReadOnlyAdmin):
-    list_display = ["number", "reference", "source", "target", "amount_in_euros", "made_at"]
-    fieldsets = with_cents(list_display, ["amount"])
-
-
-@admin.register(Payment)
-class PaymentAdmin(ReadOnlyAdmin):
-    list_display = ["reference", "source", "target", "amount_in_euros", "made_at"]
-    fieldsets = with_cents(list_display, ["amount"])

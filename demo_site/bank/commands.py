@@ -44,7 +44,8 @@ def transfer(*, source: str, target: str, amount: int, reference: str = "") -> i
         raise NotEnoughMoney(f"{source} has {payer.balance}, less than {amount}")
     Account.objects.filter(pk=payer.pk).update(balance=F("balance") - amount)
     Account.objects.filter(pk=payee.pk).update(balance=F("balance") + amount)
-    return Transfer.objects.create(reference=reference, source=payer, target=payee, amount=amount).number
+    made = Transfer.objects.create(reference=reference, source=payer, target=payee, amount=amount)
+    return made.number
 
 
 @command(cron="0 3 * * *")

@@ -1,6 +1,10 @@
-"""The bank's forms. Each turns what was typed into the arguments of a command, and proposes it."""
+"""The bank's forms. Each turns what was typed into the arguments of a command, and proposes it.
+
+Each form has an idempotency key, so it takes effect once, however often the browser sends it.
+"""
 
 import unicodedata
+import uuid
 from decimal import Decimal
 from typing import Any
 
@@ -45,6 +49,22 @@ class EurosField(forms.DecimalField):
         return int((super().clean(value) or 0) * 100)
 
 
+class IdempotencyKeyField(forms.UUIDField):
+    """A hidden key that is new each time an empty form is shown, and stays the same when a sent one is shown again.
+
+    Nobody can guess a random key, so it needs no `idempotency_scope`.
+    """
+
+    widget = forms.HiddenInput
+    default_error_messages = dict.fromkeys(["required", "invalid"], "The form was incomplete. Send it again.")
+
+    def __init__(self) -> None:
+        super().__init__(label="", initial=uuid.uuid4)
+
+    def clean(self, value: Any) -> str:
+        return str(super().clean(value))
+
+
 def account_field(label: str) -> forms.Field:
     errors = {"required": "Choose two accounts.", "invalid_choice": "There is no account for %(value)s."}
     return forms.ModelChoiceField(
@@ -52,23 +72,41 @@ def account_field(label: str) -> forms.Field:
     )
 
 
-class OpenAccountForm(forms.Form):
+class CommandForm(forms.Form):
+    not_done: str  # how the message about a refusal begins
+
+    key = IdempotencyKeyField()
+
+    def __init__(self, *args: Any, **kwargs: Any) -> None:
+        super().__init__(*args, auto_id=False, **kwargs)  # the forms share a page, and each has a field called "key"
+
+    def propose(self) -> str:
+        """Return a sentence that confirms the change. Raises ValidationError and RaftlogError."""
+        raise NotImplementedError
+
+    def renew_key(self) -> None:
+        """Show the form with a new key, which makes it a new request."""
+        self.data = self.data.copy()
+        self.data["key"] = str(uuid.uuid4())
+
+
+class OpenAccountForm(CommandForm):
     not_done = "The account was not opened"
 
     name = NameField(max_length=50)
     balance = EurosField(label="Initial deposit (euros)", min_value=0, initial=10, required=False)
 
     def propose(self) -> str:
-        """Return a sentence that confirms the change. Raises ValidationError and RaftlogError."""
-        name = self.cleaned_data["name"]
+        name, balance, key = self.cleaned_data["name"], self.cleaned_data["balance"], self.cleaned_data["key"]
         try:
-            open_account.propose(name=name, balance=self.cleaned_data["balance"])
+            once = open_account.using(idempotency_key=key)
+            once.propose(name=name, balance=balance)
         except IntegrityError as error:
             raise forms.ValidationError(f"{name} already has an account.") from error
         return f"Opened an account for {name}."
 
 
-class TransferForm(forms.Form):
+class TransferForm(CommandForm):
     not_done = "The transfer was not made"
 
     source = account_field("From")
@@ -81,11 +119,11 @@ class TransferForm(forms.Form):
             raise forms.ValidationError("Choose two different accounts.")
 
     def propose(self) -> str:
-        """Return a sentence that confirms the change. Raises ValidationError and RaftlogError."""
         source, target = self.cleaned_data["source"].name, self.cleaned_data["target"].name
-        amount = self.cleaned_data["amount"]
+        amount, key = self.cleaned_data["amount"], self.cleaned_data["key"]
         try:
-            number = transfer.propose(source=source, target=target, amount=amount)
+            once = transfer.using(idempotency_key=key)
+            number = once.propose(source=source, target=target, amount=amount, reference=key)
         except NotEnoughMoney as error:
             raise forms.ValidationError(f"{source} has less than €{euros(amount)}.") from error
         return f"Transfer {number} made: {source} paid {target} €{euros(amount)}."

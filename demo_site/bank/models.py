@@ -2,6 +2,7 @@
 
 A transfer is a command (commands.py), which the leader runs. That suits heavily contended accounts. A payment is a
 transaction (payments.py), which runs in the caller's process. The rows of both are replicated to all nodes.
+Only the load test of `manage.py demo` makes payments, so the pages and the admin show transfers alone.
 
 Two invariants hold on every node, whichever processes are killed (`audit` reports violations):
 
@@ -10,6 +11,8 @@ Two invariants hold on every node, whichever processes are killed (`audit` repor
 """
 
 from django.db import models
+
+from demo_site.bank.money import euros
 
 
 class Account(models.Model):
@@ -37,7 +40,7 @@ class Transfer(models.Model):
         ordering = ["number"]
 
     def __str__(self) -> str:
-        return f"{self.number}: {self.amount} from {self.source} to {self.target}"
+        return f"{self.number}: €{euros(self.amount)} from {self.source} to {self.target}"
 
 
 class Payment(models.Model):
@@ -52,7 +55,7 @@ class Payment(models.Model):
         ordering = ["made_at"]
 
     def __str__(self) -> str:
-        return f"{self.reference}: {self.amount} from {self.source} to {self.target}"
+        return f"{self.reference}: €{euros(self.amount)} from {self.source} to {self.target}"
 
 
 class Note(models.Model):

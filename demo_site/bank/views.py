@@ -8,37 +8,40 @@ from django.core.exceptions import ValidationError
 from django.http import HttpRequest, HttpResponse
 from django.shortcuts import redirect, render
 
-from demo_site.bank.forms import OpenAccountForm, TransferForm
+from demo_site.bank.forms import CommandForm, OpenAccountForm, TransferForm
 from demo_site.bank.models import Account, Transfer
-from raftlog import max_staleness
-from raftlog.conf import load_settings
-from raftlog.exceptions import OutcomeUnknown, Overloaded, RaftlogError
-from raftlog.exceptions.proposals import NoLeader
-
-FORMS: dict[str, type[OpenAccountForm | TransferForm]] = {"open": OpenAccountForm, "transfer": TransferForm}
-UNKNOWN = (
-    "Your change has not been confirmed yet, because most nodes have not answered. It may still take effect, "
-    "so reload this page and check before you repeat it."
+from demo_site.bank.sites import node_sites
+from raftlog import linearizable, max_staleness
+from raftlog.exceptions import (
+    IdempotencyKeyReused,
+    OutcomeUnknown,
+    Overloaded,
+    RaftlogError,
+    ReadNotConfirmed,
+    RetryableError,
 )
+
+FORMS: dict[str, type[CommandForm]] = {"open": OpenAccountForm, "transfer": TransferForm}
+CATCH_UP_TIMEOUT = 2.0  # seconds
+UNCONFIRMED = "Your change is not confirmed, because {}. Send the same form again: it takes effect only once."
 
 
 @max_staleness(math.inf)  # the page shows this node's own copy, even while it is cut off
 def front(request: HttpRequest) -> HttpResponse:
-    """GET shows the bank as this node sees it. POST proposes a command, and shows a refused form again."""
+    """GET shows the bank as this node sees it. POST proposes a command, and shows the form again unless it succeeds."""
     submitted = {}
     if (action := request.POST.get("action", "")) in FORMS:
         form = FORMS[action](request.POST)
         if _submit(request, form):
             return redirect("front")
-        reasons = " ".join(str(reason) for errors in form.errors.values() for reason in errors)
-        messages.error(request, f"{form.not_done}. {reasons}")
         submitted[action] = form
+    is_up_to_date = _catch_up()
     accounts = list(Account.objects.all())
     two_accounts = dict(zip(["source", "target"], accounts, strict=False))
-    members = load_settings().members
     context = {
         "node_id": settings.NODE_ID,
-        "member_sites": {node_id: f"http{address.removeprefix('ws')}/" for node_id, address in members.items()},
+        "sites": node_sites(),
+        "is_up_to_date": is_up_to_date,
         "forms": {"open": OpenAccountForm(), "transfer": TransferForm(initial=two_accounts)} | submitted,
         "accounts": accounts,
         "transfers": Transfer.objects.select_related("source", "target").order_by("-number")[:20],
@@ -47,20 +50,35 @@ def front(request: HttpRequest) -> HttpResponse:
     return render(request, "bank/front.html", context)
 
 
-def _submit(request: HttpRequest, form: OpenAccountForm | TransferForm) -> bool:
-    """Return whether the command may have taken effect. If not, the form's errors say why."""
-    if not form.is_valid():
-        return False
+def _catch_up() -> bool:
+    """Wait briefly until this node has every committed change, and return whether it does."""
     try:
-        messages.success(request, form.propose())
-    except OutcomeUnknown:
-        messages.warning(request, UNKNOWN)
+        with linearizable(timeout=CATCH_UP_TIMEOUT):
+            return True
+    except ReadNotConfirmed:
+        return False
+
+
+def _submit(request: HttpRequest, form: CommandForm) -> bool:
+    """Propose the form's command, and tell the visitor the outcome. Returns whether it has taken effect."""
+    try:
+        if form.is_valid():
+            messages.success(request, form.propose())
+            return True
+    # Even if this attempt did nothing, an earlier one with the same key may still take effect.
+    except Overloaded:
+        messages.warning(request, UNCONFIRMED.format("the cluster is still busy with earlier changes"))
+    except OutcomeUnknown, RetryableError:
+        messages.warning(request, UNCONFIRMED.format("most nodes have not answered"))
+    except IdempotencyKeyReused:
+        form.add_error("key", "This form has already made another change. Send it again to make this one as well.")
     except ValidationError as error:
         form.add_error(None, error)
-    except NoLeader:
-        form.add_error(None, "Most nodes are down, or this node cannot reach them. Try again when they are back.")
-    except Overloaded:
-        form.add_error(None, "The cluster is still busy with earlier changes. Try again in a moment.")
     except RaftlogError as error:
         form.add_error(None, f"The cluster refused it: {error}")
-    return not form.errors
+    if form.errors:
+        reasons = " ".join(str(reason) for errors in form.errors.values() for reason in errors)
+        messages.error(request, f"{form.not_done}. {reasons}")
+    if form.has_error("key"):
+        form.renew_key()
+    return False

@@ -1,9 +1,10 @@
 """The bank's page and its admin answer every mistake with a sentence, and keep the bank's invariants."""
 
 import html
-import json
 import re
+import socket
 import types
+import uuid
 from unittest import mock
 
 import pytest
@@ -12,16 +13,14 @@ from django.db import transaction
 from django.urls import path
 
 from demo_site.bank import commands, forms, views
-from demo_site.bank.models import Account
-from demo_site.room.context import SITES_VARIABLE
-from demo_site.room.held import Pace
-from raftlog.exceptions import OutcomeUnknown, Overloaded
+from demo_site.bank.models import Account, Transfer
+from raftlog.exceptions import IdempotencyKeyReused, OutcomeUnknown, Overloaded, ReadNotConfirmed
 from raftlog.exceptions.proposals import NoLeader
 from tests.admin.conftest import with_admin
 
 __all__ = ["with_admin"]  # the fixture
 
-SITES = {"a": "http://127.0.0.1:8001/", "b": "http://127.0.0.1:8002/"}
+KEY = str(uuid.uuid4())
 TRANSFER = {"action": "transfer", "source": "Ada", "target": "Ben", "amount": "1"}
 
 
@@ -44,9 +43,10 @@ def bank(db, with_admin, settings, monkeypatch):
     ]
     processors = ["django.contrib.messages.context_processors.messages", "demo_site.room.context.demo"]
     settings.TEMPLATES = [settings.TEMPLATES[0] | {"OPTIONS": {"context_processors": processors}}]
-    monkeypatch.setenv(SITES_VARIABLE, json.dumps(SITES))
+    monkeypatch.setattr(views, "linearizable", mock.MagicMock())
     for name in ("open_account", "transfer"):  # there is no cluster, so a proposal runs the command here
-        monkeypatch.setattr(forms, name, mock.Mock(propose=transaction.atomic(getattr(commands, name).function)))
+        once = mock.Mock(propose=transaction.atomic(getattr(commands, name).function))
+        monkeypatch.setattr(forms, name, mock.Mock(using=mock.Mock(return_value=once)))
     for name in ("Ada", "Ben"):
         Account.objects.create(name=name, balance=111_77, paid_in=111_77)
     yield
@@ -54,19 +54,55 @@ def bank(db, with_admin, settings, monkeypatch):
 
 
 def said(client, form):
-    page = client.post("/", form, follow=True).text
+    page = client.post("/", {"key": KEY} | form, follow=True).text
     return html.unescape(" ".join(re.findall(r'<p class="message[^>]*>(.*?)</p>', page, re.DOTALL)))
+
+
+def keys(page):
+    """The idempotency keys of the two forms."""
+    return re.findall(r'name="key" value="(.*?)"', page)
 
 
 def balances():
     return dict(Account.objects.values_list("name", "balance"))
 
 
-def test_the_page_links_to_each_site_and_to_the_admin_and_shows_euros(client):
-    page = client.get("/").text
-    assert re.findall(r'<a href="(.*?)"', page) == [*SITES.values(), "/admin/"]
+def test_the_page_links_to_the_admin_and_to_each_site_that_is_up_and_shows_euros(client, settings):
+    with socket.create_server(("127.0.0.1", 0)) as up, socket.socket() as down:
+        down.bind(("127.0.0.1", 0))
+        a, b = (f"http://127.0.0.1:{each.getsockname()[1]}/" for each in (up, down))
+        settings.NODE_SITES = {"a": a, "b": b, "c": a}
+        page = client.get("/").text
+    assert re.findall(r'<a href="(.*?)"', page) == ["/admin/", a, a]
+    assert "b is down" in page
     assert "Log in as <b>demo</b>" in page
     assert ">111.77<" in page
+
+
+def test_a_node_that_cannot_confirm_its_data_says_so(client):
+    assert "may be out of date" not in client.get("/").text
+    views.linearizable.side_effect = ReadNotConfirmed("no leader")
+    assert "may be out of date" in client.get("/").text
+
+
+@pytest.mark.parametrize(("name", "form"), [("transfer", TRANSFER), ("open_account", {"action": "open", "name": "Z"})])
+def test_each_form_has_a_key_of_its_own_and_proposes_with_it(client, name, form):
+    assert len({*keys(client.get("/").text), *keys(client.get("/").text)}) == 4
+    said(client, form)
+    getattr(forms, name).using.assert_called_once_with(idempotency_key=KEY)
+
+
+@pytest.mark.parametrize(("key", "sentence"), [(KEY, "already made another change"), ("<b>", "was incomplete")])
+def test_a_key_that_cannot_be_used_is_replaced(client, key, sentence):
+    forms.transfer.using().propose = mock.Mock(side_effect=IdempotencyKeyReused("reused"))
+    page = client.post("/", TRANSFER | {"key": key}).text
+    assert sentence in page
+    assert str(uuid.UUID(keys(page)[1])) != key
+
+
+def test_a_transfer_is_named_in_euros(client):
+    said(client, TRANSFER | {"amount": "1.11"})
+    assert str(Transfer.objects.get()).endswith(": €1.11 from Ada to Ben")
 
 
 def test_the_defaults_make_a_transfer_also_for_a_name_with_two_spaces(client):
@@ -104,18 +140,17 @@ def test_a_refused_form_keeps_what_was_typed_as_text(client):
 @pytest.mark.parametrize(
     ("error", "sentence"),
     [
-        (NoLeader("no leader"), "The transfer was not made. Most nodes are down"),
-        (Overloaded("locked"), "The transfer was not made. The cluster is still busy"),
-        (OutcomeUnknown("timed out", "1"), "It may still take effect"),
+        (NoLeader("no leader"), "not confirmed, because most nodes have not answered"),
+        (Overloaded("locked"), "not confirmed, because the cluster is still busy"),
+        (OutcomeUnknown("timed out", "1"), "not confirmed, because most nodes have not answered"),
     ],
 )
-@pytest.mark.parametrize("by_steps", [False, True])
-def test_an_outage_gets_a_sentence(client, monkeypatch, error, sentence, by_steps):
-    forms.transfer.propose = mock.Mock(side_effect=error)
-    monkeypatch.setattr(Pace, "by_steps", by_steps)
-    text = said(client, TRANSFER)
-    assert sentence in text
-    assert ("The demo is holding the messages" in text) == by_steps
+def test_after_an_outage_the_form_can_be_sent_again_with_the_same_key(client, error, sentence):
+    forms.transfer.using().propose = mock.Mock(side_effect=error)
+    page = client.post("/", TRANSFER | {"key": KEY}).text
+    assert sentence in page
+    assert "not made" not in page  # an earlier attempt may still take effect
+    assert keys(page)[1] == KEY
 
 
 def test_the_admin_neither_creates_nor_loses_money(client, monkeypatch):
