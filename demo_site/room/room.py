@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any
+from typing import Any, NamedTuple
 
 from demo_site.demo.startup import start_cluster
 from demo_site.demo.story import Story as ConsoleStory
@@ -21,6 +21,7 @@ from demo_site.room.proxy import ProxyNetwork
 from demo_site.room.story import Story
 from demo_site.room.view import SHOWN, View, health_of
 from demo_site.room.witness import DIRECTORY_VARIABLE, MAX_BYTES, ROOM, open_socket
+from demo_site.room.words import named
 from raftlog.testing.processes import ProcessCluster, free_ports, node_names
 from raftlog.utils import clock
 
@@ -32,6 +33,13 @@ POLL_INTERVAL = 0.05  # seconds
 BANK_INTERVAL = 0.4  # seconds between reads of the nodes' rows
 SILENT = 2.5  # seconds without a report after which a node counts as starting
 KEPT_ENTRIES = 60
+
+
+class Faults(NamedTuple):
+    """What has been done to the nodes and the network, and is not undone yet."""
+
+    killed: tuple[str, ...]
+    cut_groups: tuple[frozenset[str], ...]
 
 
 class Room:
@@ -60,6 +68,7 @@ class Room:
         self._heard_at = dict.fromkeys(names, float("-inf"))
         self._groups: list[frozenset[str]] = []  # the network is cut between them and the rest
         self.pace, self._step = "live", 0
+        self._steps_by_itself = False  # in "step by step", while a request to a node's site is waiting
         self._asked: dict[int, asyncio.Future[str]] = {}  # payments without an answer
         self._numbers = itertools.count(1)  # of the payments
         self.view = View(sites=self.sites, user=USER)
@@ -117,6 +126,9 @@ class Room:
         self.network.cut(pairs)
         self._refresh_view()
 
+    def faults(self) -> Faults:
+        return Faults(tuple(node.node_id for node in self.cluster if not node.is_running), tuple(self._groups))
+
     def can_reach(self, one: str, other: str) -> bool:
         return all((one in group) == (other in group) for group in self._groups)
 
@@ -134,6 +146,8 @@ class Room:
         return [node_id for node_id in self.up if reach[node_id] >= self.majority]
 
     def set_pace(self, pace: str) -> None:
+        if self.pace == "steps" != pace:
+            self._step += 1  # or the messages that are waiting for a step would never leave
         self.pace = pace
         self._send_pace(self.seen)
 
@@ -142,9 +156,24 @@ class Room:
         self._step += 1
         self._send_pace(self.seen)
 
+    def _step_for_requests(self) -> None:
+        """A request to a site has the usual timeouts, so it would fail if it had to wait for the visitor's steps."""
+        served = self.with_majority() if self.pace == "steps" else []  # no step would help the other nodes
+        waiting = [node_id for node_id in served if self.seen[node_id]["has_waiting_request"]]
+        if bool(waiting) == self._steps_by_itself:
+            return
+        self._steps_by_itself = bool(waiting)
+        if waiting:
+            self.story.say(
+                f"A visitor is waiting for the site on {named(waiting)}, so the demo takes the steps itself."
+            )
+            self._step += 1
+        self._send_pace(self.seen)
+
     def _send_pace(self, node_ids: Iterable[str]) -> None:
+        seconds, by_steps = PACES[self.pace]
         for node_id in node_ids:
-            self._send(node_id, {"pace": [*PACES[self.pace], self._step]})
+            self._send(node_id, {"pace": [seconds, by_steps and not self._steps_by_itself, self._step]})
 
     # Messages to and from the nodes
 
@@ -152,6 +181,7 @@ class Room:
         """Receive reports and refresh the view until the event loop ends."""
         asyncio.get_running_loop().add_reader(self._socket, self._receive)
         while True:
+            self._step_for_requests()
             self._refresh_view()
             await asyncio.sleep(POLL_INTERVAL)
 
@@ -181,10 +211,10 @@ class Room:
         for number, answer in report.pop("answers", ()):
             if (asked := self._asked.get(number)) is not None and not asked.done():
                 asked.set_result(answer)
-        for index, term, command, arguments in report.pop("entries", ()):
+        for index, term, label in report.pop("entries", ()):
             part = f"entry:{index}:{term}"
             if part not in self.view:  # each new leader reports the latest entries again
-                self.view[part] = self.story.entry(command, arguments, node_id)
+                self.view[part] = label
                 self._entries.append(part)
             if len(self._entries) > KEPT_ENTRIES:
                 self.view.pop(self._entries.popleft(), None)

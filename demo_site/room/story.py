@@ -1,12 +1,9 @@
-"""The page's narration: a line for each event and a label for each entry."""
+"""The page's narration: a line for each event."""
 
 import itertools
 from typing import Any
 
-from demo_site.bank.money import euros
-
 KEPT = 30
-SETUP = "·"
 
 
 class Story:
@@ -53,19 +50,6 @@ class Story:
         if gone:
             what = f"entry {gone[0]}" if len(gone) == 1 else f"{len(gone)} entries"
             self.say(f"Node {node_id} discards {what} that no majority stored, and copies the leader's log.", "down")
-
-    def entry(self, command: str, arguments: dict[str, Any], leader: str) -> tuple[str, str]:
-        """Return (short label, sentence) for a log entry."""
-        name = command.rpartition(".")[2]
-        if name == "transfer":
-            amount = euros(arguments["amount"])
-            return amount, f"{arguments['source']} pays {arguments['target']} {amount}"
-        if name in ("pay_in", "open_account"):
-            amount = euros(arguments.get("amount") or arguments.get("balance", 0))
-            return f"+{amount}" if len(amount) < 3 else "+", f"{arguments['name']} deposits {amount}"
-        if name == "no-op":
-            return "★", f"Node {leader} becomes the leader"
-        return SETUP, "the site’s own housekeeping"
 
 
 def terms(seen: dict[str, Any]) -> dict[int, int]:

@@ -32,7 +32,7 @@ def health_of(nodes: int, up: int, together: int, leader: str) -> str:
     if together == up:
         return health(ClusterReport(voters=nodes, voters_answering=up, voters_up=up, leader_id=leader or None))
     running = f"All {nodes} are up" if up == nodes else f"{up} of {nodes} are up"
-    end = "still a majority" if together > nodes // 2 else "no majority, so no payment can be committed"
+    end = "still a majority" if together > nodes // 2 else "no majority, so no transfer can be committed"
     connected = "no two" if together == 1 else together
     return f"{running}, {connected} can reach each other: {end}."
 
@@ -45,8 +45,10 @@ def bank_of(path: Path) -> dict[str, Any] | None:
         return None
     try:
         rows = database.execute("SELECT name, balance, paid_in FROM bank_account ORDER BY id").fetchall()
+        [transfers] = database.execute("SELECT count(*) FROM bank_transfer").fetchone()
     except sqlite3.OperationalError:
         return None
     finally:
         database.close()
-    return {"accounts": [(name, balance) for name, balance, _ in rows], "paid_in": sum(row[2] for row in rows)}
+    accounts = [(name, balance) for name, balance, _ in rows]
+    return {"accounts": accounts, "paid_in": sum(row[2] for row in rows), "transfers": transfers}

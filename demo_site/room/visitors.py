@@ -24,12 +24,16 @@ class Visitors:
         self.room = room
         self.acknowledged: set[str] = set()  # references of the acknowledged transfers
         self.paid_in = 0  # acknowledged deposits, in cents
-        self.count = 0  # of both kinds
         self.is_resting = False  # paused while a scene makes its own payments
         self._numbers = itertools.count(1)
         self._tasks: set[asyncio.Task[Any]] = set()
         self._done: deque[float] = deque()  # when the payments of the last seconds were acknowledged
         self._next_step = asyncio.Event()
+
+    @property
+    def count(self) -> int:
+        """The number of acknowledged transfers."""
+        return len(self.acknowledged)
 
     async def run(self) -> None:
         """Open the accounts, and pay until the event loop ends."""
@@ -97,7 +101,6 @@ class Visitors:
         done = [payment for payment, answer in zip(payments, answers, strict=True) if answer == "done"]
         self.acknowledged |= {payment["reference"] for payment in done if "reference" in payment}
         self.paid_in += sum(payment["amount"] for payment in done if "reference" not in payment)
-        self.count += len(done)
         self._done.extend([clock.monotonic()] * len(done))
         return answers
 
@@ -112,7 +115,7 @@ class Visitors:
         """Repeat the deposit until its outcome is known. The idempotency key makes it take effect only once."""
         deposit = {"name": name, "amount": DEPOSIT, "idempotency_key": f"deposit-{next(self._numbers)}"}
         node_id = self._at()
-        self._tell(f"{name} deposits {euros(DEPOSIT)} at node {node_id}.")
+        self._tell(f"{name} deposits €{euros(DEPOSIT)} at node {node_id}.")
         while (answer := await self._try_deposit(node_id, deposit)) in ("unknown", "refused"):
             self._tell(f"{name} has no confirmation from node {node_id}, and asks again once a majority is reachable.")
             await asyncio.sleep(FLIGHT)

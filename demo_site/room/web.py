@@ -2,47 +2,44 @@
 
 import asyncio
 import json
+import secrets
 import signal
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 from autobahn.exception import Disconnected
 
 from demo_site.bank.forms import normalize_name
+from demo_site.room import files
+from demo_site.room.player import ScenePlayer
 from demo_site.room.room import PACES, Room
-from demo_site.room.scenes import Scenes
+from demo_site.room.scenes import scenes_for
 from demo_site.room.visitors import Visitors
 from raftlog.utils import clock
 
-PAGE = Path(__file__).parent / "page"
-ICON = Path(__file__).parent.parent / "bank" / "static" / "bank" / "icon.svg"
-FILES = {
-    "/": (PAGE / "index.html", "text/html; charset=utf-8"),
-    "/room.css": (PAGE / "room.css", "text/css; charset=utf-8"),
-    "/room.js": (PAGE / "room.js", "text/javascript; charset=utf-8"),
-    "/log.js": (PAGE / "log.js", "text/javascript; charset=utf-8"),
-    "/icon.svg": (ICON, "image/svg+xml"),
-}
 INTERVAL = 0.05  # seconds between checks for changes
 LIVE_INTERVAL = 0.25  # the same at live speed, where single entries are too fast to follow
 MAX_BODY = 1_000  # bytes
 MAX_NAME = 20  # characters of a visitor's name
-POLICY = "default-src 'self'; frame-ancestors 'none'"  # 'self' also covers the WebSocket
+POLICY = (
+    "default-src 'none'; script-src 'nonce-{nonce}'; style-src 'nonce-{nonce}'; img-src 'self'; connect-src 'self'; "
+    "frame-ancestors 'none'"
+)
 
 
 def serve_page(room: Room, visitors: Visitors, port: int, on_listening: Callable[[str], None]) -> None:
     """Serve until SIGINT or SIGTERM. Call from the main thread."""
     from raftlog.raft.transport.daphne import DaphneServer  # installs the reactor of this process
 
-    application = RoomApplication(room, visitors)
+    player = ScenePlayer(room, visitors, scenes_for(len(room.seen)))
+    application = RoomApplication(room, visitors, player)
 
     def listening(addresses: list[tuple[str, int]]) -> None:
         application.port = addresses[0][1]
         on_listening(f"http://127.0.0.1:{application.port}/")
 
     async def background() -> None:
-        await asyncio.gather(room.run(), room.run_banks(), visitors.run())
+        await asyncio.gather(room.run(), room.run_banks(), visitors.run(), player.run())
 
     server = DaphneServer(application, "127.0.0.1", port, on_listening=listening, background=background)
     before = {number: signal.signal(number, lambda *_: server.stop()) for number in (signal.SIGINT, signal.SIGTERM)}
@@ -56,10 +53,10 @@ def serve_page(room: Room, visitors: Visitors, port: int, on_listening: Callable
 class RoomApplication:
     """An ASGI application. It runs in the main thread's event loop, because nodes must be started from there."""
 
-    def __init__(self, room: Room, visitors: Visitors) -> None:
+    def __init__(self, room: Room, visitors: Visitors, player: ScenePlayer) -> None:
         self._room = room
         self._visitors = visitors
-        self._scenes = Scenes(room, visitors)
+        self._player = player
         self.port = 0
 
     def _is_ours(self, origin: str) -> bool:
@@ -74,9 +71,8 @@ class RoomApplication:
             await self._push_changes(receive, send)
         elif scope["method"] == "POST" and scope["path"] == "/act":
             await self._act(receive, send)
-        elif scope["method"] == "GET" and scope["path"] in FILES:
-            file, kind = FILES[scope["path"]]
-            await answer(send, 200, file.read_bytes(), kind)
+        elif scope["method"] == "GET" and (file := files.find(scope["path"], nonce := secrets.token_urlsafe())):
+            await answer(send, 200, file.body, file.content_type, nonce)
         else:
             await answer(send, 404, b"there is no such page\n", "text/plain")
 
@@ -88,7 +84,7 @@ class RoomApplication:
         gone = asyncio.ensure_future(receive())
         try:
             while not gone.done():
-                self._room.view.show("payments", [self._visitors.count, self._visitors.per_second()])
+                self._room.view.show("rate", self._visitors.per_second())
                 changed = {part: value for part, value in self._room.view.items() if told.get(part) is not value}
                 if changed:
                     told = dict(self._room.view)
@@ -116,12 +112,12 @@ class RoomApplication:
 
     def act(self, action: str, on: str) -> None:
         """Perform `action` on a node, scene, pace or person. Raises ValueError if the request is invalid."""
-        room, scenes = self._room, self._scenes
+        room, player = self._room, self._player
         on_nodes: dict[str, Callable[[str], None]] = {
             "kill": room.kill, "cut": room.cut, "back": room.bring_back
         }  # fmt: skip
         others: dict[str, tuple[Callable[..., None], Any]] = {
-            "scene": (scenes.begin, scenes.scenes), "pace": (room.set_pace, PACES)
+            "scene": (player.begin, player.scenes), "pace": (room.set_pace, PACES)
         }  # fmt: skip
         if action in on_nodes:
             if on not in room.seen:
@@ -130,6 +126,7 @@ class RoomApplication:
                 raise ValueError(f"Node {on} is not running.")
             room.story.say(NARRATION[action].format(on), "act")
             on_nodes[action](on)
+            player.end_if_disturbed()
         elif action in others:
             do, known = others[action]
             if on not in known:
@@ -138,7 +135,7 @@ class RoomApplication:
         elif action == "step":
             self._visitors.step()
         elif action == "leave":
-            scenes.leave()
+            player.leave()
         elif action == "pay":
             if not 0 < len(name := normalize_name(on)) <= MAX_NAME:
                 raise ValueError(f"Enter a name of 1 to {MAX_NAME} characters.")
@@ -154,8 +151,9 @@ NARRATION = {
 }
 
 
-async def answer(send: Any, status: int, body: bytes, kind: str) -> None:
-    told = {"content-type": kind, "content-security-policy": POLICY, "cache-control": "no-store"}
+async def answer(send: Any, status: int, body: bytes, kind: str, nonce: str = "") -> None:
+    policy = POLICY.format(nonce=nonce or secrets.token_urlsafe())
+    told = {"content-type": kind, "content-security-policy": policy, "cache-control": "no-store"}
     headers = [(name.encode(), value.encode()) for name, value in told.items()]
     await send({"type": "http.response.start", "status": status, "headers": headers})
     await send({"type": "http.response.body", "body": body})

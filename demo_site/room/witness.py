@@ -4,6 +4,7 @@ Both use JSON datagrams between Unix sockets in one directory, so no process has
 """
 
 import asyncio
+import itertools
 import json
 import math
 import os
@@ -18,6 +19,8 @@ from django.db import OperationalError, connection
 from msgspec.structs import asdict
 
 from demo_site.room.held import WAITS, HeldChannel, Pace
+from demo_site.room.labels import label_of
+from demo_site.room.open_requests import OpenRequests
 from raftlog import max_staleness
 from raftlog.client.propose import current_session
 from raftlog.client.this_process import current_node
@@ -51,8 +54,9 @@ def open_socket(path: Path) -> socket.socket:
 class Witness(threading.Thread):
     """One thread with an event loop of its own."""
 
-    def __init__(self) -> None:
+    def __init__(self, requests: OpenRequests) -> None:
         super().__init__(name="demo-witness", daemon=True)
+        self._requests = requests
         self._socket_directory = Path(os.environ[DIRECTORY_VARIABLE])
         self._tasks: set[asyncio.Task[None]] = set()
         self._answers: list[list[Any]] = []
@@ -111,6 +115,7 @@ class Witness(threading.Thread):
         """Report what has changed. If the send fails, the next call retries it."""
         now = clock.monotonic()
         seen = summarize(node) | {"step": Pace.step, "proposing": len(self._tasks)}
+        seen["has_waiting_request"] = self._requests.is_waiting()
         changed = {key: value for key, value in seen.items() if self._reported.get(key) != value}
         if self._answers:
             changed["answers"] = self._answers[:200]
@@ -137,16 +142,13 @@ class Witness(threading.Thread):
         self._described = max([self._described, *(entry[0] for entry in changed.get("entries", ()))])
 
     def _new_entries(self, node: Any) -> list[list[Any]]:
-        """[index, term, command, arguments] of each entry that this leader has added."""
+        """[index, term, label] of each entry that this leader has added."""
         state = node.service.state
         with state.monitor:
             batch = newest_entries(state.raft.log, self._described)
         items = describe(batch, lambda table, digest: None, ALL_VALUES) if batch else ()
-        by_index = {item["index"]: item for item in items}  # an entry with several calls shows its last
-        return [
-            [index, item["term"], item.get("command", item["kind"]), item.get("arguments") or {}]
-            for index, item in by_index.items()
-        ]
+        entries = itertools.groupby(items, lambda item: (item["index"], item["term"]))
+        return [[index, term, label_of(list(group), settings.NODE_ID)] for (index, term), group in entries]
 
 
 def add_note(text: str) -> None:

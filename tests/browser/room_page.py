@@ -13,6 +13,7 @@ from typing import Any
 
 import msgspec
 
+from demo_site.room.player import RECOVERED
 from raftlog import conf
 from raftlog.exceptions import RaftlogError
 from raftlog.operations.status.requests import GetStatus
@@ -98,12 +99,13 @@ class RoomPage:
 
     def open(self) -> RoomPage:
         self.page.goto(self.address)
-        self.page.wait_for_selector(".lane.leader .cell.applied")
+        self.page.wait_for_selector(".lane .cell.applied")
         return self
 
     def leave(self) -> None:
         """Bring back all nodes, whatever happened before."""
         self.page.evaluate("fetch('act', {method: 'POST', body: JSON.stringify({action: 'leave'})})")
+        self.wait("document.querySelector('#lines :is(.scene, .act)')?.textContent === arg", RECOVERED)
         self.all_up()
 
     def wait(self, condition: str, arg: Any = None) -> Any:
@@ -131,13 +133,28 @@ class RoomPage:
         """Everything that was told, the oldest first."""
         return "\n".join(reversed(self.page.locator("#lines li").all_inner_texts()))
 
-    def payments(self) -> int:
-        return int(self.page.inner_text("#payments").split()[0].replace(",", ""))
+    def transfers(self) -> int:
+        return int(self.page.inner_text("#count").split()[0].replace(",", ""))
 
-    def more_payments(self, count: int) -> None:
+    def more_transfers(self, count: int) -> None:
         self.wait(
-            "parseInt(document.getElementById('payments').textContent.replaceAll(',', '')) >= arg",
-            self.payments() + count,
+            "parseInt(document.getElementById('count').textContent.replaceAll(',', '')) >= arg",
+            self.transfers() + count,
+        )
+
+    def site(self, node_id: str) -> str:
+        return self.page.get_attribute(f"#banks a[data-site={node_id}][href]", "href")
+
+    def set_pace(self, text: str) -> None:
+        self.page.click(f"#pace >> text={text}")
+        self.page.wait_for_selector("#step", state="visible" if text == "step by step" else "hidden")
+
+    def wait_for_balance(self, name: str, balance: str) -> None:
+        """Wait until every node has this balance."""
+        self.wait(
+            """[...document.querySelectorAll('#rows tbody tr')].some((row) =>
+                [...row.cells].every((cell, column) => cell.textContent === arg[column ? 1 : 0]))""",
+            [name, balance],
         )
 
     @contextmanager

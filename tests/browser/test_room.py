@@ -7,7 +7,9 @@ import urllib.request
 
 import pytest
 
-from demo_site.room.story import SETUP
+from demo_site.room.labels import NEW_LEADER, OTHER, REFUSED, REPEAT
+from demo_site.room.player import RECOVERED
+from demo_site.room.words import are
 from raftlog.utils import clock
 from tests.browser.pages import IMAGES, TOO_WIDE, browser
 from tests.browser.policy import violations_of
@@ -45,7 +47,7 @@ def test_when_the_leader_dies_the_others_elect_one_and_continue(room, demo, tmp_
     with room.film("election", FILMS or tmp_path), room.scene("election"):
         room.page.wait_for_selector(f".lane.killed[data-node={old}]")
         room.page.wait_for_selector(f".lane.leader:not([data-node={old}])")
-        room.more_payments(1)
+        room.more_transfers(1)
     [new] = room.lanes("leader")
     assert new != old
     assert demo.status(old)["leader_id"] == new
@@ -79,7 +81,7 @@ def test_seven_nodes_lose_three_and_continue(room, demo):
         victims = room.lanes("killed")
         assert [demo.status(node_id) for node_id in victims] == [None] * 3
         room.page.wait_for_selector(".lane.leader")
-        room.more_payments(2)
+        room.more_transfers(2)
         assert room.page.inner_text("#health") == "4 of 7 up; none may fail."
     assert all(demo.status(node_id)["leader_id"] for node_id in victims)
 
@@ -125,9 +127,46 @@ def test_a_scene_can_be_left_for_another_one_or_for_none(room):
     room.all_up()
     assert room.lanes("cut") == room.lanes("killed") == []
     assert room.page.query_selector("[aria-pressed=true]") is None
+    assert "You leave the scene “The network splits”." in room.story()
+    room.wait("document.querySelector('#lines .scene').textContent === arg", RECOVERED)
+
+
+@pytest.mark.parametrize(
+    ("scene", "faults", "outlook"),
+    [
+        ("election", 1, "transfers can continue"),
+        ("lonely", 1, "transfers can continue"),
+        ("most", 3, "transfers stop"),
+        ("split", 3, "transfers stop"),
+        ("behind", 1, "transfers can continue"),
+    ],
+)
+def test_a_kill_in_the_middle_of_a_scene_ends_it_with_the_nodes_as_they_are(room, scene, faults, outlook):
+    with room.scene(scene):
+        room.wait("document.querySelectorAll('.lane.killed, .lane.cut').length === arg", faults)
+        victim = room.lanes("lane:not(.killed, .cut)")[-1]
+        room.page.click(f"[aria-label='Kill {victim}']")
+    room.page.wait_for_selector(f".lane.killed[data-node={victim}]")
+    if outlook == "transfers can continue":
+        room.more_transfers(1)
+    said = room.page.inner_text("#lines li.scene")
+    assert said.startswith("That ends the scene")
+    assert are(room.lanes("killed"), "down") in said
+    assert not room.lanes("cut") or are(room.lanes("cut"), "cut off") in said
+    assert outlook in said
 
 
 # The page
+
+
+@pytest.mark.parametrize(("width", "height"), [(1280, 720), (390, 664)])
+def test_the_first_screen_introduces_raftlog_and_shows_the_nodes(room, width, height):
+    room.page.set_viewport_size({"width": width, "height": height})
+    assert "raftlog keeps your Django site running" in room.page.inner_text("#lead")
+    for selector in ("#lead", "#top a[href$='.md']", ".lane:nth-child(3)"):
+        box = room.page.locator(selector).bounding_box()
+        assert 0 <= box["y"] <= height - box["height"], selector
+    assert "def transfer(" in room.page.inner_text("#code")
 
 
 def test_what_flies_never_covers_the_buttons(room):
@@ -147,7 +186,7 @@ def test_the_legend_has_each_look_of_a_box_and_each_sign(room):
     missing = "Object.keys(LOOKS).filter((look) => !document.querySelector(`#legend .cell.${look}`))"
     assert room.page.evaluate(missing) == []
     legend = room.page.inner_text("#legend")
-    assert [sign for sign in (SETUP, "★", "✓") if sign not in legend] == []
+    assert [sign for sign in (NEW_LEADER, OTHER, REFUSED, REPEAT, "✓") if sign not in legend] == []
 
 
 # Notes each state in which a follower's box was: index of the entry -> states.
@@ -204,10 +243,11 @@ def test_a_visitor_pays_in_and_sees_the_money_on_each_server(room):
     room.open()
     only_its_own_page_may_act(room.address)
     room.page.fill("#name", "Zoe")
-    room.page.click("#pay button")
+    room.page.dblclick("#pay button")
     room.wait("document.getElementById('lines').textContent.includes('Zoe is told: your deposit is safe.')")
     row = "[...document.querySelectorAll('#rows tbody tr')].find((row) => row.cells[0].textContent === 'Zoe')"
     room.wait(f"((row) => row && [...row.cells].slice(1).every((cell) => cell.textContent === '10'))({row})")
+    assert room.story().count("Zoe is told") == 1
     assert room.page.query_selector_all("td.wrong") == []
     assert violations == []
 
@@ -237,7 +277,7 @@ def test_the_page_is_for_everybody(room):
         results = Axe().run(page, options={"resultTypes": ["violations"]}).response
         found += [(scheme, each["id"], each["nodes"][0]["html"]) for each in results["violations"]]
     assert found == []
-    page.focus("#lead .word")
+    page.focus("#lead [data-word=majority]")
     assert "have a node in common" in page.inner_text("#tip")
     page.keyboard.press("Escape")
     assert page.is_hidden("#tip")
@@ -255,5 +295,6 @@ def test_at_the_end_all_databases_are_equal(room, demo):
     assert demo.end() == 0, demo.text()
     room.wait("document.getElementById('health').textContent.startsWith('The demo has ended')")
     assert room.page.query_selector_all("button:not(.word):not([disabled])") == []
+    assert "raft playground" in demo.text()
     assert "is up (1 of " in demo.text()
     assert "OK: all databases equal, no money made or lost." in demo.text()

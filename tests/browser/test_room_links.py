@@ -6,6 +6,7 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.browser.pages import TOO_WIDE, browser
+from tests.browser.policy import violations_of
 from tests.browser.room_page import TIMEOUT, Demo, RoomPage
 
 __all__ = ["browser"]  # the fixture
@@ -41,10 +42,6 @@ def links(page, selector="a[href]"):
     return page.eval_on_selector_all(selector, "(found) => found.map((link) => [link.textContent, link.href])")
 
 
-def site(room, node_id):
-    return room.page.get_attribute(f"#banks a[data-site={node_id}][href]", "href")
-
-
 def log_in(tab, text):
     """Log in with the name and password that `text` gives."""
     user, password = re.search(r"Log in as (\w+), with the password (\w+)", text).groups()
@@ -63,21 +60,8 @@ def wait_for_deposit(room, text):
     room.wait("document.getElementById('deposit').textContent.includes(arg)", text)
 
 
-def wait_for_balance(room, name, balance):
-    room.wait(
-        """[...document.querySelectorAll('#rows tbody tr')].some((row) =>
-            [...row.cells].every((cell, column) => cell.textContent === arg[column ? 1 : 0]))""",
-        [name, balance],
-    )
-
-
-def step_by_step(room):
-    room.page.click("#pace >> text=step by step")
-    room.page.wait_for_selector("#step:not([hidden])")
-
-
 def test_every_link_of_the_page_and_of_the_bank_leads_to_its_node(room, tab):
-    waiting, followed = links(room.page), set()
+    waiting, followed = links(room.page, "a[data-site]"), set()
     assert len(waiting) == 9
     while waiting:
         text, address = link = tuple(waiting.pop())
@@ -94,12 +78,19 @@ def test_every_link_of_the_page_and_of_the_bank_leads_to_its_node(room, tab):
     assert len(followed) == 9  # each node's bank, and its admin from the page and from the bank
 
 
+def test_the_page_leads_to_the_tutorial(room):
+    violations = violations_of(room.page)
+    room.page.click("#next a")
+    assert room.page.inner_text("h1") == "Add replicated state to a project"
+    assert violations == []
+
+
 def test_the_login_on_the_page_opens_every_page_of_the_admins_index(room, tab):
-    tab.goto(f"{site(room, 'a')}admin/")
+    tab.goto(f"{room.site('a')}admin/")
     log_in(tab, room.page.inner_text("#sites"))
     for text, address in links(tab, "#content a[href], #user-tools a[href]"):
         assert tab.goto(address).status == 200, text
-    tab.goto(f"{site(room, 'a')}admin/bank/account/")
+    tab.goto(f"{room.site('a')}admin/bank/account/")
     tab.click("#result_list >> text=Ada")
     tab.fill("#id_note_set-0-text", "Called")
     assert tab.locator("[name=balance], [name=paid_in], .deletelink").count() == 0
@@ -108,7 +99,7 @@ def test_the_login_on_the_page_opens_every_page_of_the_admins_index(room, tab):
 
 
 def test_the_bank_and_the_page_show_the_same_balance(room, tab):
-    tab.goto(site(room, "b"))
+    tab.goto(room.site("b"))
     for said in ("Opened an account for Mary Ann.", "The account was not opened. Mary Ann already has an account."):
         tab.fill("[name=name]", "Mary  Ann")
         tab.fill("[name=balance]", "1111.7")
@@ -116,22 +107,25 @@ def test_the_bank_and_the_page_show_the_same_balance(room, tab):
             tab.click("button[value=open]")
         assert tab.inner_text(".message") == said
     assert tab.inner_text("tr:has-text('Mary Ann') .number") == "1,111.70"
-    wait_for_balance(room, "Mary Ann", "1,111.70")
+    room.wait_for_balance("Mary Ann", "1,111.70")
     with tab.expect_navigation():
         tab.click("button[value=transfer]")
     assert "made: Ada paid Ben €1." in tab.inner_text(".message")
 
 
-def test_step_by_step_a_deposit_outlasts_the_timeout_of_a_transfer(room, tab):
-    step_by_step(room)
-    deposit(room, "Zoe")
-    tab.goto(site(room, "a"))
+def test_step_by_step_the_sites_do_not_wait_for_steps_but_a_deposit_does(room, tab):
+    room.set_pace("step by step")
+    room.page.click("#step")  # a transfer is now waiting, ahead of the site's requests
+    tab.goto(room.site("a"))
     with tab.expect_navigation():
         tab.click("button[value=transfer]")
-    said = " ".join(tab.locator(".message").all_inner_texts())
-    assert "The demo is holding the messages" in said
-    assert re.search("has not been confirmed yet|still busy with earlier changes", said), said
-    room.page.wait_for_timeout(4_000)
+    assert "made: Ada paid Ben" in tab.inner_text(".message")
+    tab.goto(f"{room.site('b')}admin/")
+    log_in(tab, room.page.inner_text("#sites"))
+    assert "so the demo takes the steps itself" in room.story()
+    deposit(room, "Zoe")
+    room.page.wait_for_timeout(15_000)  # longer than the timeout of a request
+    assert "Zoe deposits" in room.page.inner_text("#deposit")
     while "Zoe deposits" in room.page.inner_text("#deposit"):
         room.page.click("#step")
         room.page.wait_for_timeout(1_000)
@@ -139,20 +133,27 @@ def test_step_by_step_a_deposit_outlasts_the_timeout_of_a_transfer(room, tab):
 
 
 def test_a_deposit_whose_nodes_are_killed_takes_effect_once(room):
-    step_by_step(room)
+    room.set_pace("step by step")
     deposit(room, "Yan")
     wait_for_deposit(room, "Yan deposits")
     for node_id in room.nodes():
         room.page.click(f"[aria-label='Kill {node_id}']")
     wait_for_deposit(room, "Yan has no confirmation")
-    room.wait("!document.querySelector('a[href]')")
+    room.wait("!document.querySelector('a[data-site][href]')")
     deposit(room, "Xia")
     wait_for_deposit(room, "Xia’s deposit was not made. No node is running")
     deposit(room, "   ")
     wait_for_deposit(room, "Enter a name")
     room.leave()
     wait_for_deposit(room, "Yan is told: your deposit is safe.")
-    wait_for_balance(room, "Yan", "10")
+    room.wait_for_balance("Yan", "10")
+
+
+def test_a_second_kill_in_a_scene_is_explained(room):
+    with room.scene("election"):
+        room.page.wait_for_selector(".lane.killed")
+        room.page.click(".lane:not(.killed) >> text=Kill")
+    assert "No majority is left, so transfers stop" in room.page.inner_text("#lines li.scene")
 
 
 def test_without_a_majority_the_bank_says_why_and_the_buttons_keep_their_place_and_focus(room, tab):
@@ -162,16 +163,16 @@ def test_without_a_majority_the_bank_says_why_and_the_buttons_keep_their_place_a
         window.tops = new Set();
         setInterval(() => tops.add(document.getElementById("lanes").offsetTop), 50);
     }""")
-    room.more_payments(2)
+    room.more_transfers(2)
     [leader] = room.lanes("leader")
     survivor, other = (node_id for node_id in room.nodes() if node_id != leader)
     for node_id, button in ((other, "Cut off"), (leader, "Kill")):
         page.press(f"[aria-label='{button} {node_id}']", "Enter")
         page.wait_for_selector(f"[aria-label='Bring back {node_id}']:focus")
-    tab.goto(site(room, survivor))
+    tab.goto(room.site(survivor))
     with tab.expect_navigation():
         tab.click("button[value=transfer]")
-    assert tab.inner_text(".message").startswith("The transfer was not made. Most nodes are down")
+    assert tab.inner_text(".message").startswith("Your change is not confirmed, because most nodes")
     page.keyboard.press("Enter")
     page.wait_for_selector(f"[aria-label='Kill {leader}']:focus")
     assert page.evaluate("tops.size") == 1
@@ -180,4 +181,4 @@ def test_without_a_majority_the_bank_says_why_and_the_buttons_keep_their_place_a
 
 def test_after_all_of_that_no_money_is_missing(room, demo):
     assert demo.end() == 0, demo.text()
-    room.wait("!document.querySelector('a[href]')")
+    room.wait("!document.querySelector('a[data-site][href]')")

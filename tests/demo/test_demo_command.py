@@ -79,6 +79,7 @@ def test_the_summary_says_whether_all_is_well(ok):
     )
     demo.tell(result, Output(stream))
     assert "1,234" in stream.getvalue()
+    assert "raft playground" in stream.getvalue()
     assert "210 ms" in stream.getvalue()
     assert ("FAILED" in stream.getvalue()) != ok
     assert ("PROBLEM: 1 lost: x" in stream.getvalue()) != ok

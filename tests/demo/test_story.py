@@ -42,11 +42,3 @@ def test_an_election_has_a_line_for_the_question_and_one_for_the_answer(view):
 def test_entries_that_a_node_throws_away_are_counted(view, after, told):
     Story(view).replaced("a", {"last": 8, "terms": [1, 1, 1]}, after)
     assert [line.removeprefix("Node a discards ").partition(" that")[0] for line in lines(view)] == told
-
-
-def test_an_entry_has_a_name_for_a_box_and_a_sentence(view):
-    story = Story(view)
-    transfer = {"source": "Ada", "target": "Ben", "amount": 450, "reference": "x"}
-    assert story.entry("bank.transfer", transfer, "a") == ("4.50", "Ada pays Ben 4.50")
-    assert story.entry("bank.pay_in", {"name": "Zoe", "amount": 1000}, "a") == ("+10", "Zoe deposits 10")
-    assert story.entry("no-op", {}, "a") == ("★", "Node a becomes the leader")

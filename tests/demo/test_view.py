@@ -11,8 +11,8 @@ from demo_site.room.view import health_of
         (7, 7, "7 of 7 up; 3 more may fail."),
         (4, 4, "4 of 7 up; none may fail."),
         (7, 4, "All 7 are up, 4 can reach each other: still a majority."),
-        (2, 1, "2 of 7 are up, no two can reach each other: no majority, so no payment can be committed."),
-        (6, 3, "6 of 7 are up, 3 can reach each other: no majority, so no payment can be committed."),
+        (2, 1, "2 of 7 are up, no two can reach each other: no majority, so no transfer can be committed."),
+        (6, 3, "6 of 7 are up, 3 can reach each other: no majority, so no transfer can be committed."),
     ],
 )
 def test_a_server_that_is_cut_off_is_not_called_dead(up, together, told):

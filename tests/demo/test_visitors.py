@@ -1,13 +1,12 @@
 """A visitor's deposit always gets its outcome, and the scenes' titles agree with the number of nodes."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
 from demo_site.room import visitors as module
 from demo_site.room.room import Room
-from demo_site.room.scenes import Scenes
+from demo_site.room.scenes import scenes_for
 from demo_site.room.story import Story
 from demo_site.room.view import View
 from demo_site.room.visitors import Visitors
@@ -59,7 +58,6 @@ def test_without_a_majority_a_deposit_and_a_step_say_why_nothing_happens(up, cau
     assert f"There is no next step. {cause}" in room.view["line:2"][0]
 
 
-@pytest.mark.parametrize(("nodes", "title"), [("abc", "One of three dies"), ("abcdefg", "Three of seven die")])
+@pytest.mark.parametrize(("nodes", "title"), [(3, "One of three dies"), (7, "Three of seven die")])
 def test_a_title_agrees_with_its_number(nodes, title):
-    room = SimpleNamespace(seen=dict.fromkeys(nodes), view=View())
-    assert Scenes(room, None).scenes["most"].title == title
+    assert scenes_for(nodes)["most"].title == title

@@ -12,6 +12,7 @@ const html = (name, attributes = {}, ...children) => {
 const write = (element, text) => { if (element.firstChild?.data !== text) element.textContent = text; };
 const style = (element, name) => { if (element.className !== name) element.className = name; };
 const move = (element, x, y = 0) => { element.style.transform = `translate(${x}px, ${y}px)`; };
+const sizeOf = (label) => (/.{4}|..M/.test(label) ? "long" : "");
 const counted = (count, one, many) => `${count.toLocaleString("en")} ${count === 1 ? one : many}`;
 
 const SPARE = 3; // boxes beyond the edge, for those that slide out
@@ -25,7 +26,7 @@ const LOOKS = {
     coming: "It is in transit.",
     stored: "It is on this disk.",
     committed: "A majority has stored it, and this node is about to find out.",
-    applied: "It is in this node’s database.",
+    applied: "This node has applied the entry to its database.",
     lonely: "Too few disks have it. It will be replaced by the leader’s entry.",
 };
 
@@ -35,7 +36,7 @@ class Logs {
         this.lanes = {};
         this.flights = new Map();
         this.entries = new Map();
-        this.newest = [0, 0, ""]; // the newest payment: index, term, sentence
+        this.newest = {index: 0, term: 0}; // the newest entry that is a request to the bank
         this.base = this.first = 1;
         for (const name of names) this.lanes[name] = this.lane(name, act);
         this.over = html("div", {class: "strip"});
@@ -95,7 +96,9 @@ class Logs {
     learn(index, term, names) {
         this.entries.set(index, {...this.entries.get(index), [term]: names});
         this.entries.delete(index - KEPT);
-        if (!"★·".includes(names[0]) && index >= this.newest[0]) this.newest = [index, term, names[1]];
+        const [label, sentence] = names;
+        const isNewer = (term - this.newest.term || index - this.newest.index) > 0;
+        if (isNewer && !"★·".includes(label)) this.newest = {index, term, sentence, hasEffect: !"✕=".includes(label), isDropped: false};
     }
 
     x(index) { return (index - this.base) * this.cell; }
@@ -106,6 +109,7 @@ class Logs {
         // The authoritative log is the committed one. `truth` gives the term of an entry there.
         const best = nodes.reduce((a, b) => (b.committed > a.committed ? b : a));
         const truth = (index) => (index <= best.committed ? termAt(best, index) : 0);
+        if (![0, this.newest.term].includes(truth(this.newest.index))) this.newest.isDropped = true;
         const newest = Math.max(...nodes.map((node) => node.last || 0));
         const coming = {}, lead = view[`node:${view.leader}`] || best;
         for (const [, kind, , to, first, last] of view.held || []) {
@@ -181,6 +185,7 @@ class Logs {
         style(slot.box, `cell ${look} t${(term + 5) % 6}`);
         Object.assign(slot.box.dataset, {index, term});
         write(slot.text, text);
+        style(slot.text, sizeOf(text));
     }
 
     /** Animate an entry that the node has discarded. */
@@ -221,7 +226,7 @@ class Logs {
             [x, start, end] = [0, a.top + 14, b.top + 14];
         } else if (kind === "entries") {
             const text = last > first ? `${last - first + 1}` : this.name(last, term);
-            element = html("span", {class: `flight entries cell t${(term + 5) % 6}`}, html("i"), html("b", {}, text));
+            element = html("span", {class: `flight entries cell t${(term + 5) % 6}`}, html("i"), html("b", {class: sizeOf(text)}, text));
         } else element = html("span", {class: `flight note ${kind}`}, "✓");
         (isVote ? this.votes : this.over).append(element);
         move(element, x, start + 9 * side);

@@ -3,20 +3,20 @@
 (() => {
     const $ = (id) => document.getElementById(id);
     const WORDS = {
-        leader: "The node that accepts all payments and replicates them to the others. A term has at most one leader.",
+        node: "A server that runs the Django site and raftlog. Here, each is a real process on this machine.",
+        leader: "The node that puts all writes in order and replicates them to the others. A term has at most one leader.",
         follower: "A node that stores what the leader sends.",
         candidate: "A node that has not heard from a leader and is asking the others to vote for it.",
         term: "A numbered period of leadership. Each election starts a new term, shown in a different color.",
         majority: "More than half of all nodes. Any two majorities have a node in common, so two groups can never make conflicting decisions.",
-        entry: "One record in the log, such as a payment.",
-        log: "All payments in order. Each node keeps a copy on its disk.",
+        entry: "One record in the log, such as a transfer.",
+        log: "All writes in order. Each node keeps a copy on its disk.",
         committed: "Stored on a majority of the nodes. A committed entry can never be lost.",
         killed: "The process was stopped abruptly, as in a power failure. The data on its disk is intact.",
         starting: "The process is starting and reading its data from disk.",
     };
     const NUMBERS = ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
     const word = (number) => NUMBERS[number] || `${number}`;
-    const capital = (text) => text[0].toUpperCase() + text.slice(1);
     const money = (cents) => (cents / 100).toLocaleString("en", {minimumFractionDigits: cents % 100 ? 2 : 0});
 
     let view = {}, logs = null, names = [], isDrawing = false, unspoken = [];
@@ -67,7 +67,10 @@
     $("pay").onsubmit = (event) => {
         event.preventDefault();
         act("pay", $("name").value, (text) => write($("deposit"), text));
+        $("pay").reset(); // the name is required, so the form cannot be sent twice
     };
+    // The second click of a double click would only complain about the empty field.
+    $("pay").querySelector("button").onclick = (event) => { if (event.detail > 1) event.preventDefault(); };
 
     // Rendering
 
@@ -85,9 +88,8 @@
     const begin = () => {
         names = Object.keys(view).filter((part) => part.startsWith("node:")).map((part) => part.slice(5));
         const majority = Math.floor(names.length / 2) + 1;
-        $("lead").replaceChildren(
-            `${capital(word(names.length))} nodes share one ledger of payments, each with a copy on its own disk. A payment is committed once it is stored by a `,
-            ...explained("majority"), `. So any ${word(names.length - majority)} can fail without losing a confirmed payment.`);
+        $("tolerance").replaceChildren(
+            "A write is confirmed once a ", ...explained("majority"), ` has it, so any ${word(names.length - majority)} of the ${word(names.length)} can fail.`);
         $("disks").replaceChildren(...names.map((_, i) => html("i", i + 1 === majority ? {class: "last"} : {})));
         $("scenes").replaceChildren(...view.scenes.map(([name, title, point]) => {
             const button = html("button", {type: "button", "data-scene": name}, html("b", {}, title), html("span", {}, point), html("em"));
@@ -108,25 +110,31 @@
     };
 
     const drawNewest = () => {
-        const [index, term, text] = logs.newest;
+        const {index, term, sentence, hasEffect, isDropped} = logs.newest;
         if (!index) return;
         const nodes = names.map((name) => view[`node:${name}`]);
         // A node reports the terms of only its latest entries.
-        const stores = (node) => (termAt(node, index) ? node.stored >= index && termAt(node, index) === term : node.applied >= index);
+        const stores = (node) => (termAt(node, index) ? node.stored >= index && termAt(node, index) === term : node.applied >= index && !isDropped);
         const has = nodes.filter(stores).length;
         const isMost = has > names.length / 2, up = nodes.filter((node) => node.state === "up");
         const leader = view[`node:${view.leader}`];
         const isLive = view.pace === "live";
-        write($("newest-what"), isLive ? `${counted(view.payments[1], "payment", "payments")} a second` : `${text}.`);
+        const what = isDropped ? `Dropped: ${sentence}.` : `${sentence}.`;
+        write($("newest-what"), isLive ? `${counted(view.rate, "transfer", "transfers")} a second` : what);
+        $("newest-what").title = $("newest-what").textContent; // a long one is cut off
+        style($("newest-what"), isLive || (hasEffect && !isDropped) ? "" : "void");
         [...$("disks").children].forEach((disk, i) => disk.classList.toggle("has", i < has));
         style($("disks"), isMost ? "most" : "");
         $("disks").hidden = isLive;
         const disks = `On ${has} of ${names.length} disks`;
         let how = `${disks}. That is not enough yet.`;
         if (isLive) how = "The messages are too fast to see. Slow motion holds them back.";
+        else if (isDropped) how = "It was never committed, and another entry has taken its place.";
         else if (up.length && up.every((node) => node.applied >= index)) how = `${disks}. It is committed, and every running node has applied it.`;
+        else if (leader && !leader.cut && up.every((node) => node.cut || node.applied >= index)) how = `${disks}. It is committed, and every connected node has applied it.`;
         else if (leader?.committed >= index) how = `${disks}. It is committed: node ${view.leader} has confirmed it and is notifying the others.`;
         else if (isMost) how = `${disks}: a majority. It can no longer be lost.`;
+        if (!isLive && !hasEffect) how += " No money moves.";
         if (view.pace === "steps" && how !== $("newest-how").textContent) unspoken.push(how);
         write($("newest-how"), how);
     };
@@ -155,7 +163,7 @@
             write(cell(table.tFoot.rows[1]), money(all));
             style(cell(table.tFoot.rows[1]), all === (bank?.paid_in || 0) ? "right" : "wrong");
         });
-        write($("payments"), `${counted(view.payments[0], "payment has", "payments have")} been acknowledged. A node whose numbers differ has not applied the latest ones yet.`);
+        write($("count"), `${counted(newest.transfers, "transfer has", "transfers have")} been made. A node whose numbers differ has not applied the latest ones yet.`);
     };
 
     const tell = ([text, kind]) => {

@@ -16,6 +16,7 @@ from demo_site.demo.compare import compare
 from demo_site.demo.scenario import Result, Scenario
 from demo_site.demo.story import Story
 from demo_site.room.context import USER
+from demo_site.room.files import TUTORIAL
 from demo_site.room.room import Room
 from demo_site.room.view import bank_of
 from demo_site.room.visitors import Visitors
@@ -30,6 +31,10 @@ from raftlog.testing.processes import NodeProcess, ProcessCluster
 MAX_NODES = 25
 MAX_PORT = 65_535
 OTHER_PORT = "Choose another port with --port, or pass --port 0 for any free one."
+NEXT_STEP = (
+    "Next: follow the tutorial at {tutorial}\n"
+    "In your own project, `manage.py raft playground` starts a cluster like this one."
+)
 MANAGE = (sys.executable, str(Path(demo_site.__file__).parents[1] / "manage.py"))
 
 
@@ -175,6 +180,7 @@ def tell(result: Result, output: Output) -> None:
         output.line(f"PROBLEM: {problem}", "bold red")
     summary = "OK: nothing lost, nothing duplicated, all databases equal." if result.ok else "FAILED."
     output.line(summary, "bold green" if result.ok else "bold red")
+    output.line(NEXT_STEP.format(tutorial=TUTORIAL))
 
 
 def in_ms(value: float | None) -> str | None:
@@ -204,8 +210,9 @@ def serve(nodes: int, directory: Path, output: Output, progress: Output, port: i
         output.result(result)
         for problem in found.problems():
             output.line(f"PROBLEM: {problem}", "bold red")
-        output.line(f"{visitors.count:,} payments were acknowledged.")
+        output.line(f"{visitors.count:,} simulated transfers were acknowledged.")
         output.line("OK: all databases equal, no money made or lost." if found.ok else "FAILED.")
+        output.line(NEXT_STEP.format(tutorial=TUTORIAL))
         return 0 if found.ok else 1
     finally:
         room.close()
@@ -216,6 +223,8 @@ def announce(room: Room, output: Output, address: str, *, browse: bool) -> None:
     for node_id, site in room.sites.items():
         output.line(f"  {node_id}: serving the site at {site}")
     output.line(f"each has an admin at /admin/ (user {USER}, password {USER}), which includes the cluster pages")
+    output.line()
+    output.line(NEXT_STEP.format(tutorial=address + TUTORIAL))
     if browse:
         webbrowser.open(address)
 
