@@ -70,6 +70,7 @@ class AccountAdmin(LogLinkMixin, admin.ModelAdmin):
     action_form = KeyedActionForm
 
     class Media:
+        css = {"all": ["bank/admin.css"]}
         js = ["bank/busy.js"]
 
     @admin.display(description="Balance (euros)", ordering="balance")
@@ -96,6 +97,9 @@ class TransferAdmin(LogLinkMixin, admin.ModelAdmin):
     list_display = ["number", "reference", "source", "target", "amount_in_euros", "made_at"]
     fieldsets = with_cents(list_display, ["amount"])
     list_select_related = ["source", "target"]
+
+    class Media:
+        css = {"all": ["bank/admin.css"]}
 
     @admin.display(description="Amount (euros)", ordering="amount")
     def amount_in_euros(self, row):

@@ -67,11 +67,12 @@ def test_the_site_is_served_by_every_node_and_its_forms_propose(cluster):
         text = page.read().decode()
     assert f"The bank on node {follower.node_id}" in text
     token = text.partition('name="csrfmiddlewaretoken" value="')[2].partition('"')[0]
-    form = {"csrfmiddlewaretoken": token, "action": "open", "name": "grace", "balance": "7"}
+    key = text.partition('name="key" value="')[2].partition('"')[0]
+    form = {"csrfmiddlewaretoken": token, "key": key, "action": "open", "name": "grace", "balance": "7"}
     with closing(browser.open(follower.http_address + "/", urllib.parse.urlencode(form).encode(), timeout=20)) as page:
         text = page.read().decode()
     assert "Opened an account for grace." in text
-    assert "<td>grace</td>" in text
+    assert ">grace</td>" in text
 
 
 def test_a_leader_without_answers_steps_down_and_its_callers_get_one(cluster):
