@@ -64,10 +64,15 @@ def begin_new_cluster(
     term = max(storage.hard_state.load().current_term, last_term) + 1
     storage.hard_state.save(HardState(term, metadata.node_id))
     server = Server(address, metadata.incarnation)
-    configuration = Configuration(
-        cluster_id, {metadata.node_id: server}, (metadata.node_id,), recovered_from=former_id, shared_index=shared_index
-    )
     log_time = max(last_log_time, clock.wall_microseconds())
+    configuration = Configuration(
+        cluster_id,
+        {metadata.node_id: server},
+        (metadata.node_id,),
+        recovered_from=former_id,
+        shared_index=shared_index,
+        changed_at=log_time,
+    )
     payloads = [encode_configuration(configuration), *first_entries]
     storage.log.append(EntryBatch(storage.log.last_index + 1, [Run(len(payloads), term, log_time)], payloads))
     storage.log.sync()

@@ -76,6 +76,7 @@ def test_a_restore_ends_at_the_chosen_entry(backup, settings):
     assert list(made.configuration.servers) == ["a"]
     assert made.configuration.recovered_from == CLUSTER
     assert made.configuration.shared_index == 5
+    assert made.configuration.changed_at == log.last_log_time  # for the history of the members
     # The backup was known to be committed in term 3, so the new cluster begins in term 4.
     assert hard_state.current_term == log.last_term == 4
     assert applied == (made.configuration.cluster_id, 6, 4)
