@@ -21,13 +21,29 @@ def start_of_next_term(raft: Raft, index: int) -> int | None:
     return later[position] if position < len(later) else None
 
 
+def is_requested_again(raft: Raft, index: int, target: str) -> bool:
+    """Return whether a later committed entry of this one's term requests the same transfer. Monitor: held."""
+    term = raft.log.term_at(index)
+    return any(
+        index < later <= raft.commit_index and each.transfer_to == target and raft.log.term_at(later) == term
+        for later, each in raft.log.configurations
+    )
+
+
 def with_outcome(
-    change: PastChange, target: str, next_term_at: int | None, read: Callable[[int], bytes | None]
+    change: PastChange,
+    target: str,
+    next_term_at: int | None,
+    read: Callable[[int], bytes | None],
+    *,
+    is_repeated: bool = False,
 ) -> PastChange:
-    if next_term_at is None:
-        return replace(change, text=f"{change.text} (requested)")
-    payload = read(next_term_at)
+    """Mark a transfer as "(failed)", or as "(requested)" if the log does not show who has led next."""
+    failed = replace(change, text=f"{change.text} (failed)")
+    if is_repeated:  # the next election is the outcome of the later request
+        return failed
+    payload = None if next_term_at is None else read(next_term_at)
     if payload is None or payload[0] != NO_OP or not (stamp := stamp_of(payload)).time:
-        return change
+        return replace(change, text=f"{change.text} (requested)")
     has_succeeded = stamp.leader_id == target and stamp.time < change.log_time + LONGEST_TRANSFER
-    return change if has_succeeded else replace(change, text=f"{change.text} (failed)")
+    return change if has_succeeded else failed
