@@ -113,6 +113,30 @@ def test_a_repeat_after_an_unknown_outcome_pays_once(room, tab):
     room.page.wait_for_selector(".cell b:text-is('=')")
 
 
+def test_the_back_button_never_offers_a_sent_transfer_with_a_new_key(tab):
+    open_account(tab, "Xia", "10")
+    fill_transfer(tab, "Xia", "2")
+    key = tab.locator("form:has([name=amount]) [name=key]")
+    sent_key = key.input_value()
+    tab.eval_on_selector("button[value=transfer]", SEND_AND_LOSE_ANSWER)
+    tab.goto(f"{tab.url}admin/login/")  # in place of the browser's error page
+    tab.go_back()
+    tab.wait_for_timeout(500)  # the browser fills in a form after the page has loaded
+    assert key.input_value() == sent_key or tab.input_value("[name=amount]") == "1"
+
+
+def test_a_used_form_makes_another_transfer_only_after_a_warning(tab):
+    open_account(tab, "Yan", "10")
+    fill_transfer(tab, "Yan", "1")
+    tab.eval_on_selector("button[value=transfer]", SEND_AND_LOSE_ANSWER)
+    fill_transfer(tab, "Yan", "20")
+    assert "This form has already made another change" in send(tab, "transfer")
+    assert send(tab, "transfer").endswith("Yan has less than €20.")
+    fill_transfer(tab, "Yan", "2")  # a refusal does not use up the key
+    assert "made: Yan paid Ben €2." in send(tab, "transfer")
+    assert tab.locator("#transfers tr:has-text('Yan')").count() == 2
+
+
 def test_a_refused_transfer_is_not_shown_as_paid(room, tab):
     room.set_pace("step by step")  # so that no other transfer follows
     fill_transfer(tab, "Ada", "9000")
