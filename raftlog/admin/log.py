@@ -2,6 +2,8 @@
 
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final
 
 from django.apps import apps
@@ -19,7 +21,9 @@ from raftlog.admin.log_reader import log_unreadable, open_reader
 from raftlog.admin.log_sentences import (
     OUTCOMES,
     is_own_model,
+    listed_rows,
     listed_values,
+    rows_with_values,
     shows_username,
     user_names,
     users_named,
@@ -32,6 +36,7 @@ from raftlog.admin.log_values import FieldDisplay
 from raftlog.admin.pages import render
 from raftlog.admin.permissions import visibility_for
 from raftlog.admin.row_access import RowAccess
+from raftlog.admin.visible_rows import restrict_changes
 from raftlog.commands.registry import registry
 from raftlog.conf import Settings, current_settings
 from raftlog.exceptions import RaftlogError
@@ -55,9 +60,8 @@ def view(request: HttpRequest, context: dict[str, Any]) -> HttpResponseBase:
             context |= bounds
         except (RaftlogError, OSError) as error:
             context["problem"] = log_unreadable(error)
-        if not wanted.shows_bookkeeping:
-            items = [without_bookkeeping(item) for item in items]
     display = FieldDisplay(access)
+    display.look_up(change for item in items for change in rows_with_values(item))
     names = user_names(access, [user, *users_of(items)])
     context |= {
         "entries": [worded(item, names) | {"rows": listed_values(item, display)} for item in items],
@@ -84,10 +88,16 @@ def search(
     settings: Settings, wanted: LogFilter, before: int | None, access: RowAccess
 ) -> tuple[list[dict[str, Any]], dict[str, Any]]:
     """Return the items of one page, and where the older ones start. Raises RaftlogError, OSError."""
-    with open_reader(settings, access) as reader:
+    with open_reader(settings, access, hides_rows=wanted.reads_values) as reader:
         first, end = reader.source.first_index, reader.source.last_index
         last = min(before or end, end)
         items, reached = reader.newest(wanted.matches, first, last, PAGE_ENTRIES, wanted.may_match, SEARCH_TIME)
+    if not wanted.shows_bookkeeping:
+        items = [without_bookkeeping(item) for item in items]
+    if not wanted.reads_values:
+        entries = groupby(items, key=itemgetter("index"))
+        changes = ([change for item in calls for change in item.get("changes", ())] for _index, calls in entries)
+        restrict_changes(access, changes, listed=[change for item in items for change in listed_rows(item)])
     has_older = reached > first
     return items, {
         "first_index": first,

@@ -60,6 +60,7 @@ def view(request: HttpRequest, context: dict[str, Any], index: int) -> HttpRespo
     changes = [change for change in item.get("changes", ()) if change["operation"] != "counter"]
     entry = worded(without_bookkeeping(item), user_names(access, users_of([item])))
     display = FieldDisplay(access)
+    display.look_up(each for each in changes[:MAX_CHANGES] if each["operation"] in VERBS)
     rows = [changed_row(request, item, each, display) for each in changes[:MAX_CHANGES] if each["operation"] in VERBS]
     context |= {
         "item": item,

@@ -116,6 +116,11 @@ class LogFilter:
         ]
 
     @property
+    def reads_values(self) -> bool:
+        """Whether matches() must not get a hidden row. It compares keys only with that of a visible object."""
+        return bool(self._words)
+
+    @property
     def shows_bookkeeping(self) -> bool:
         return self._kind == ALL or any(map(is_bookkeeping_table, self._tables))
 

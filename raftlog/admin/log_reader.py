@@ -32,10 +32,16 @@ class PublicReader(RedactingReader):
     """Also hides rows before a search sees them, and gives an expected exception an outcome of its own."""
 
     def __init__(
-        self, source: LogSource, columns: ColumnsOf, access: RowAccess | None, rejections: RejectionsOf
+        self,
+        source: LogSource,
+        columns: ColumnsOf,
+        access: RowAccess | None,
+        rejections: RejectionsOf,
+        *,
+        hides_rows: bool = True,
     ) -> None:
         super().__init__(source, columns, NO_VALUES if access is None else visibility_for(access), rejections)
-        self._access = access
+        self._access = access if hides_rows else None
 
     def describe(self, entry: Entry, known: Rejections | None) -> list[dict[str, Any]]:
         items = super().describe(entry, known)
@@ -43,7 +49,7 @@ class PublicReader(RedactingReader):
             if "changes" in item:
                 item["changes"] = [row for change in item["changes"] for row in split_by_row(change)]
         if self._access is not None:
-            restrict_changes(self._access, [change for item in items for change in item.get("changes", ())])
+            restrict_changes(self._access, [[change for item in items for change in item.get("changes", ())]])
         for item in items:
             if item.get("outcome") == FAILED and item["expected"]:
                 item["outcome"] = EXPECTED
@@ -51,13 +57,13 @@ class PublicReader(RedactingReader):
 
 
 @contextlib.contextmanager
-def open_reader(settings: Settings, access: RowAccess | None) -> Iterator[Reader]:
+def open_reader(settings: Settings, access: RowAccess | None, *, hides_rows: bool = True) -> Iterator[Reader]:
     """Read through this host's node, or from its directory if no node runs. Raises RaftlogError, OSError.
 
-    Without `access`, the entries have no values.
+    Without `access`, the entries have no values. Without `hides_rows`, the caller must hide them (visible_rows.py).
     """
     with contextlib.closing(open_source(settings, None, None)) as source, columns_of(settings.database) as columns:
-        yield PublicReader(source, columns, access, rejections_of(settings, source))
+        yield PublicReader(source, columns, access, rejections_of(settings, source), hides_rows=hides_rows)
 
 
 def log_unreadable(error: Exception) -> str:

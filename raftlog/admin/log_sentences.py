@@ -1,6 +1,7 @@
 """Words a described entry (operations/inspection/entries.py) in terms of the project's models and users."""
 
 from collections.abc import Iterable
+from itertools import islice
 from typing import Any, Final
 
 from django.contrib.admin.utils import quote
@@ -72,13 +73,30 @@ def admin_url(request: HttpRequest, model: type[Model], key: str) -> str:
 
 def changes_sentence(changes: Iterable[dict[str, Any]]) -> str:
     """For example "Changed accounts 1 and 2 and added transfer 17.", or "" if no rows have changed."""
+    phrases: list[Any] = [f"{verb} {_objects(table, group)}" for (verb, table), group in _grouped(changes).items()]
+    return f"{capfirst(str(get_text_list(phrases, _('and'))))}." if phrases else ""
+
+
+def _grouped(changes: Iterable[dict[str, Any]]) -> dict[tuple[str, str], list[dict[str, Any]]]:
+    """Return the changes of rows by their verb and their table."""
+    verbs = {operation: str(VERBS.get(operation, VERBS["update"])) for operation in (*VERBS, "statement", "commit")}
     grouped: dict[tuple[str, str], list[dict[str, Any]]] = {}
     for change in changes:
-        if "table" in change and change["operation"] in (*VERBS, "statement", "commit"):
-            verb = VERBS.get(change["operation"], VERBS["update"])
-            grouped.setdefault((str(verb), change["table"]), []).append(change)
-    phrases: list[Any] = [f"{verb} {_objects(table, group)}" for (verb, table), group in grouped.items()]
-    return f"{capfirst(str(get_text_list(phrases, _('and'))))}." if phrases else ""
+        if "table" in change and change["operation"] in verbs:
+            grouped.setdefault((verbs[change["operation"]], change["table"]), []).append(change)
+    return grouped
+
+
+def listed_rows(item: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the changes whose keys or values the list shows, each once."""
+    named = [
+        each for group in _grouped(item.get("changes", ())).values() if len(group) <= MAX_LISTED_KEYS for each in group
+    ]
+    return list({id(each): each for each in (*rows_with_values(item), *named)}.values())
+
+
+def rows_with_values(item: dict[str, Any]) -> list[dict[str, Any]]:
+    return list(islice((each for each in item.get("changes", ()) if each["operation"] in VERBS), MAX_LISTED_KEYS))
 
 
 def _objects(table: str, changes: list[dict[str, Any]]) -> str:
@@ -97,9 +115,9 @@ def _objects(table: str, changes: list[dict[str, Any]]) -> str:
 
 def listed_values(item: dict[str, Any], display: FieldDisplay) -> list[dict[str, Any]]:
     """Return the new values of the first rows. Each row has its object's name, unless it is the only one."""
-    changes = [each for each in item.get("changes", ()) if each["operation"] in VERBS]
+    changes = rows_with_values(item)
     rows = []
-    for change in changes[:MAX_LISTED_KEYS]:
+    for change in changes:
         if values := display.new_values(change, MAX_LISTED_VALUE):
             name = capfirst(_objects(change["table"], [change])) if len(changes) > 1 else ""
             rows.append({"name": name, "values": values[:MAX_LISTED_FIELDS], "more": len(values[MAX_LISTED_FIELDS:])})
@@ -155,6 +173,7 @@ def user_names(access: RowAccess, keys: Iterable[str]) -> dict[str, str]:
     valid = [key for key in names if key_as_text(model, key) is not None]
     try:
         users = model._default_manager.filter(pk__in=valid)
+        access.look_up(model._meta.concrete_model or model, (str(user.pk) for user in users))
         return names | {str(user.pk): str(user.get_username()) for user in users if shows_username(access, user)}
     except Exception:  # noqa: BLE001  (raftlog.actor() accepts any text as a key, and the model is the project's)
         return names

@@ -2,6 +2,9 @@
 
 import datetime
 import uuid
+from collections import defaultdict
+from collections.abc import Hashable, Iterable
+from contextlib import suppress
 from decimal import Decimal
 from typing import Any, Final
 
@@ -56,19 +59,40 @@ class FieldDisplay:
         except Exception:  # noqa: BLE001  (the field may have had another type, and its code is the project's)
             return stored
 
+    def look_up(self, changes: Iterable[dict[str, Any]]) -> None:
+        """Find the names of all objects to which these rows refer, in a few queries for each field."""
+        keys = defaultdict(set)
+        for change in changes:
+            model, values = models_by_table().get(change["table"]), change.get("values") or {}
+            for field in model._meta.local_concrete_fields if model else ():
+                key = values.get(field.column) if field.is_relation else None
+                if isinstance(key, Hashable) and key is not None and not is_hidden(key):
+                    keys[field].add(key)
+        for field, each in keys.items():
+            self._look_up_names(field, each)
+
     def _related_name(self, field: Any, key: Any) -> str:
         """Return the object's present name, or its key if it is gone, hidden from the viewer, or has no name."""
         if (field, key) not in self._related_names:
-            model, name = field.related_model, str(key)
-            if not SECRET.search(model._meta.db_table):
-                try:
-                    related = model._base_manager.get(**{field.target_field.name: key})
-                    if self._access.shows(model, related.pk):
-                        name = _public_name(related) or name
-                except Exception:  # noqa: BLE001  (the project's __str__() may raise anything)
-                    name = str(key)
-            self._related_names[field, key] = name
+            self._look_up_names(field, {key})
         return self._related_names[field, key]
+
+    def _look_up_names(self, field: Any, keys: set[Any]) -> None:
+        model, target = field.related_model, field.target_field
+        self._related_names |= {(field, key): str(key) for key in keys}
+        if SECRET.search(model._meta.db_table):
+            return
+        stored_forms = {}
+        for key in keys:
+            with suppress(Exception):  # the field may have had another type
+                stored_forms[target.to_python(key)] = key
+        with suppress(Exception):
+            objects = list(model._base_manager.filter(**{f"{target.name}__in": list(stored_forms)}))
+            self._access.look_up(model._meta.concrete_model, (str(each.pk) for each in objects))
+            for related in objects:
+                with suppress(Exception):  # the project's __str__() may raise anything
+                    if self._access.shows(model, related.pk) and (name := _public_name(related)):
+                        self._related_names[field, stored_forms[target.value_from_object(related)]] = name
 
 
 def _public_name(instance: models.Model) -> str:

@@ -1,14 +1,17 @@
 """Asks the project's ModelAdmins which objects and fields they show to the user of a request."""
 
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Collection, Iterator
+from contextlib import suppress
 from functools import cached_property
+from itertools import starmap
 from typing import Any, Final, NamedTuple
 
 from django.contrib.admin import ModelAdmin
 from django.contrib.admin.sites import all_sites
 from django.contrib.admin.utils import flatten_fieldsets
 from django.contrib.auth import get_permission_codename
-from django.db.models import Model
+from django.db.models import Model, QuerySet
 from django.http import HttpRequest
 from django.urls import NoReverseMatch, reverse
 
@@ -53,6 +56,7 @@ class ModelPages:
     def __init__(self, request: HttpRequest, model: type[Model]) -> None:
         self.model = model
         self._request = request
+        self._same_fields: dict[ModelAdmin[Any], frozenset[str]] = {}
 
     @cached_property
     def _admins(self) -> list[ModelAdmin[Any]]:
@@ -78,24 +82,46 @@ class ModelPages:
         blank = self.model()
         return frozenset.intersection(*(self._field_names(admin, blank) for admin in self._admins))
 
-    def shown_object(self, key: Any) -> ShownObject | None:
-        """Return the object with this primary key, or None if the user cannot open its page."""
-        if not self.may_open:
-            return None
-        shown = []
-        for admin in self._admins:
-            instance = admin.get_object(self._request, str(key))
-            if instance is None or not admin.has_view_or_change_permission(self._request, instance):
-                return None
-            # An override of get_object() may look the text up in another field, such as a slug.
-            if str(instance.pk) != str(key):
-                return None
-            shown.append(ShownObject(instance, self._field_names(admin, instance)))
-        return ShownObject(shown[0].instance, frozenset.intersection(*(each.field_names for each in shown)))
+    def shown_objects(self, keys: Collection[Any]) -> dict[str, ShownObject]:
+        """Return those of the objects with these primary keys whose pages the user can open, by their keys as text."""
+        if not (self.may_open and keys):
+            return {}
+        found = [self._objects(admin, keys) for admin in self._admins]
+        shown = {}
+        for key in map(str, keys):
+            with suppress(Exception):  # a KeyError too, which hides only this object
+                instances = {admin: objects[key] for admin, objects in zip(self._admins, found, strict=True)}
+                if all(admin.has_view_or_change_permission(self._request, each) for admin, each in instances.items()):
+                    names = frozenset.intersection(*starmap(self._fields_of_object, instances.items()))
+                    shown[key] = ShownObject(instances[self._admins[0]], names)
+        return shown
+
+    def _objects(self, admin: ModelAdmin[Any], keys: Collection[Any]) -> dict[str, Model]:
+        """Do what get_object() does for each key, in one query unless the project has overridden that."""
+        queryset = admin.get_queryset(self._request)
+        if _module_of(admin.get_object) in _UNIFORM_MODULES and type(queryset).get is QuerySet.get:
+            instances = list(queryset.filter(pk__in=keys))
+            counts = Counter(each.pk for each in instances)  # the page of an object that a join repeats would fail
+            return {str(each.pk): each for each in instances if counts[each.pk] == 1}
+        objects = {}
+        for key in map(str, keys):
+            with suppress(Exception):
+                # An override may look the text up in another field, such as a slug.
+                if (instance := admin.get_object(self._request, key)) is not None and str(instance.pk) == key:
+                    objects[key] = instance
+        return objects
+
+    def _fields_of_object(self, admin: ModelAdmin[Any], instance: Model) -> frozenset[str]:
+        """Each answer costs a form class, so an admin that cannot tell objects apart is asked once."""
+        if _overrides_per_object_method(admin):
+            return self._field_names(admin, instance)
+        if admin not in self._same_fields:
+            self._same_fields[admin] = self._field_names(admin, instance)
+        return self._same_fields[admin]
 
     def inline_field_names(self, parent_key: Any, row: Model) -> frozenset[str]:
         """Return the fields of `row` that the inlines on the page of the object with `parent_key` show."""
-        if (parent := self.shown_object(parent_key)) is None:
+        if (parent := self.shown_objects([parent_key]).get(str(parent_key))) is None:
             return frozenset()
         admins = [admin for admin in self._admins if self._has_inline(admin, parent.instance, row)]
         if not any(map(_has_url, admins)):

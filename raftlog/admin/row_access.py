@@ -7,6 +7,7 @@ admin can be asked about, which includes a model without one.
 """
 
 import contextlib
+from collections.abc import Iterable
 from functools import cache
 from typing import Any, NamedTuple
 
@@ -46,13 +47,25 @@ class RowAccess:
         self.is_superuser = bool(request.user.is_active and getattr(request.user, "is_superuser", False))
         self._pages = cache(lambda model: ModelPages(request, model))
         self._registered = cache(_registered_models)
+        self._is_uniform = cache(self._has_uniform_grants)
         self._grants: dict[tuple[type[Model], str | None], list[Grant]] = {}
 
     def grants(self, model: type[Model], key: str | None) -> list[Grant]:
         """Return the grants for a row of a concrete model's table, or with None those that hold for any row."""
-        if (model, key) not in self._grants:
-            self._grants[model, key] = self._ask(model, key)
+        self.look_up(model, [key])
         return self._grants[model, key]
+
+    def look_up(self, model: type[Model], keys: Iterable[str | None]) -> None:
+        """Find the grants of these rows together, which takes as few queries as for one."""
+        missing = [key for key in dict.fromkeys(keys) if (model, key) not in self._grants]
+        if None in missing:
+            self._grants[model, None] = self._ask_about_any(model)
+        rows = [key for key in missing if key is not None]
+        if rows and self._is_uniform(model):
+            self._grants |= {(model, key): self.grants(model, None) for key in rows}
+        elif rows:
+            found = self._ask_about_rows(model, rows)
+            self._grants |= {(model, key): found.get(key, []) for key in rows}
 
     def needs_query(self, model: type[Model], key: str | None) -> bool:
         """Whether grants() would have to look this row up."""
@@ -63,23 +76,35 @@ class RowAccess:
         grants = self.grants(model._meta.concrete_model or model, str(key))
         return any(not field_name or field_name in grant.field_names for grant in grants)
 
-    def _ask(self, model: type[Model], key: str | None) -> list[Grant]:
-        if key is not None and self._is_uniform(model):
-            return self.grants(model, None)
+    def _ask_about_any(self, model: type[Model]) -> list[Grant]:
         if model in (IdempotencyKey, ScheduledCall):  # their rows are arguments and results
             return [_all_fields(model)] if may(self.request, "read_arguments") else []
-        if model._meta.auto_created:
-            return self._ask_about_relation(model, key)
+        if owner := _owner_of(model):
+            is_shown = any(_field_of(model).name in grant.field_names for grant in self.grants(owner, None))
+            return [_all_fields(model)] if is_shown else []
         if not self._registered(model):
-            return [_all_fields(model)] if self.is_superuser else self._ask_inlines(model, key)
+            return [_all_fields(model)] if self.is_superuser else []
         grants = []
-        for registered in self._registered(model):
+        for pages in map(self._pages, self._registered(model)):
             with contextlib.suppress(Exception):
-                if (grant := self._ask_pages(self._pages(registered), model, key)) is not None:
-                    grants.append(grant)
+                if pages.may_open and _covers_table(pages, model):
+                    grants.append(Grant(pages.general_field_names))
         return grants
 
-    def _is_uniform(self, model: type[Model]) -> bool:
+    def _ask_about_rows(self, model: type[Model], keys: list[str]) -> dict[str, list[Grant]]:
+        if _owner_of(model):
+            return self._ask_about_relation(model, keys)
+        if not self._registered(model):
+            return {key: self._ask_inlines(row) for key, row in _find(model, keys).items()}
+        grants = {key: list(self.grants(model, None)) for key in keys}
+        for pages in map(self._pages, self._registered(model)):
+            with contextlib.suppress(Exception):
+                if pages.may_open and not _covers_table(pages, model):
+                    for key, grant in self._ask_pages(pages, model, keys).items():
+                        grants[key].append(grant)
+        return grants
+
+    def _has_uniform_grants(self, model: type[Model]) -> bool:
         """Whether all rows of the model's table have the same grants."""
         if model in (IdempotencyKey, ScheduledCall):
             return True
@@ -94,40 +119,36 @@ class RowAccess:
         except Exception:  # noqa: BLE001  (depends on the project's admin)
             return False
 
-    def _ask_pages(self, pages: ModelPages, model: type[Model], key: str | None) -> Grant | None:
-        if not pages.may_open:
-            return None
-        if _covers_table(pages, model):
-            return Grant(pages.general_field_names)
-        if key is None:
-            return None
+    def _ask_pages(self, pages: ModelPages, model: type[Model], keys: list[str]) -> dict[str, Grant]:
         # The model of the pages may inherit from `model`, and have another primary key.
-        rows = pages.model._base_manager.filter(**{model._meta.pk.name: key})
-        if (own_key := rows.values_list("pk", flat=True).first()) is None:
-            is_gone = not model._base_manager.filter(pk=key).exists()
-            return Grant(pages.general_field_names) if self.is_superuser and is_gone else None
-        if (shown := pages.shown_object(own_key)) is None:
-            return None
-        return Grant(shown.field_names, None if self.is_superuser else shown.instance)
+        key_field = model._meta.pk
+        rows = pages.model._base_manager.filter(**{f"{key_field.name}__in": keys})
+        own_keys = {str(key): own_key for key, own_key in rows.values_list(key_field.attname, "pk")}
+        shown = pages.shown_objects(own_keys.values())
+        grants = {}
+        for key in own_keys.keys() & keys:
+            if (each := shown.get(str(own_keys[key]))) is not None:
+                grants[key] = Grant(each.field_names, None if self.is_superuser else each.instance)
+        if self.is_superuser and (others := set(keys) - own_keys.keys()):
+            existing = model._base_manager.filter(pk__in=others).values_list("pk", flat=True)
+            grants |= {key: Grant(pages.general_field_names) for key in others.difference(map(str, existing))}
+        return grants
 
-    def _ask_about_relation(self, through: type[Model], key: str | None) -> list[Grant]:
+    def _ask_about_relation(self, through: type[Model], keys: list[str]) -> dict[str, list[Grant]]:
         """A row in the table of a ManyToManyField is a value of that field."""
-        owner: Any = _owner_of(through)
-        field = next(each for each in owner._meta.local_many_to_many if each.remote_field.through is through)
-        row = _find(through, key)
-        if row is None:
-            is_shown = any(field.name in grant.field_names for grant in self.grants(owner, None))
-            is_gone = key is not None
-            return [_all_fields(through)] if is_shown or (self.is_superuser and is_gone) else []
-        if not self.shows(owner, row.serializable_value(field.m2m_field_name()), field.name):
-            return []
-        return [_all_fields(through)._replace(limited_to=row)]
+        owner, field, rows = _owner_of(through), _field_of(through), _find(through, keys)
+        of_gone_row = [_all_fields(through)] if self.is_superuser else self.grants(through, None)
+        grants = {key: of_gone_row for key in keys if key not in rows}
+        owner_keys = {key: str(row.serializable_value(field.m2m_field_name())) for key, row in rows.items()}
+        self.look_up(owner, owner_keys.values())
+        for key, row in rows.items():
+            if self.shows(owner, owner_keys[key], field.name):
+                grants[key] = [_all_fields(through)._replace(limited_to=row)]
+        return grants
 
-    def _ask_inlines(self, model: type[Model], key: str | None) -> list[Grant]:
-        if not has_model_permission(self.request, model) or (row := _find(model, key)) is None:
-            return []
+    def _ask_inlines(self, row: Model) -> list[Grant]:
         names: set[str] = set()
-        for field in model._meta.concrete_fields:
+        for field in row._meta.concrete_fields:
             related: Any = field.related_model
             for registered in self._registered(related._meta.concrete_model) if related else ():
                 with contextlib.suppress(Exception):
@@ -151,14 +172,16 @@ def _owner_of(model: type[Model]) -> Any:
     return model._meta.auto_created
 
 
+def _field_of(through: type[Model]) -> Any:
+    return next(each for each in _owner_of(through)._meta.local_many_to_many if each.remote_field.through is through)
+
+
 def _all_fields(model: type[Model]) -> Grant:
     return Grant(frozenset(field.name for field in (*model._meta.fields, *model._meta.many_to_many)))
 
 
-def _find(model: type[Model], key: str | None) -> Model | None:
-    if key is None:
-        return None
+def _find(model: type[Model], keys: list[str]) -> dict[str, Model]:
     try:
-        return model._base_manager.filter(pk=key).first()
+        return {str(row.pk): row for row in model._base_manager.filter(pk__in=keys)}
     except (DatabaseError, *CONVERSION_ERRORS):
-        return None
+        return {}

@@ -1,6 +1,7 @@
 """Removes what row_access.py does not grant from the rows of a log entry or of a comparison (rule: secrets)."""
 
-from collections.abc import Collection, Iterable
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator
 from typing import Any, Final
 
 from django.db.models import Model
@@ -11,12 +12,38 @@ from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.operations.divergence.table_reader import COMPUTED
 from raftlog.utils.redaction import OMITTED
 
-MAX_LOOKUPS: Final = 200  # rows of one entry. Each takes a few queries, so further rows are hidden
+MAX_LOOKUPS: Final = 200  # rows of one entry. The project's admin may query for each, so further rows are hidden
+
+type Change = dict[str, Any]
 
 
-def restrict_changes(access: RowAccess, changes: Iterable[dict[str, Any]]) -> None:
-    """Edit the changes of one entry in place. The key and the values of a hidden row become None."""
-    lookups = 0
+def restrict_changes(
+    access: RowAccess, entries: Iterable[list[Change]], listed: Iterable[Change] | None = None
+) -> None:
+    """Edit the changes of each entry in place. The key and the values of a hidden row become None.
+
+    If a page shows only the `listed` rows, all others are hidden without a question.
+    """
+    identities = None if listed is None else set(map(id, listed))
+    by_model: dict[type[Model], list[tuple[str | None, Change]]] = defaultdict(list)
+    for changes in entries:
+        for model, key, change in _rows_of_models(access, changes):
+            if identities is None or id(change) in identities:
+                by_model[model].append((key, change))
+            else:
+                _hide(change)
+    for model, rows in by_model.items():
+        access.look_up(model, (key for key, _ in rows))
+        for key, change in rows:
+            if grants := access.grants(model, key):
+                _restrict_change(access, model, grants, change)
+            else:
+                _hide(change)
+
+
+def _rows_of_models(access: RowAccess, changes: list[Change]) -> Iterator[tuple[type[Model], str | None, Change]]:
+    """Yield one entry's rows with their keys, or None beyond the limit. Hide those of a table without a model."""
+    lookups: set[tuple[type[Model], str | None]] = set()
     for change in changes:
         if change["operation"] not in ROW_OPERATIONS:
             continue
@@ -25,14 +52,12 @@ def restrict_changes(access: RowAccess, changes: Iterable[dict[str, Any]]) -> No
                 _hide(change)
             continue
         key = key_of(change)
-        if access.needs_query(model, key):
-            lookups += 1
-            if lookups > MAX_LOOKUPS:
+        if access.needs_query(model, key) and (model, key) not in lookups:
+            if len(lookups) < MAX_LOOKUPS:
+                lookups.add((model, key))
+            else:
                 key = None
-        if grants := access.grants(model, key):
-            _restrict_change(access, model, grants, change)
-        else:
-            _hide(change)
+        yield model, key, change
 
 
 def _hide(change: dict[str, Any]) -> None:
@@ -62,16 +87,20 @@ def visible_differences(access: RowAccess, table: str, rows: list[dict[str, Any]
     """Return what the user may see of the rows in which a table differs between two nodes."""
     if (model := models_by_table().get(table.removesuffix(COMPUTED))) is None:
         return rows if access.is_superuser else []
+    access.look_up(model, [_key_of_difference(model, row) for row in rows if "key" in row])
     visible = []
     for row in rows:
         if "key" not in row:  # a message of the database, which may quote any value
             if _shows_whole_table(access, model):
                 visible.append(row)
             continue
-        key = key_as_text(model, row["key"][0]) if len(row["key"]) == 1 else None
-        if grants := access.grants(model, key):
+        if grants := access.grants(model, _key_of_difference(model, row)):
             visible.append(_restrict_difference(access, model, grants, row))
     return visible
+
+
+def _key_of_difference(model: type[Model], row: dict[str, Any]) -> str | None:
+    return key_as_text(model, row["key"][0]) if len(row["key"]) == 1 else None
 
 
 def _restrict_difference(

@@ -1,6 +1,7 @@
 """The Log, its search and a comparison show no more than the model's own admin (rule: secrets)."""
 
 import functools
+import itertools
 from types import SimpleNamespace
 
 import pytest
@@ -225,6 +226,33 @@ def test_rows_beyond_the_limit_on_lookups_are_hidden_unless_they_are_asked_for(l
     log.payloads[:] = [entry(Inserts(ACCOUNT, [[626262, "other-name", 0], [515151, "own-name", 0]]))]
     assert revealed(log, "own-name", "other-name") == []
     assert log.indices("model=bank.account&object=515151", CLERK) == [1]
+
+
+@pytest.mark.parametrize(("query", "most_queries"), [("", 8), ("?q=own", 2 + 2 * 20 + 8), ("1/", 8)])
+def test_the_queries_of_a_page_do_not_grow_with_the_rows(
+    log, register, django_assert_max_num_queries, query, most_queries
+):
+    register(Account, get_queryset=own_accounts)
+    register(Note, get_queryset=lambda self, request: Note.objects.exclude(text=""))
+    accounts = Account.objects.bulk_create(
+        Account(pk=key, name=f"own-{key}", balance=0, paid_in=0) for key in range(1, 601)
+    )
+    notes = Note.objects.bulk_create(Note(pk=each.pk, account=each, text="own") for each in accounts)
+    log.payloads[:] = [
+        entry(Inserts(NOTE, [[each.pk, each.pk, each.text] for each in batch]))
+        for batch in itertools.batched(notes, 30)
+    ]
+    with django_assert_max_num_queries(most_queries):
+        assert "own-1" in log.markup(query, CLERK)
+
+
+def test_the_list_asks_the_admin_only_about_the_rows_that_it_shows(log, register):
+    asked = set()
+    register(Account, has_view_permission=lambda self, request, obj=None: obj is None or not asked.add(obj.pk))
+    Account.objects.bulk_create(Account(pk=key, name=f"own-{key}", balance=0, paid_in=0) for key in range(1, 31))
+    log.payloads[:] = [entry(Inserts(ACCOUNT, [[key, f"own-{key}", 0] for key in range(1, 31)]))]
+    assert "own-3" in log.markup("", CLERK)
+    assert asked == {1, 2, 3}
 
 
 def test_a_comparison_shows_only_what_the_admin_shows(log, register, monkeypatch):
