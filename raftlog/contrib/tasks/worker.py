@@ -9,7 +9,7 @@ import faulthandler
 import logging
 import os
 import threading
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any, Final
 
 from django.db import InterfaceError, OperationalError, connections, router, transaction
@@ -80,8 +80,10 @@ class Recorder:
                 extra=log_fields("task_result_failed", about=row.task_path, reason=row.exception_class_path),
             )
             row.status, row.return_value = "SUCCESSFUL", self._result
+        alias = router.db_for_write(type(row))
         try:
-            with transaction.atomic(using=router.db_for_write(type(row))):
+            # Only a test's transaction needs a savepoint. A statement by itself does without the cluster's write lock.
+            with transaction.atomic(using=alias) if connections[alias].in_atomic_block else nullcontext():
                 type(row).save(row, **options)
         except Exception as error:
             if isinstance(error, PermanentError) or not isinstance(error, OperationalError | InterfaceError):
