@@ -9,7 +9,7 @@ The router is stateless and therefore thread-safe.
 from collections.abc import Callable, Collection
 from typing import Any, cast
 
-from django.apps import apps
+from django.apps import AppConfig, apps
 from django.db import DEFAULT_DB_ALIAS, NotSupportedError, models, router
 from django.db.migrations.state import StateApps
 
@@ -116,11 +116,10 @@ class ReplicatedRouter:
         if app_label in self.app_labels or app_label not in apps.app_configs:
             return app_label in self.app_labels
         app = apps.get_app_config(app_label)
-        known = {model._meta.model_name: model for model in app.get_models()}
-        if model_name and model_name.lower() in known:
-            return self.is_replicated(known[model_name.lower()])
-        with_tables = [model for model in known.values() if not model._meta.proxy]
-        witnesses = with_tables or list(known.values())
+        if model_name and (current := _current_model(app, model_name)):
+            return self.is_replicated(current)
+        known = list(app.get_models())
+        witnesses = [model for model in known if not model._meta.proxy] or known
         if model_name and (former := former_models.running.get()):
             label = f"{app_label}.{model_name.lower()}"
             had_table = former.had_table(label)
@@ -133,6 +132,12 @@ class ReplicatedRouter:
             return False
         sides = {self.is_replicated(model) for model in witnesses}
         return sides.pop() if len(sides) == 1 else None
+
+
+def _current_model(app: AppConfig, name: str) -> type[models.Model] | None:
+    """Find one of app.get_models() without listing them, because `migrate` and `flush` ask about each model."""
+    model = app.models.get(name.lower())
+    return None if model is None or model._meta.auto_created or model._meta.swapped else model
 
 
 def _is_historical(model: type[models.Model]) -> bool:

@@ -5,7 +5,7 @@ shows where it belongs. Otherwise its new label or its rows do, or its relations
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextvars import ContextVar
 from functools import cache, cached_property
 from typing import Any
@@ -31,6 +31,8 @@ from raftlog.django_internals.testing import is_testing
 
 # Two models' labels in lower case, such as "shop.item".
 type Link = tuple[str, str]
+# For each label, those that a link in either direction leads to.
+type Neighbors = Mapping[str, set[str]]
 
 
 class FormerModels:
@@ -47,17 +49,15 @@ class FormerModels:
 
     def had_table(self, label: str) -> bool | None:
         """Return whether this database had the model's table, or None if the model had not been migrated yet."""
-        names = _connected(label, self._renames())
+        names = _connected(label, self._by_rename)
         return next((self._had_table[name] for name in names if name in self._had_table), None)
 
     def _has_rows_in_default(self, label: str) -> bool:
         """Return whether `default` has rows of this deleted model, which a data migration may be about to copy."""
-        if is_testing() or self._first_current(
-            label, self._renames()
-        ):  # in a test, `default` may still be the real one
+        if is_testing() or self._first_current(label, self._by_rename):  # a test's `default` may still be the real one
             return False
         default = connections[DEFAULT_DB_ALIAS]
-        tables = {table for name in _connected(label, self._renames()) for table in self._tables[name]}
+        tables = {table for name in _connected(label, self._by_rename) for table in self._tables[name]}
         with default.cursor() as cursor:
             for table in tables.intersection(default.introspection.table_names(cursor)):
                 cursor.execute(f"SELECT COUNT(*) FROM {default.ops.quote_name(table)}")
@@ -71,16 +71,24 @@ class FormerModels:
 
     def closest_models(self, label: str, of_app: list[type[Model]]) -> list[type[Model]]:
         """Return the current models whose database this one shares, if they agree. `of_app` are those of its app."""
-        if renamed := self._first_current(label, self._renames()):
+        if renamed := self._first_current(label, self._by_rename):
             return [renamed]
-        related = self._first_current(label, [*self._renames(), *self._relations()])
+        related = self._first_current(label, self._by_rename_or_relation)
         if related is None:
             return of_app
         # Its app may have moved since, and have left the users behind that this model referred to.
         return [related] if related in of_app else [related, *of_app]
 
-    def _first_current(self, label: str, links: Iterable[Link]) -> type[Model] | None:
-        return next((self._current[name] for name in _connected(label, links) if name in self._current), None)
+    def _first_current(self, label: str, neighbors: Neighbors) -> type[Model] | None:
+        return next((self._current[name] for name in _connected(label, neighbors) if name in self._current), None)
+
+    @cached_property
+    def _by_rename(self) -> Neighbors:
+        return _neighbors(self._renames())
+
+    @cached_property
+    def _by_rename_or_relation(self) -> Neighbors:
+        return _neighbors([*self._renames(), *self._relations()])
 
     @cached_property
     def _operations(self) -> list[tuple[str, Operation]]:
@@ -178,13 +186,19 @@ def _label(app: str, model: str | type[Model]) -> str:
     return f"{other_app or app}.{name.lower()}"
 
 
-def _connected(start: str, links: Iterable[Link]) -> list[str]:
-    """Return `start` and the labels that links lead to in either direction, the nearest first."""
+def _neighbors(links: Iterable[Link]) -> Neighbors:
     neighbors = defaultdict(set)
     for first, second in links:
         neighbors[first].add(second)
         neighbors[second].add(first)
-    found = [start]
+    return neighbors
+
+
+def _connected(start: str, neighbors: Neighbors) -> Iterator[str]:
+    """Yield `start` and the labels that links lead to, the nearest first."""
+    found, seen = [start], {start}
     for label in found:
-        found.extend(sorted(neighbors[label].difference(found)))
-    return found
+        yield label
+        new = neighbors.get(label, set()) - seen
+        found.extend(sorted(new))
+        seen |= new

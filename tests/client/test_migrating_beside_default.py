@@ -222,6 +222,41 @@ assert (keys("replicated", "shop_flag"), having("shop_visit")) == ([7], [])
     run(program, INITIAL, *release, models=MODELS.replace("class Visit", "class Other"))
 
 
+def test_the_migrations_and_their_records_are_not_read_again_for_each_drop(run):
+    program = """
+from unittest.mock import patch
+from django.db.migrations.loader import MigrationLoader
+from django.db.migrations.recorder import MigrationRecorder
+
+def reads_of(line):
+    def counting(owner, name):
+        return patch.object(owner, name, autospec=True, side_effect=getattr(owner, name))
+
+    with counting(MigrationLoader, "load_disk") as loads, counting(MigrationRecorder, "applied_migrations") as reads:
+        manage(line)
+    return loads.call_count, reads.call_count
+
+manage("migrate shop 0001 --database=default")
+manage("migrate shop --database=replicated")
+one_drop = reads_of("migrate shop 0003 --database=default")
+three_drops = reads_of("migrate shop 0009 --database=default")
+assert one_drop == three_drops, (one_drop, three_drops)
+assert one_drop[0] == 2  # Django's and raftlog's
+"""
+    add = f"{NO_COPY}, AddField('Visit', 'count', models.IntegerField(null=True))"
+    run(program, INITIAL, *[add, "RemoveField('Visit', 'count')"] * 4)
+
+
+def test_a_later_drop_waits_for_a_copy_that_follows_an_earlier_drop(run):
+    program = """
+manage("migrate shop 0001")
+with pytest.raises(CommandError, match="0004_step drops .* shop.0003_step has yet to run for 'replicated'"):
+    manage("migrate --database=default")
+"""
+    earlier = "AddField('Visit', 'count', models.IntegerField(null=True)), RemoveField('Visit', 'count')"
+    run(program, INITIAL, earlier, NO_COPY, DROP_IN_SQL)
+
+
 def test_a_kept_test_database_does_not_wait_for_a_copy(run):
     program = """
 from django.test import utils

@@ -9,12 +9,11 @@ from typing import Any, Final
 
 from django.apps.registry import Apps
 from django.core.management.base import CommandError
-from django.db import DEFAULT_DB_ALIAS, connections, migrations, router
+from django.db import DEFAULT_DB_ALIAS, migrations, router
 from django.db.migrations import Migration
 from django.db.migrations.operations.base import Operation
-lazy from django.db.migrations.loader import MigrationLoader  # only `migrate` needs it
-lazy from django.db.migrations.recorder import MigrationRecorder
 
+from raftlog.client.beside_default.migration_history import MigrationHistory
 from raftlog.conf import current_settings
 from raftlog.django_internals.migrations import call_before, database_operations
 from raftlog.django_internals.testing import is_testing
@@ -35,13 +34,14 @@ def guard_drops(*, using: str, apps: Apps, plan: list[tuple[Migration, bool]] | 
     if using not in pair or len(pair) < 2:
         return
     [other] = pair - {using}
+    history = MigrationHistory(other)
     migrated_apps = {model._meta.app_label for model in apps.get_models()}
     for migration, is_backwards in plan or ():
         if migration.app_label in migrated_apps:
-            call_before(migration, partial(_refuse_early_drop, migration, is_backwards, using, other))
+            call_before(migration, partial(_refuse_early_drop, migration, is_backwards, using, history))
 
 
-def _refuse_early_drop(migration: Migration, is_backwards: bool, alias: str, other: str) -> None:
+def _refuse_early_drop(migration: Migration, is_backwards: bool, alias: str, history: MigrationHistory) -> None:
     operations = list(database_operations(migration.operations))[:: -1 if is_backwards else 1]
     drops = [
         position
@@ -50,31 +50,18 @@ def _refuse_early_drop(migration: Migration, is_backwards: bool, alias: str, oth
     ]
     if not drops:
         return
-    earlier = {each: database_operations(each.operations) for each in _predecessors(migration, is_backwards)}
+    other = history.alias
+    # The predecessors of an earlier drop have passed this check, or the run would have ended.
+    earlier = {each: database_operations(each.operations) for each in history.new_predecessors(migration, is_backwards)}
     earlier[migration] = iter(operations[: drops[-1]])
     for candidate, steps in earlier.items():
         may_copy = any(_may_copy(each, candidate.app_label, is_backwards, other) for each in steps)
-        if may_copy and _is_applied(candidate, other) == is_backwards:
+        if may_copy and not history.has_run(candidate, is_backwards):
             raise EarlyDrop(
                 f"{migration} drops a table or column of {alias!r}, but a RunPython operation of {candidate} has yet "
                 f"to run for {other!r}, and may copy it. Migrate with --database={other} first. If that waits too, "
                 "move the drop to a migration of its own."
             )
-
-
-def _predecessors(migration: Migration, is_backwards: bool) -> list[Migration]:
-    """Return the migrations that must run before this one, in its direction."""
-    key = (migration.app_label, migration.name)
-    graph = MigrationLoader(None).graph
-    if key not in graph.nodes:  # it was squashed, and the database has only some of the replaced migrations
-        graph = MigrationLoader(None, replace_migrations=False).graph
-    keys = graph.backwards_plan(key) if is_backwards else graph.forwards_plan(key)
-    return [graph.nodes[each] for each in keys if each != key]
-
-
-def _is_applied(migration: Migration, alias: str) -> bool:
-    applied = MigrationRecorder(connections[alias]).applied_migrations()
-    return all(tuple(key) in applied for key in migration.replaces or [(migration.app_label, migration.name)])
 
 
 def _drops(operation: Operation, app_label: str, is_backwards: bool, alias: str) -> bool:

@@ -3,7 +3,9 @@
 The router would apply it only to the new table, and `raft move` would then fill that with rows of the earlier form.
 """
 
-from collections.abc import Iterator
+from collections import defaultdict
+from collections.abc import Container, Iterator
+from functools import cache, partial
 from typing import Any
 
 from django.apps.registry import Apps
@@ -25,12 +27,17 @@ def refuse_skipped_changes(route: Route, plan: list[tuple[Migration, bool]], mig
     """Call this before a database is migrated, with its plan and the models that it has so far. Raises CommandError."""
     source = route.source
     tables = source.tables if plan else set()
-    old = [model for model in migrated.get_models() if is_movable(model) and model._meta.db_table in tables]
+    old = defaultdict(list)
+    for model in migrated.get_models():
+        if is_movable(model) and model._meta.db_table in tables:
+            old[model._meta.app_label].append(model)
+    has_unmoved_rows = cache(partial(_has_unmoved_rows, route))
+    applied = cache(partial(_applied_migrations, source.alias))
     for migration, is_backwards in plan:
-        of_app = [] if is_backwards else [model for model in old if model._meta.app_label == migration.app_label]
+        of_app = [] if is_backwards else old[migration.app_label]
         for operation in database_operations(migration.operations):
             for model in _missed_by(operation, of_app, source.alias):
-                if _has_unmoved_rows(route, model._meta.db_table) and not _is_applied(migration, source.alias):
+                if has_unmoved_rows(model._meta.db_table) and (migration.app_label, migration.name) not in applied():
                     raise CommandError(
                         f"{migration} would miss the rows of {model._meta.label}, which have not been moved from "
                         f"{source.alias!r} to {route.target.alias!r}. Apply that migration in an earlier release, "
@@ -75,7 +82,7 @@ def _has_unmoved_rows(route: Route, table: str) -> bool:
     return route.holder_of(table) is route.source and route.source.has_rows(table)
 
 
-def _is_applied(migration: Migration, alias: str) -> bool:
+def _applied_migrations(alias: str) -> Container[tuple[str, str]]:
     """The plan may be that of the other database, which may be new."""
     with local_reads():
-        return (migration.app_label, migration.name) in MigrationRecorder(connections[alias]).applied_migrations()
+        return MigrationRecorder(connections[alias]).applied_migrations()
