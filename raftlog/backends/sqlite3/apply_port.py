@@ -136,7 +136,7 @@ class ApplyPort(TransactionPort):
         report = transaction.applier.apply(index, write_set, mode, admit_group)
         if report.result.kind is not ApplyStatus.APPLIED:
             transaction.cursor.execute("ROLLBACK TO raftlog_triggers")
-            transaction.capture.reload_installed()
+            transaction.capture.rolled_back_to_savepoint()
         transaction.cursor.execute("RELEASE raftlog_triggers")
         return report
 

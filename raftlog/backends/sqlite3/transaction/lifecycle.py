@@ -326,7 +326,7 @@ class Transaction(BaseTransaction):
             self.dependencies.record_undone(change_count)
         self.capture.sink.truncate(change_count)
         with self.internal():
-            self.capture.reload_installed()
+            self.capture.rolled_back_to_savepoint()
 
     # Committing
 

@@ -81,8 +81,8 @@ def test_the_first_write_after_a_migration_runs_no_statement_for_other_tables(ho
     assert counts[2] == counts[1]
 
 
-def test_a_rollback_to_a_savepoint_keeps_the_schema(hosts):
-    """As in a TestCase, whose tests each create the triggers again."""
+def test_a_rollback_to_a_savepoint_keeps_the_schema_and_the_triggers(hosts):
+    """As in two classes of TestCase, which roll back each test and then the whole transaction."""
     host = hosts[0]
 
     def write_and_roll_back():
@@ -94,8 +94,10 @@ def test_a_rollback_to_a_savepoint_keeps_the_schema(hosts):
         host.run("INSERT INTO note VALUES (1)")
         write_and_roll_back()
         statements = statements_of(host, write_and_roll_back)
-    assert [each for each in statements if "CREATE TEMP TRIGGER" in each]
-    assert not [each for each in statements if "foreign_key_list" in each]
+        transaction.set_rollback(True, host.name)
+    with transaction.atomic(host.name):
+        statements += statements_of(host, write_and_roll_back)
+    assert not [each for each in statements if "CREATE TEMP TRIGGER" in each or "foreign_key_list" in each]
 
 
 def test_a_foreign_key_is_checked_after_a_savepoint_has_rolled_back_another_schema(hosts):
