@@ -17,6 +17,7 @@ steps:
   create_tables             of an app with 300 models and no migrations, in one transaction
   first_write               after that
   test_cases                100 tests of TestCase in that app
+  transaction_tests         30 tests of TransactionTestCase in that app
   bulk_create               of all rows
   bulk_update               of about 1,000 rows
   update_some, delete_some  of 5,000 rows
@@ -44,7 +45,7 @@ from benchmarks.whole_site.systems import HOSTS, System, started_systems
 
 SYSTEMS: Final = "raftlog-sqlite,sqlite,raftlog-pg,postgresql-single"
 SETTINGS: Final = "benchmarks.large.settings"
-STEPS_WITH_MANY_MODELS: Final = ("create_tables", "first_write", "test_cases")
+STEPS_WITH_MANY_MODELS: Final = ("create_tables", "first_write", "test_cases", "transaction_tests")
 STEPS: Final = (
     "migrate",
     "test_database",

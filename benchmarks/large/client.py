@@ -17,7 +17,7 @@ from django.db.migrations.state import ProjectState
 from django.utils import timezone
 
 import raftlog
-from benchmarks.large.many.suite import run_tests
+from benchmarks.large.many.suite import run_test_cases, run_transaction_tests
 from benchmarks.large.schema import APP, FIRST, SCHEMA_CHANGES
 
 CUSTOMERS: Final = 1_000
@@ -133,10 +133,10 @@ class Application:
             _create_many_tables()
             self.catch_up()
             self._work, self._undo = _many_models()[-1].objects.create, _drop_migrated_tables
-        elif step == "test_cases":
+        elif step in ("test_cases", "transaction_tests"):
             create, self._undo = _test_database()
             create()
-            self._work = partial(run_tests, _many_models())
+            self._work = partial(run_test_cases if step == "test_cases" else run_transaction_tests, _many_models())
         else:
             self._work = self._bulk_write(step, rows)
         gc.collect()

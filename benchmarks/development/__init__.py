@@ -1,0 +1,1 @@
+"""What `migrate` and a project's tests cost, beside the stock backend."""
