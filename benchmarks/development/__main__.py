@@ -57,11 +57,14 @@ def measure(step: str, layout: str, apps: list[str], project: Path, checkout: Pa
 
 
 def compiled_checkout(build: str, directory: Path) -> Path | None:
+    """Return a directory with nothing but the package, because another checkout has its own `benchmarks`."""
     if build == STOCK:
         return None
-    checkout = checkout_of(build, directory)
-    compileall.compile_dir(checkout / "raftlog", quiet=1)
-    return checkout
+    package = checkout_of(build, directory / "checkout") / "raftlog"
+    compileall.compile_dir(package, quiet=1)
+    (directory / "path").mkdir(parents=True)
+    (directory / "path/raftlog").symlink_to(package)
+    return directory / "path"
 
 
 def main(arguments: Sequence[str] | None = None) -> None:

@@ -3,6 +3,7 @@
 from collections import defaultdict
 from collections.abc import Container
 from functools import cache
+from typing import cast
 
 from django.db import connections
 from django.db.migrations import Migration
@@ -41,7 +42,7 @@ class MigrationHistory:
                 continue
             if is_expanded:
                 returned.add(key)
-                found.append(graph.nodes[key])
+                found.append(cast(Migration, graph.nodes[key]))  # only a graph under construction has None
             else:
                 stack += [(key, True), *direct_predecessors(key)]
         return found
@@ -63,4 +64,5 @@ def _key_of(migration: Migration) -> MigrationKey:
 
 
 def _load_graph(*, replace_migrations: bool) -> MigrationGraph:
-    return MigrationLoader(None, replace_migrations=replace_migrations).graph
+    graph: MigrationGraph = MigrationLoader(None, replace_migrations=replace_migrations).graph
+    return graph
