@@ -117,3 +117,37 @@ def test_a_foreign_key_is_checked_after_a_savepoint_has_rolled_back_another_sche
 
     with pytest.raises(IntegrityError):
         leave_an_orphan()
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later"),
+    [
+        ("CREATE TABLE thing (id integer PRIMARY KEY)", "CREATE TABLE THING (id integer PRIMARY KEY)"),
+        ("CREATE VIRTUAL TABLE thing USING rtree (id, low, high)", "CREATE TABLE thing (id integer PRIMARY KEY)"),
+    ],
+    ids=["another case", "virtual"],
+)
+def test_a_row_is_captured_once_after_a_savepoint_has_rolled_back_a_table_of_the_same_name(hosts, earlier, later):
+    host = hosts[0]
+    host.run(earlier)
+    with transaction.atomic(host.name):
+        host.run("INSERT INTO thing (id) VALUES (1)")
+        with transaction.atomic(host.name):
+            host.run("DROP TABLE thing")
+            host.run(later)
+            host.run("INSERT INTO thing (id) VALUES (2)")
+            transaction.set_rollback(True, host.name)
+        host.run("INSERT INTO thing (id) VALUES (3)")
+    assert host.run("SELECT id FROM thing ORDER BY id") == [(1,), (3,)]
+
+
+def test_a_connection_that_has_become_read_only_can_roll_back_to_a_savepoint(hosts):
+    host = hosts[0]
+    with transaction.atomic(host.name):
+        with transaction.atomic(host.name):
+            host.run("INSERT INTO item VALUES (1)")
+            host.run("PRAGMA query_only = ON")
+            transaction.set_rollback(True, host.name)
+        host.run("PRAGMA query_only = OFF")
+        host.run("INSERT INTO item VALUES (2)")
+    assert host.run("SELECT id FROM item") == [(2,)]
