@@ -39,6 +39,7 @@ VERBS: Final = {
     "delete": gettext_lazy("deleted"),
 }
 MAX_LISTED_KEYS: Final = 3
+MAX_SUMMARIZED_CHANGES: Final = 30  # more than fit in the 200 characters that the list shows of a sentence
 MAX_LISTED_FIELDS: Final = 5  # of each row, in the list
 MAX_LISTED_VALUE: Final = 60  # characters
 DJANGO_BOOKKEEPING_TABLES: Final = frozenset(
@@ -89,9 +90,11 @@ def _grouped(changes: Iterable[dict[str, Any]]) -> dict[tuple[str, str], list[di
 
 def listed_rows(item: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the changes whose keys or values the list shows, each once."""
-    named = [
-        each for group in _grouped(item.get("changes", ())).values() if len(group) <= MAX_LISTED_KEYS for each in group
-    ]
+    changes = item.get("changes", [])
+    if item["kind"] == "schema":  # its sentence is summary_of()
+        named = changes[:MAX_SUMMARIZED_CHANGES]
+    else:
+        named = [each for group in _grouped(changes).values() if len(group) <= MAX_LISTED_KEYS for each in group]
     return list({id(each): each for each in (*rows_with_values(item), *named)}.values())
 
 

@@ -16,6 +16,7 @@ from raftlog import Actor
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.apply.transactions.write_set import Addition, Deletes, Inserts, Updates
 from raftlog.operations.inspection.entries import Columns
+from raftlog.raft.consensus.entries import SCHEMA
 from tests.admin.comparisons import comparison_of, show_comparison
 from tests.admin.log_pages import ACCOUNT, COLUMNS, NOTE, RAW, RELATION, USER, entry
 
@@ -331,3 +332,11 @@ def test_an_object_whose_name_fails_is_shown_by_its_key(log, monkeypatch, error)
     log.payloads.append(entry(Inserts(NOTE, [[1, 626262, "a-note"]]), actor=Actor("7")))
     assert "Account: 626262 Text: a-note User 7" in log.rows()[0]
     assert "626262" in log.markup("3/")
+
+
+def test_the_summary_of_a_schema_change_has_more_rows_than_are_listed(log, register):
+    register(Account, get_queryset=own_accounts)
+    deleted = Deletes(ACCOUNT, [[key, HASH] for key in (1, 2, 3, 626262, 515151)])
+    log.payloads[:] = [entry(deleted, kind=SCHEMA)]
+    markup = log.markup("?kind=schema", CLERK)
+    assert ("515151" in markup, "626262" in markup) == (True, False)
