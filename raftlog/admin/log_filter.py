@@ -26,6 +26,7 @@ from raftlog.admin.log_sentences import is_bookkeeping_table, users_named
 from raftlog.admin.permissions import visibility_for
 from raftlog.admin.row_access import RowAccess
 from raftlog.admin.stored_values import key_as_text, key_of
+from raftlog.admin.visible_rows import restrict_changes
 from raftlog.apply.metadata.rejections import DUPLICATE
 from raftlog.apply.metadata.table_names import names_in_feed
 from raftlog.apply.transactions.write_set import (
@@ -91,7 +92,7 @@ class LogFilter:
 
     def __init__(self, wanted: dict[str, Any], user: str, access: RowAccess) -> None:
         self._kind, self._outcome, self._command = wanted["kind"], wanted["outcome"], wanted["command"]
-        self._user = user
+        self._user, self._access = user, access
         self._visible = visibility_for(access)
         # Each word of the search, and the keys of the users with that name. An entry has only its actor's key.
         self._words = {
@@ -117,7 +118,7 @@ class LogFilter:
 
     @property
     def reads_values(self) -> bool:
-        """Whether matches() must not get a hidden row. It compares keys only with that of a visible object."""
+        """Whether matches() must not get a hidden row. Without words, it hides the one row that it compares."""
         return bool(self._words)
 
     @property
@@ -149,7 +150,11 @@ class LogFilter:
         table = change.get("table")
         if not self._is_for_object:
             return table in self._tables
-        return table in self._keys and key_of(change) == self._keys[table]
+        if table not in self._keys or key_of(change) != self._keys[table]:
+            return False
+        visible = dict(change)  # the key may come from a column that is hidden, because it has no field any more
+        restrict_changes(self._access, [[visible]])
+        return key_of(visible) == self._keys[table]
 
     # Payloads
 

@@ -340,3 +340,9 @@ def test_the_summary_of_a_schema_change_has_more_rows_than_are_listed(log, regis
     log.payloads[:] = [entry(deleted, kind=SCHEMA)]
     markup = log.markup("?kind=schema", CLERK)
     assert ("515151" in markup, "626262" in markup) == (True, False)
+
+
+def test_the_filter_by_object_does_not_match_a_hidden_column(log):
+    log.columns = lambda table, digest: Columns(["code", "name", "balance"], [0], former=["code"])
+    assert "515151" not in log.markup("", CLERK)
+    assert log.indices("model=bank.account&object=515151", CLERK) == []
