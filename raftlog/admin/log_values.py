@@ -14,7 +14,7 @@ from django.utils.safestring import SafeString
 from django.utils.text import capfirst
 
 from raftlog.admin.row_access import RowAccess
-from raftlog.admin.stored_values import python_value
+from raftlog.admin.stored_values import has_one_spelling, python_value
 from raftlog.apply.metadata.table_names import models_by_table
 from raftlog.operations.inspection.secrets import SECRET, is_hidden
 
@@ -82,17 +82,25 @@ class FieldDisplay:
         self._related_names |= {(field, key): str(key) for key in keys}
         if SECRET.search(model._meta.db_table):
             return
-        stored_forms = {}
-        for key in keys:
-            with suppress(Exception):  # the field may have had another type
-                stored_forms[target.to_python(key)] = key
         with suppress(Exception):
-            objects = list(model._base_manager.filter(**{f"{target.name}__in": list(stored_forms)}))
-            self._access.look_up(model._meta.concrete_model, (str(each.pk) for each in objects))
-            for related in objects:
+            objects = _objects_by_key(model, target, keys)
+            self._access.look_up(model._meta.concrete_model, (str(each.pk) for each in objects.values()))
+            for key, related in objects.items():
                 with suppress(Exception):  # the project's __str__() may raise anything
                     if self._access.shows(model, related.pk) and (name := _public_name(related)):
-                        self._related_names[field, stored_forms[target.value_from_object(related)]] = name
+                        self._related_names[field, key] = name
+
+
+def _objects_by_key(model: Any, field: Any, keys: set[Any]) -> dict[Any, models.Model]:
+    """Map each of these stored values of a unique field to its object, if that exists."""
+    rows, values = model._base_manager, {}
+    for key in keys:
+        with suppress(Exception):  # the field may have had another type
+            values[key] = field.to_python(key)
+    if not has_one_spelling(field):
+        return {key: row for key, value in values.items() for row in rows.filter(**{field.name: value})}
+    found = {field.value_from_object(row): row for row in rows.filter(**{f"{field.name}__in": values.values()})}
+    return {key: found[value] for key, value in values.items() if value in found}
 
 
 def _public_name(instance: models.Model) -> str:

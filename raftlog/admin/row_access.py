@@ -7,7 +7,7 @@ admin can be asked about, which includes a model without one.
 """
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import cache
 from typing import Any, NamedTuple
 
@@ -18,7 +18,7 @@ from django.http import HttpRequest
 
 from raftlog.admin.model_admins import ModelPages, admins_of, has_model_permission
 from raftlog.admin.pages import may
-from raftlog.admin.stored_values import CONVERSION_ERRORS, python_value
+from raftlog.admin.stored_values import CONVERSION_ERRORS, has_one_spelling, python_value
 from raftlog.apply.metadata.tables import IdempotencyKey, ScheduledCall
 
 
@@ -121,17 +121,15 @@ class RowAccess:
 
     def _ask_pages(self, pages: ModelPages, model: type[Model], keys: list[str]) -> dict[str, Grant]:
         # The model of the pages may inherit from `model`, and have another primary key.
-        key_field = model._meta.pk
-        rows = pages.model._base_manager.filter(**{f"{key_field.name}__in": keys})
-        own_keys = {str(key): own_key for key, own_key in rows.values_list(key_field.attname, "pk")}
+        own_keys = _primary_keys(pages.model, model._meta.pk, keys)
         shown = pages.shown_objects(own_keys.values())
         grants = {}
-        for key in own_keys.keys() & keys:
-            if (each := shown.get(str(own_keys[key]))) is not None:
+        for key, own_key in own_keys.items():
+            if (each := shown.get(str(own_key))) is not None:
                 grants[key] = Grant(each.field_names, None if self.is_superuser else each.instance)
         if self.is_superuser and (others := set(keys) - own_keys.keys()):
-            existing = model._base_manager.filter(pk__in=others).values_list("pk", flat=True)
-            grants |= {key: Grant(pages.general_field_names) for key in others.difference(map(str, existing))}
+            gone = others - _primary_keys(model, model._meta.pk, others).keys()
+            grants |= {key: Grant(pages.general_field_names) for key in gone}
         return grants
 
     def _ask_about_relation(self, through: type[Model], keys: list[str]) -> dict[str, list[Grant]]:
@@ -181,7 +179,18 @@ def _all_fields(model: type[Model]) -> Grant:
 
 
 def _find(model: type[Model], keys: list[str]) -> dict[str, Model]:
+    rows = model._base_manager
     try:
-        return {str(row.pk): row for row in model._base_manager.filter(pk__in=keys)}
+        if has_one_spelling(model._meta.pk):
+            return {str(row.pk): row for row in rows.filter(pk__in=keys)}
+        return {key: row for key in keys for row in rows.filter(pk=key)}
     except (DatabaseError, *CONVERSION_ERRORS):
         return {}
+
+
+def _primary_keys(model: type[Model], field: Field[Any, Any], keys: Collection[str]) -> dict[str, Any]:
+    """Map each of these values of a unique field to the primary key of its row, if that exists."""
+    rows = model._base_manager.values_list(field.attname, "pk")
+    if has_one_spelling(field):
+        return {str(key): own_key for key, own_key in rows.filter(**{f"{field.name}__in": keys})}
+    return {key: own_key for key in keys for _, own_key in rows.filter(**{field.name: key})}

@@ -75,6 +75,15 @@ def key_as_text(model: type[Model], value: Any) -> str | None:
         return None
 
 
+def has_one_spelling(field: Any) -> bool:
+    """Whether equal keys have the same text. Otherwise only the database can tell that "1.5" is the row "1.50"."""
+    while field.is_relation:
+        field = field.target_field
+    if isinstance(field, models.IntegerField | models.UUIDField):
+        return True
+    return type(field) in (models.CharField, models.SlugField, models.TextField) and not field.db_collation
+
+
 def python_value(field: Any, stored: Any) -> Any:
     """Convert a value from the form in which either database has stored it."""
     while field.is_relation:

@@ -346,3 +346,49 @@ def test_the_filter_by_object_does_not_match_a_hidden_column(log):
     log.columns = lambda table, digest: Columns(["code", "name", "balance"], [0], former=["code"])
     assert "515151" not in log.markup("", CLERK)
     assert log.indices("model=bank.account&object=515151", CLERK) == []
+
+
+@pytest.mark.parametrize(
+    ("key_field", "stored"),
+    [
+        (models.DecimalField(primary_key=True, max_digits=5, decimal_places=2), ["1.5", "2.5"]),
+        (models.CharField(primary_key=True, max_length=5, db_collation="NOCASE"), ["ONE", "TWO"]),
+    ],
+    ids=["decimal", "collation"],
+)
+def test_a_row_is_found_although_the_log_spells_its_key_differently(log, register, monkeypatch, key_field, stored):
+    """A superuser would otherwise see a hidden row, as if it had been deleted."""
+    with isolate_apps("demo_site.bank"):
+
+        class Rate(models.Model):
+            key = key_field
+            name = models.TextField()
+
+            class Meta:
+                app_label, db_table = "bank", "without_a_model"
+
+            def __str__(self):
+                return f"the {self.name}"
+
+        class Payment(models.Model):  # noqa: DJ008  (only its column is shown)
+            rate = models.ForeignKey(Rate, models.DO_NOTHING)
+
+            class Meta:
+                app_label, db_table = "bank", "bank_note"
+
+    with connection.cursor() as cursor:
+        cursor.execute(f"CREATE TABLE without_a_model (key {key_field.db_type(connection)} COLLATE NOCASE, name text)")
+    rows = list(zip(stored, ["own-rate", "other-rate"], strict=True))
+    Rate.objects.bulk_create(Rate(key.lower(), name) for key, name in rows)
+    monkeypatch.setitem(models_by_table(), "without_a_model", Rate)
+    monkeypatch.setattr("raftlog.admin.row_access.apps", SimpleNamespace(get_models=lambda: [Rate]))
+    register(Rate, get_queryset=lambda self, request: Rate.objects.filter(name__startswith="own"))
+    log.columns = lambda table, digest: Columns(["key", "name"], [0])
+    log.payloads[:] = [entry(Inserts(RAW, [list(row) for row in rows]))]
+    assert revealed(log, "own-rate", "other-rate", permissions=None) == ["own-rate"]
+
+    monkeypatch.setitem(models_by_table(), "bank_note", Payment)
+    log.columns = lambda table, digest: Columns(["id", "rate_id"], [0])
+    log.payloads[:] = [entry(Inserts(NOTE, [list(row) for row in enumerate(stored)]))]
+    markup = log.markup("", None)
+    assert ("the own-rate" in markup, "other-rate" in markup) == (True, False)
