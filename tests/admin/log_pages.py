@@ -145,7 +145,8 @@ def pages(with_admin, db, settings, rf, monkeypatch):
     monkeypatch.setattr(log_reader, "columns_of", lambda database: contextlib.nullcontext(made.columns))
     monkeypatch.setattr(log_reader, "rejections_of", lambda settings, source: made.rejections)
     monkeypatch.setattr(log_entry, "send", lambda *_, timeout: AppliedEntries([], made.remembered))
-    return made
+    yield made
+    admin.sites.all_sites.discard(site)  # or later tests would ask its ModelAdmins too, until it is garbage collected
 
 
 @pytest.fixture
