@@ -60,6 +60,8 @@ nav:
   - Models and queries:
       - A whole site on three nodes: tutorial.md
       - Replicating some models: howto/routing.md
+      - Transactions beside default: howto/routing-transactions.md
+      - Migrations beside default: howto/routing-migrations.md
       - Moving a model: howto/moving.md
       - Replicating logins: howto/logins.md
       - Transactions: howto/transactions.md

@@ -64,14 +64,14 @@ def summary(name: str, ours: list[Round], stock: list[Round]) -> dict[str, Any]:
     return found
 
 
-def main() -> None:
+def main(arguments: list[str] | None = None) -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--engine", choices=["sqlite3", "postgresql"], default="sqlite3")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--features", type=lambda text: text.split(","), default=[], help="by default all")
     parser.add_argument("--scale", type=float, default=1.0, help="of all sizes")
     parser.add_argument("--json", action="store_true")
-    options = parser.parse_args()
+    options = parser.parse_args(arguments)
     with tempfile.TemporaryDirectory() as directory:
         results = compare(Path(directory), options.engine, options.rounds, options.features, options.scale)
     rows = {name: summary(name, results["raftlog"], results["stock"]) for name in results["raftlog"][0]}
