@@ -150,6 +150,10 @@ class Route(NamedTuple):
         moves = [side.records.finished[table] for side in self if table in side.records.finished]
         return max(moves, key=lambda record: record.number, default=None)
 
+    def next_number(self, table: str) -> int:
+        """Return the number of the table's next move. Either database may have been restored."""
+        return max(side.records.number_of(table) for side in self) + 1
+
     def routed_models(self) -> list[type[Model]]:
         """Return the models that the routers send to the target, sorted by label."""
         models = filter(is_movable, apps.get_models(include_auto_created=True))

@@ -124,7 +124,7 @@ def _fill_new_tables(
 
 def _arrival(route: Route, table: str) -> Record:
     leaving = route.source.records.leaving.get(table)
-    number = max(side.records.number_of(table) for side in route) + 1
+    number = route.next_number(table)
     return Record(records.arrival_in(route.target.alias), number, leaving.detail if leaving else "kept", table)
 
 

@@ -31,7 +31,7 @@ def begin_leaving(route: Route, tables: Collection[str]) -> None:
     source, token = route.source, secrets.token_hex(4)
     leaving = []
     for table in sorted(set(tables) - source.records.leaving.keys()):
-        number = max(side.records.number_of(table) for side in route) + 1
+        number = route.next_number(table)
         attempts = (Record(State.LEAVING, number, f"{suffix}.{token}", table) for suffix in _suffixes())
         leaving.append(next(each for each in attempts if source.retired_name(each) not in source.tables))
     with transaction.atomic(using=source.alias):
