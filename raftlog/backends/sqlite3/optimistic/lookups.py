@@ -13,9 +13,11 @@ Everything here runs in the connection's thread. Rule: reads by condition.
 """
 
 import sqlite3
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
 from itertools import product
 from math import prod
+from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
 from raftlog.apply.transactions.row_ids import Key
@@ -56,6 +58,7 @@ class _Option(NamedTuple):
     source: int
     values: dict[str, Collection[Any]]  # the ones that the source's conditions allow, by column
     covers: list[Cover]
+    rank: int
 
 
 def find_keys(
@@ -94,15 +97,19 @@ class _Execution:
         self._covers: dict[int, Cover | None] = {}  # of the sources that are done; None is the whole table
         # The values that a column of those sources can have, or None if they are unknown.
         self._values: dict[Column, Collection[Any] | None] = {}
+        self._joined_to: defaultdict[int, set[int]] = defaultdict(set)  # the sources whose conditions name each source
 
     def reads(self) -> StatementReads:
         found = StatementReads(set(), {})
-        while len(self._covers) < len(self._sources):
-            source, known, covers = min(self._options(), key=lambda option: self._rank(option.covers))
+        options = {source: self._option(source) for source in range(len(self._sources))}
+        while options:
+            source, known, covers, _ = min(options.values(), key=attrgetter("rank"))
+            del options[source]
             self._values.update((Column(source, name), values) for name, values in known.items())
             cover = self._narrowest(source, covers)
             self._covers[source] = cover
             self._add(found, self._tables[source], cover)
+            options |= {other: self._option(other) for other in self._joined_to[source] if other in options}
         return found
 
     def reads_of_insert(self, query: Query) -> StatementReads | None:
@@ -123,10 +130,9 @@ class _Execution:
         self._add(found, table_schema, cover or None)
         return found
 
-    def _options(self) -> Iterator[_Option]:
-        for number, source in enumerate(self._sources):
-            if number not in self._covers:
-                yield _Option(number, *self._possible(number, source.terms))
+    def _option(self, source: int) -> _Option:
+        values, covers = self._possible(source, self._sources[source].terms)
+        return _Option(source, values, covers, self._rank(covers))
 
     @staticmethod
     def _rank(covers: list[Cover]) -> int:
@@ -142,6 +148,8 @@ class _Execution:
         alternatives: list[Cover] = []
         for term in terms:
             if isinstance(term, Equal):
+                if isinstance(term.to, Column):
+                    self._joined_to[term.to.source].add(source)
                 name = term.column.name
                 values = self._allowed(table_schema.comparable.get(name), term.to)
                 if values is not None and len(values) <= len(known.get(name, values)):

@@ -1,8 +1,11 @@
 """Which conditions of a statement are certified by the values that they name."""
 
+from unittest import mock
+
 import pytest
 
 from raftlog.apply.transactions.table_schema import MANY_VALUES
+from raftlog.backends.sqlite3.optimistic.lookups import _Execution
 from raftlog.backends.sqlite3.schema.table_schema import Schema
 from raftlog.backends.sqlite3.sql.statements import describe
 from tests.backends.sqlite3.people import hosts
@@ -81,3 +84,12 @@ def test_a_condition_names_its_values_if_sqlite_compares_by_value(hosts, where, 
 def test_parameters_before_the_condition_are_counted(hosts):
     sql = f'UPDATE "person" SET "age" = ?, "score" = ? WHERE ({TEAM} = ? AND "person"."age" > ?)'
     assert keys_read(hosts[0], sql, [1, 2.0, 7, 5]) == [("team_id", 7)]
+
+
+def test_the_conditions_of_each_subquery_are_examined_once(hosts):
+    subqueries = " AND ".join(f'EXISTS(SELECT 1 FROM "person" U{n} WHERE U{n}."name" = ?)' for n in range(50))
+    names = [str(number) for number in range(50)]
+    with mock.patch.object(_Execution, "_possible", autospec=True, side_effect=_Execution._possible) as examine:
+        keys = keys_read(hosts[0], f'SELECT 1 FROM "person" WHERE {TEAM} = ? AND {subqueries}', [7, *names])
+    assert set(keys) == {("team_id", 7), *(("name", name) for name in names)}
+    assert examine.call_count == 51
