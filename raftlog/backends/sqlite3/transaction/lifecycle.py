@@ -314,6 +314,10 @@ class Transaction(BaseTransaction):
         if self.state in (State.IDLE, State.BEGUN):
             self.state = State.BEGUN
         else:
+            if self.state is State.WRITING and kind is not StatementKind.RELEASE:
+                # Once a transaction has created a capture trigger, SQLite aborts open results at a ROLLBACK TO. One
+                # that is older than the savepoint must be fetched before it can see changes that are then undone.
+                self.read_ahead()
             self.execute_internally(f"{kind.value.upper()} {quoted(name)}")
         change_count = self.savepoints.record(kind, name, len(self.capture.sink.changes))
         if kind is StatementKind.ROLLBACK_TO and self.state is State.WRITING:

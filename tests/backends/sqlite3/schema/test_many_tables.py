@@ -151,3 +151,21 @@ def test_a_connection_that_has_become_read_only_can_roll_back_to_a_savepoint(hos
         host.run("PRAGMA query_only = OFF")
         host.run("INSERT INTO item VALUES (2)")
     assert host.run("SELECT id FROM item") == [(2,)]
+
+
+@pytest.mark.parametrize("is_opened_inside", [False, True], ids=["before the savepoint", "inside it"])
+def test_an_unfinished_query_survives_a_rollback_that_undoes_capture_triggers(hosts, is_opened_inside):
+    host = hosts[0]
+    host.run("CREATE TABLE thing (id integer PRIMARY KEY)")
+    with transaction.atomic(host.name), host.connection.cursor() as cursor:
+        host.run("INSERT INTO item VALUES (1), (2), (3), (4)")
+        if not is_opened_inside:
+            cursor.execute("SELECT id FROM item")
+        with transaction.atomic(host.name):
+            host.run("INSERT INTO thing VALUES (1)")
+            if is_opened_inside:
+                cursor.execute("SELECT id FROM item")
+            else:
+                host.run("DELETE FROM item WHERE id = 3")
+            transaction.set_rollback(True, host.name)
+        assert cursor.fetchall() == [(1,), (2,), (3,), (4,)]
