@@ -39,6 +39,7 @@ def _published() -> dict[str, Path]:
     """A path is looked up here and never joined to a directory, so that no other file can be read."""
     static = [*PAGE.glob("*.css"), *PAGE.glob("*.js"), ROOT / "demo_site/bank/static/bank/icon.svg"]
     documents = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("docs/images/*")]
+    documents += [ROOT / "tests/README.md", ROOT / "docs/grafana/raftlog.json"]
     return {f"/{file.name}": file for file in static} | {f"/{file.relative_to(ROOT)}": file for file in documents}
 
 
