@@ -20,7 +20,7 @@ from tests.admin.conftest import with_admin
 
 __all__ = ["with_admin"]  # the fixture
 
-KEY = str(uuid.uuid4())
+KEY = "7178e02e-3a83-477d-b93e-3f0dfe974eb8"
 TRANSFER = {"action": "transfer", "source": "Ada", "target": "Ben", "amount": "1"}
 
 

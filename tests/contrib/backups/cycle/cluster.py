@@ -62,11 +62,10 @@ class SimulatedNode:
     def log_time(self, now: float) -> int:
         return self.cluster.tick()
 
-    def propose(self, payloads: list[bytes], log_time: int, now: float) -> None:
+    def propose_no_op(self, now: float) -> None:
         """The entries of a deposed leader are lost."""
         if self is self.cluster.leader:
-            for payload in payloads:
-                self.cluster.commit_without_changes(payload, log_time)
+            self.cluster.commit_without_changes(NO_OP_PAYLOAD, self.log_time(now))
 
     def restart(self) -> None:
         self.role = Role.FOLLOWER
