@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple, cast, overload
 
 from django.utils.module_loading import import_string
 
-from raftlog.commands.function import CommandFunction
+from raftlog.commands.decorator import Command
 from raftlog.contrib.tasks.requirements import require_app
 from raftlog.contrib.tasks.time_limit import with_time_limit
 from raftlog.utils.durations import in_seconds
@@ -22,11 +22,11 @@ _ATTRIBUTE: Final = "_raftlog_retry_policy"
 class RetryPolicy(NamedTuple):
     attempts: int
     time_limit: float
-    on_exhausted: CommandFunction | str | None
+    on_exhausted: Command[..., Any] | str | None
 
     def command_name(self) -> str:
         """A command's own name is known only once the apps are loaded."""
-        return self.on_exhausted.name if isinstance(self.on_exhausted, CommandFunction) else self.on_exhausted or ""
+        return self.on_exhausted.name if isinstance(self.on_exhausted, Command) else self.on_exhausted or ""
 
 
 # The dotted paths of the functions with `on_exhausted`, for the system check.
@@ -42,7 +42,7 @@ def repeatable[F: Callable[..., Any]](
     *,
     attempts: int = DEFAULT_ATTEMPTS,
     time_limit: float | timedelta = DEFAULT_TIME_LIMIT,
-    on_exhausted: CommandFunction | str | None = None,
+    on_exhausted: Command[..., Any] | str | None = None,
 ) -> Callable[[F], F]: ...
 
 
@@ -52,7 +52,7 @@ def repeatable(
     *,
     attempts: int = DEFAULT_ATTEMPTS,
     time_limit: float | timedelta = DEFAULT_TIME_LIMIT,
-    on_exhausted: CommandFunction | str | None = None,
+    on_exhausted: Command[..., Any] | str | None = None,
 ) -> Any:
     """Mark a task as safe to repeat, so that it is retried if it fails or its worker dies. Put this below `@task`.
 
@@ -73,7 +73,7 @@ def repeatable(
         raise TypeError(
             f"@repeatable: time_limit is {time_limit!r}; it must be above 0 and at most {MAX_TIME_LIMIT:g} seconds"
         )
-    if not (on_exhausted is None or isinstance(on_exhausted, CommandFunction | str)) or on_exhausted == "":
+    if not (on_exhausted is None or isinstance(on_exhausted, Command | str)) or on_exhausted == "":
         raise TypeError(f"@repeatable: on_exhausted is {on_exhausted!r}; it must be a @command, or the name of one")
 
     def mark[F: Callable[..., Any]](function: F) -> F:
