@@ -42,7 +42,7 @@ def problems(settings, monkeypatch):
             class Meta:
                 app_label = "shop"
 
-    shop = SimpleNamespace(name="shop", label="shop", get_models=lambda: [Flag])
+    shop = SimpleNamespace(name="shop", label="shop", models={"flag": Flag}, get_models=lambda: [Flag])
 
     def find(routers, alias="replicated"):
         settings.RAFTLOG, settings.DATABASE_ROUTERS = {"DATABASE": alias}, routers
