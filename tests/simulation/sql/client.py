@@ -184,7 +184,7 @@ class SqlClient:
             key = steps.NAMED_KEYS[0]
             return rng.choice(
                 (
-                    ("bump", {"row": 1, "token": f"{self.label}.{self.number} "}),
+                    ("bump", {"row": 1, "label": f"{self.label}.{self.number} "}),
                     ("pay", {"row": 1}),
                     ("add_account", {"key": key, "name": None}),
                     ("close_account", {"key": key}),
@@ -194,9 +194,9 @@ class SqlClient:
             )
         return rng.choice(
             (
-                ("bump", {"row": row, "token": f"{self.label}.{self.number} "}),
+                ("bump", {"row": row, "label": f"{self.label}.{self.number} "}),
                 ("open_account", {"name": one}),
-                ("add_ticket", {"token": f"{self.label}.{self.number} "}),
+                ("add_ticket", {"label": f"{self.label}.{self.number} "}),
                 ("add_account", {"key": key, "name": rng.choice((None, one))}),
                 ("add_account", {"key": key, "name": None}),
                 ("close_account", {"key": key}),

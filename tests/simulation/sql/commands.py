@@ -22,8 +22,8 @@ class Refusal(Exception):
     """Declared by the command that raises it."""
 
 
-def bump(*, row: int, token: str) -> int:
-    rows = database.execute("UPDATE counter SET n = n + 1, chain = chain || %s WHERE id = %s RETURNING n", token, row)
+def bump(*, row: int, label: str) -> int:
+    rows = database.execute("UPDATE counter SET n = n + 1, chain = chain || %s WHERE id = %s RETURNING n", label, row)
     database.notify()
     return int(rows[0][0]) if rows else -1
 
@@ -34,8 +34,8 @@ def open_account(*, name: str) -> int:
     return int(rows[0][0])
 
 
-def add_ticket(*, token: str) -> int:
-    return int(database.execute("INSERT INTO ticket (v) VALUES (%s) RETURNING id", token)[0][0])
+def add_ticket(*, label: str) -> int:
+    return int(database.execute("INSERT INTO ticket (v) VALUES (%s) RETURNING id", label)[0][0])
 
 
 def add_account(*, key: int, name: str | None) -> None:
