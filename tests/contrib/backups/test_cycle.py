@@ -19,6 +19,7 @@ from tests.marks import exhaustive
 from tests.seeds import seeds
 
 SEEDS_PER_BUG = 60
+COPY_AHEAD_OF_ARCHIVE = 186796773  # a seed in which a copy stores a backup beyond the end of the archive
 
 
 @pytest.fixture(autouse=True)
@@ -28,7 +29,7 @@ def empty_tables(tmp_path, django_db_blocker):
 
 
 @pytest.mark.seeds
-@pytest.mark.parametrize("seed", [*seeds(3), *exhaustive(*seeds(37, first=3))])
+@pytest.mark.parametrize("seed", [*seeds(3), *exhaustive(*seeds(37, first=3), COPY_AHEAD_OF_ARCHIVE)])
 def test_a_restore_is_exact_and_refuses_no_covered_time(seed, tmp_path):
     simulate(seed, tmp_path)
 
