@@ -145,6 +145,10 @@ class Room:
         reach = self.reach()
         return [node_id for node_id in self.up if reach[node_id] >= self.majority]
 
+    def with_waiting_request(self) -> list[str]:
+        """The nodes that can reach a majority, and whose site has a request that waits for messages."""
+        return [node_id for node_id in self.with_majority() if self.seen[node_id]["has_waiting_request"]]
+
     def set_pace(self, pace: str) -> None:
         if self.pace == "steps" != pace:
             self._step += 1  # or the messages that are waiting for a step would never leave
@@ -158,8 +162,7 @@ class Room:
 
     def _step_for_requests(self) -> None:
         """A request to a site has the usual timeouts, so it would fail if it had to wait for the visitor's steps."""
-        served = self.with_majority() if self.pace == "steps" else []  # no step would help the other nodes
-        waiting = [node_id for node_id in served if self.seen[node_id]["has_waiting_request"]]
+        waiting = self.with_waiting_request() if self.pace == "steps" else []
         if bool(waiting) == self._steps_by_itself:
             return
         self._steps_by_itself = bool(waiting)

@@ -51,6 +51,7 @@ class Visitors:
         self._next_step.clear()
         while (
             self.is_resting
+            or self.room.with_waiting_request()  # in slow motion, it could time out behind a stream of payments
             or clock.monotonic() < began + PAUSES[self.room.pace]
             or (self.room.pace == "steps" and not self._next_step.is_set())
         ):

@@ -108,9 +108,10 @@ def test_a_repeat_after_an_unknown_outcome_pays_once(room, tab):
     room.leave()
     tab.eval_on_selector("button[value=transfer]", SEND_AND_LOSE_ANSWER)
     room.wait_for_balance("Wim", "5.75")
+    room.set_pace("step by step")  # so that no other transfer follows
     assert "made: Wim paid Ben €4.25." in send(tab, "transfer")
     assert tab.locator("#transfers tr:has-text('Wim')").count() == 1
-    room.page.wait_for_selector(".cell b:text-is('=')")
+    room.wait("document.getElementById('newest-what').textContent.includes('Ignored as a repeat')")
 
 
 def test_the_back_button_never_offers_a_sent_transfer_with_a_new_key(tab):

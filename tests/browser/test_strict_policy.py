@@ -88,7 +88,7 @@ def test_no_page_that_asks_first_does_anything_against_it(open_tab):
 def test_no_page_of_the_bank_does_anything_against_it(open_tab):
     tab, violations = open_tab()
     opened(tab, tab.page.goto(f"{tab.address}/"))
-    assert tab.page.evaluate("getComputedStyle(document.body).maxWidth") == "896px"  # its style sheet was let in
+    assert tab.page.evaluate("getComputedStyle(document.body).maxWidth") == "928px"  # its style sheet was let in
     tab.page.fill("input[name=name]", "Ada")
     tab.page.click("button[value=open]")
     tab.wait_for_text(".message", "Opened an account for Ada.")

@@ -49,6 +49,20 @@ def test_a_deposit_is_repeated_with_one_key_until_it_is_confirmed(monkeypatch, a
     assert visitors.paid_in == 10_00
 
 
+def test_the_next_payment_waits_for_a_request_to_a_site():
+    room, waiting = ScriptedRoom(["a", "b", "c"]), ["a"]
+    room.pace, room.with_waiting_request = "live", lambda: waiting
+
+    async def finish_request():
+        pause = asyncio.create_task(Visitors(room)._pause())
+        await asyncio.sleep(2 * module.PAUSES["live"])
+        assert not pause.done()
+        waiting.clear()
+        await pause
+
+    asyncio.run(asyncio.wait_for(finish_request(), 20))
+
+
 @pytest.mark.parametrize(("up", "cause"), [([], "No node is running"), (["a"], "No node can reach a majority")])
 def test_without_a_majority_a_deposit_and_a_step_say_why_nothing_happens(up, cause):
     room = ScriptedRoom(up)
