@@ -1,15 +1,16 @@
-"""Runs tasks in a test's own thread and transaction, for `raft_inline` (parts.py)."""
+"""Runs tasks in a test's own thread and transaction, for `raft_inline` (parts.py).
+
+The imports that need the apps to be installed are not lazy ones, because freezegun resolves those of every module.
+"""
 
 from datetime import datetime, timedelta
 from typing import Any, Final
 
 from django.db.models import Min, QuerySet
 from django.utils import timezone
-lazy from django_tasks_db.management.commands.db_worker import Worker
 
 from raftlog.contrib.tasks.requirements import task_model
 from raftlog.contrib.tasks.unfinished import find_unfinished
-lazy from raftlog.contrib.tasks.commands import retry_tasks
 
 WORKER_ID: Final = "raft_inline"
 
@@ -27,6 +28,8 @@ def next_retry_time() -> datetime | None:
 
 
 def run_retries() -> None:
+    from raftlog.contrib.tasks.commands import retry_tasks  # noqa: PLC0415
+
     now = timezone.now()
     if now.second == now.microsecond == 0:
         retry_tasks()
@@ -39,6 +42,8 @@ def _retries() -> Any:
 
 def _run(tasks: QuerySet[Any]) -> list[Any]:
     """The worker's own loop would close the test's connection."""
+    from django_tasks_db.management.commands.db_worker import Worker  # noqa: PLC0415
+
     worker = Worker(
         queue_names=["*"],
         excluded_queue_names=[],
