@@ -130,6 +130,9 @@ def pages(with_admin, db, settings, rf, monkeypatch):
     from raftlog.admin.site import ClusterAdmin
     from raftlog.models import Cluster
 
+    # The Log asks every site, and those of earlier tests remain until they are garbage collected.
+    others = {each for each in admin.sites.all_sites if each != admin.site}
+    admin.sites.all_sites.difference_update(others)
     site = admin.AdminSite()
     site.register([Account, Group, User])
     site.register(Cluster, ClusterAdmin)
@@ -146,7 +149,8 @@ def pages(with_admin, db, settings, rf, monkeypatch):
     monkeypatch.setattr(log_reader, "rejections_of", lambda settings, source: made.rejections)
     monkeypatch.setattr(log_entry, "send", lambda *_, timeout: AppliedEntries([], made.remembered))
     yield made
-    admin.sites.all_sites.discard(site)  # or later tests would ask its ModelAdmins too, until it is garbage collected
+    admin.sites.all_sites.discard(site)
+    admin.sites.all_sites.update(others)
 
 
 @pytest.fixture
