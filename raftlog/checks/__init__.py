@@ -32,7 +32,6 @@ from raftlog.conf import Settings
 from raftlog.conf.aliases import is_second_alias, non_atomic_decorator
 from raftlog.exceptions.apply import DatabaseNotAdopted
 from raftlog.operations.certificates import made_certificates
-from raftlog.operations.recovery.local_state import IN_PROCESS_CACHES, local_media_root
 from raftlog.parts import ExtensionPoint
 from raftlog.raft.transport.certificates import HOW_TO_MAKE
 from raftlog.snapshots.published import why_path_is_published
@@ -43,6 +42,7 @@ lazy from raftlog.backends.sqlite3 import checks as sqlite_checks
 lazy from raftlog.checks import migrations as migration_checks
 lazy from raftlog.checks import relations as relation_checks
 lazy from raftlog.operations.moving import guard as move_guard
+lazy from raftlog.operations.recovery.local_state import IN_PROCESS_CACHES, local_media_root
 lazy from raftlog.snapshots import unreplicated
 
 TAG: Final = "raftlog"

@@ -25,13 +25,13 @@ from raftlog.conf import current_settings
 from raftlog.exceptions import RaftlogError
 from raftlog.exceptions.database import NotReplicable
 from raftlog.exceptions.storage import SnapshotError
-from raftlog.operations.vacuum import vacuum_members
 from raftlog.sql.tokens import sqlite_tokens
 from raftlog.utils import clock, staleness
 from raftlog.utils.log_fields import log_fields
 
 # snapshot.py imports models, which Django cannot load before the backend.
 lazy from raftlog.backends.sqlite3.snapshot import vacuum
+lazy from raftlog.operations.vacuum import vacuum_members
 
 logger = logging.getLogger("raftlog.backends")
 
