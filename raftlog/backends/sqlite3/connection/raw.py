@@ -329,12 +329,14 @@ class Connection(sqlite3.Connection):
 
     @property
     def in_transaction(self) -> bool:
-        return super().in_transaction or self.transaction.state is not State.IDLE
+        with self.lock:
+            return super().in_transaction or self.transaction.state is not State.IDLE
 
     @property
     def total_changes(self) -> int:
-        super().total_changes  # noqa: B018  (this raises if the connection is closed)
-        return self.counted_changes
+        with self.lock:
+            super().total_changes  # noqa: B018  (this raises if the connection is closed)
+            return self.counted_changes
 
     @property
     def changes_in_sqlite(self) -> int:
@@ -383,6 +385,10 @@ class Connection(sqlite3.Connection):
         enable_load_extension = _extension_loader("enable_load_extension")
         load_extension = _extension_loader("load_extension")
 
+    def getlimit(self, category: int, /) -> int:
+        with self.lock:
+            return super().getlimit(category)
+
     def setlimit(self, category: int, limit: int, /) -> int:
         with self.lock:
             self.has_own_settings = True
@@ -393,6 +399,10 @@ class Connection(sqlite3.Connection):
     def must_run_statements(self) -> bool:
         """Whether the application has set a limit or callback, which the insert fast path would bypass."""
         return self._has_limits or self.callbacks.has_any
+
+    def getconfig(self, op: int, /) -> bool:
+        with self.lock:
+            return super().getconfig(op)
 
     def setconfig(self, op: int, enable: bool = True, /) -> bool:
         is_allowed = any(op == getattr(sqlite3, f"SQLITE_DBCONFIG_{name}", None) for name in _ALLOWED_OPTIONS)

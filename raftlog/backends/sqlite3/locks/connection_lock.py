@@ -2,7 +2,7 @@
 
 SQLite calls back into Python (the authorizer and capture) while it holds the connection's mutex. A second thread could
 then wait for that mutex while holding the GIL, while the first waits for the GIL. Both would hang without releasing the
-host's write lock. A thread must therefore hold this lock for anything other than interrupt().
+host's write lock. A thread must therefore hold this lock for anything other than interrupt(), even to read a limit.
 
 Rules: host's write lock, one lock.
 """

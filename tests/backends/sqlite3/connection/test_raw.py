@@ -15,8 +15,9 @@ from tests.backends.conftest import SCHEMA, contents
 
 INSERT = "INSERT INTO plain VALUES (1, 'one')"
 ROWS = "SELECT * FROM plain"
-# The members that Connection leaves as they are, because they change nothing or only call methods that it overrides.
-INHERITED = {"__call__", "__del__", "__enter__", "getconfig", "getlimit", "interrupt", "iterdump", "row_factory"}
+# The members that Connection leaves as they are. Any other that calls SQLite must take the connection's lock, even if
+# it changes nothing. `__call__` is how a cursor prepares its statement.
+INHERITED = {"__call__", "__del__", "__enter__", "interrupt", "iterdump", "row_factory"}
 NOT_METHODS = {"__doc__", "__module__", "__new__", "__text_signature__"}
 
 

@@ -4,6 +4,7 @@ Rules: host's write lock, one lock.
 """
 
 import sqlite3
+from concurrent.futures import ThreadPoolExecutor, wait
 
 import pytest
 from django.db import transaction
@@ -56,6 +57,26 @@ def test_every_use_of_a_connection_holds_its_lock(tmp_path, django_db_blocker):
             assert all(held), name
         assert len(held) > 20
         cluster.close()
+
+
+QUESTIONS = {
+    "getlimit": lambda raw: raw.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER),  # Django asks in bulk_create()
+    "getconfig": lambda raw: raw.getconfig(sqlite3.SQLITE_DBCONFIG_DQS_DML),
+    "in_transaction": lambda raw: raw.in_transaction,
+    "total_changes": lambda raw: raw.total_changes,
+}
+
+
+@pytest.mark.parametrize("name", QUESTIONS)
+def test_a_question_that_changes_nothing_also_waits_for_the_lock(make_database, name):
+    """Newer versions of SQLite take the connection's mutex for these, and the sqlite3 module keeps the GIL."""
+    raw, ask = make_database().connection.connection, QUESTIONS[name]
+    with ThreadPoolExecutor(1) as pool:
+        with raw.lock:
+            expected = ask(raw)
+            answer = pool.submit(ask, raw)
+            assert wait([answer], timeout=0.1).not_done
+        assert answer.result() == expected
 
 
 def test_a_deadline_ends_with_the_write_lock_that_it_was_set_for(make_database):
