@@ -69,9 +69,12 @@ def cluster(request, tmp_path_factory):
 
 def assert_passes(host, *command, **variables):
     environment = host.environment | variables
-    ran = subprocess.run(
-        [sys.executable, "-m", *command], cwd=HERE, env=environment, capture_output=True, text=True, timeout=TIMEOUT
-    )
+    try:
+        ran = subprocess.run(
+            [sys.executable, "-m", *command], cwd=HERE, env=environment, capture_output=True, text=True, timeout=TIMEOUT
+        )
+    except subprocess.TimeoutExpired as hung:
+        pytest.fail(f"{hung}\n{(hung.stderr or b'').decode()}", pytrace=False)
     if ran.returncode or "Ran 0 tests" in ran.stderr:
         pytest.fail(ran.stdout + ran.stderr, pytrace=False)
 
