@@ -9,13 +9,12 @@ from typing import Any, NamedTuple
 from raftlog.apply.metadata.former_clusters import Origin
 from raftlog.conf import Settings
 from raftlog.contrib.backups.errors import BackupError
+from raftlog.contrib.backups.histories import complete_pieces
 from raftlog.contrib.backups.plan import Goal
 from raftlog.contrib.backups.storage import BackupStorage
 from raftlog.contrib.backups.store import BackupStore, Listing, stores_of
 from raftlog.operations.inspection.committed_log import LogPosition
-from raftlog.operations.recovery.cluster_ids import (
-    own_cluster_id,
-)
+from raftlog.operations.recovery.cluster_ids import own_cluster_id
 from raftlog.utils.times import format_log_time
 
 
@@ -58,9 +57,11 @@ def stored_clusters(storage: BackupStorage, cluster: str) -> list[StoredCluster]
     clusters = []
     for store in stores_of(storage, cluster):
         listing = store.listing()
-        if listing.last is not None:
+        # The first piece may have arrived without its marker. Only then is the archive listed, which takes long.
+        last = listing.last or max((piece.last for piece in complete_pieces(store, listing)), default=None)
+        if last is not None:
             origin = listing.origin or Origin.empty(store.cluster_id)
-            clusters.append(StoredCluster(store, listing, origin, listing.last))
+            clusters.append(StoredCluster(store, listing, origin, last))
     return sorted(clusters, key=lambda each: (each.origin.founded_at, each.last.log_time))
 
 

@@ -91,7 +91,7 @@ class StoredHistory:
 
 def find_histories(store: BackupStore, listing: Listing) -> list[StoredHistory]:
     """List the archive, and return the histories of its pieces and of the listed backups. Raises BackupError."""
-    files = sorted(_complete_pieces(store, listing) + listing.snapshots, key=lambda file: file.last, reverse=True)
+    files = sorted(complete_pieces(store, listing) + listing.snapshots, key=lambda file: file.last, reverse=True)
     if not listing.conflicts and len(histories := _sort(store, files, requires_proof=False)) <= 1:
         return histories
     return _sort(store, files, requires_proof=True)
@@ -111,7 +111,7 @@ def _sort(store: BackupStore, files: list[StoredFile], *, requires_proof: bool) 
     return histories
 
 
-def _complete_pieces(store: BackupStore, listing: Listing) -> list[StoredPiece]:
+def complete_pieces(store: BackupStore, listing: Listing) -> list[StoredPiece]:
     """Leave out interrupted uploads. A piece that was once complete stays, so that damage to it is reported."""
     pieces = {*store.pieces(), *listing.heads}
     confirmed = {piece.previous for piece in pieces} | {head.last for head in listing.heads}

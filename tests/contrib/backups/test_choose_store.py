@@ -1,10 +1,13 @@
 """With several clusters in a storage, a restore requires a choice."""
 
+import io
+
 import pytest
 
 from raftlog.apply.metadata.former_clusters import Origin
 from raftlog.contrib.backups.choose_store import cluster_to_restore
 from raftlog.contrib.backups.errors import BackupError
+from raftlog.contrib.backups.names import completion_marker
 from raftlog.contrib.backups.plan import Goal, plan_restore
 from raftlog.contrib.backups.store import BackupStore
 from raftlog.raft.log.storage import open_storage
@@ -69,6 +72,21 @@ def test_a_cluster_without_a_backup_is_restored_from_that_of_its_ancestor(shop, 
     assert plan.store.cluster_id == CLUSTER_ID
     times = [run.log_time // SECOND for batch in plan.entries(None) for run in batch.runs]
     assert times == [*range(6, 11), *range(111, 116)]
+
+
+def test_a_cluster_counts_once_a_piece_has_arrived_whole_even_without_its_marker(store, chosen):
+    new = BackupStore(store.storage, "shop", "restored")
+    new.record_origin(Origin(11, 111 * SECOND, CLUSTER_ID))
+    piece = store_piece(new, 6, 10)
+    new.delete_marker(completion_marker(piece))
+    assert chosen("restored") == "restored"
+    with pytest.raises(BackupError, match=r"(?s)several clusters.*restored: descends .* up to entry 10"):
+        chosen()
+    path = new.path_of(piece)
+    first_half = store.storage.read(path)[:50]
+    store.storage.delete(path)
+    store.storage.save(path, io.BytesIO(first_half))
+    assert chosen() == CLUSTER_ID
 
 
 def test_the_origin_names_the_oldest_ancestor():
