@@ -98,7 +98,13 @@ class DatabaseWrapper(ReplicatedWrapper, stock.DatabaseWrapper):
     def _close(self) -> None:
         """Keep the raw connection open for reuse if it is as good as a new one (see idle_pool.py)."""
         is_unusable = self._makes_file or self.in_atomic_block or self.errors_occurred
-        if self.connection is None or is_unusable or not self.local_transaction.is_reusable():
+        # An exception from a signal handler, as at a task's time limit, can leave the connection's lock held.
+        if (
+            self.connection is None
+            or is_unusable
+            or self.local_transaction.lock.locked()
+            or not self.local_transaction.is_reusable()
+        ):
             super()._close()  # type: ignore[misc]
             return
         with self.wrap_database_errors:

@@ -168,6 +168,16 @@ def test_a_connection_closed_in_a_transaction_is_closed_for_good(host):
     assert words(host) == ["first", "second"]
 
 
+def test_a_connection_whose_lock_was_never_released_is_closed_for_good(host):
+    """A task's time limit can strike just before a release. The next thread would wait for that lock forever."""
+    lock = host.connection.local_transaction.lock
+    lock.acquire()
+    try:
+        assert not reopened(host)
+    finally:
+        lock.release()
+
+
 def test_a_transaction_without_atomic_ends_with_its_connection(host):
     host.connection.set_autocommit(False)
     host.run("INSERT INTO worded VALUES ('lost', 1)")

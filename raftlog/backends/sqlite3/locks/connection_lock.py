@@ -20,13 +20,14 @@ class ConnectionLock:
     """A connection's reentrant lock."""
 
     # A query takes the lock four times, so `__enter__` is the RLock's own method for speed.
-    __slots__ = ("__enter__", "_lock", "acquire", "is_outside_sqlite", "on_error", "release")
+    __slots__ = ("__enter__", "_lock", "acquire", "is_outside_sqlite", "locked", "on_error", "release")
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self.__enter__ = self._lock.acquire
         self.acquire = self._lock.acquire
         self.release = self._lock.release
+        self.locked = self._lock.locked
         # Called with each error that leaves a `with` block. The Transaction sets this, to report an interrupt by the
         # watchdog as a conflict.
         self.on_error: Callable[[BaseException], None] = lambda error: None
