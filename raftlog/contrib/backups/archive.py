@@ -13,7 +13,7 @@ from zlib import crc32
 
 import msgspec
 
-from raftlog.contrib.backups.errors import BackupError, DamagedFile
+from raftlog.contrib.backups.errors import DamagedFile, UnknownFormat
 from raftlog.contrib.backups.names import StoredPiece, new_id
 from raftlog.contrib.backups.store import BackupStore
 from raftlog.exceptions.consensus import InvalidEntry
@@ -69,7 +69,9 @@ def read_piece(file: BinaryIO, name: str, keys: Keys) -> Piece:
                 raise DamagedFile(f"in {name}, entry {batch.first_index} cannot follow entry {last_index}")
             last_index = batch.last_index
     except (msgspec.DecodeError, InvalidEntry) as error:
-        raise BackupError(f"{name} is from another version of raftlog: restore with that version ({error})") from error
+        raise UnknownFormat(
+            f"{name} is from another version of raftlog: restore with that version ({error})"
+        ) from error
     return piece
 
 

@@ -15,6 +15,10 @@ class KeyUnavailable(BackupError):
     """This host cannot encrypt or decrypt a file. That says nothing about whether the file is complete."""
 
 
+class UnknownFormat(BackupError):
+    """A file is complete, but another version of raftlog has written it."""
+
+
 class StaleHost(BackupError):
     """No backup was made, because this host's database may lack writes that the cluster has committed."""
 

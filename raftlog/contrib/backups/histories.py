@@ -9,7 +9,7 @@ import bisect
 from collections.abc import Iterator
 
 from raftlog.contrib.backups.archive import Keys, Piece, read_stored_piece
-from raftlog.contrib.backups.errors import BackupError, DamagedFile, KeyUnavailable
+from raftlog.contrib.backups.errors import BackupError, DamagedFile, KeyUnavailable, UnknownFormat
 from raftlog.contrib.backups.names import StoredFile, StoredPiece, StoredSnapshot
 from raftlog.contrib.backups.store import BackupStore, Listing
 from raftlog.operations.inspection.committed_log import LogPosition
@@ -123,7 +123,7 @@ def _is_damaged(store: BackupStore, piece: StoredPiece) -> bool:
         read_stored_piece(store, piece, keys=None)
     except DamagedFile:
         return True
-    except KeyUnavailable:
+    except KeyUnavailable, UnknownFormat:
         pass  # whoever needs its entries gets this error again
     return False
 

@@ -1,17 +1,18 @@
 """With several clusters in a storage, a restore requires a choice."""
 
-import io
+from zlib import crc32
 
 import pytest
 
 from raftlog.apply.metadata.former_clusters import Origin
+from raftlog.contrib.backups.archive import MAGIC
 from raftlog.contrib.backups.choose_store import cluster_to_restore
 from raftlog.contrib.backups.errors import BackupError
 from raftlog.contrib.backups.names import completion_marker
 from raftlog.contrib.backups.plan import Goal, plan_restore
 from raftlog.contrib.backups.store import BackupStore
 from raftlog.raft.log.storage import open_storage
-from tests.contrib.backups.fakes import CLUSTER_ID, SECOND, history_of, store_backup, store_piece
+from tests.contrib.backups.fakes import CLUSTER_ID, SECOND, history_of, overwrite, store_backup, store_piece
 
 
 @pytest.fixture
@@ -82,11 +83,17 @@ def test_a_cluster_counts_once_a_piece_has_arrived_whole_even_without_its_marker
     assert chosen("restored") == "restored"
     with pytest.raises(BackupError, match=r"(?s)several clusters.*restored: descends .* up to entry 10"):
         chosen()
-    path = new.path_of(piece)
-    first_half = store.storage.read(path)[:50]
-    store.storage.delete(path)
-    store.storage.save(path, io.BytesIO(first_half))
+    overwrite(new, piece, store.storage.read(new.path_of(piece))[:50])
     assert chosen() == CLUSTER_ID
+
+
+def test_another_clusters_piece_in_an_unknown_format_prevents_no_restore(store, chosen):
+    newer = BackupStore(store.storage, "shop", "newer")
+    piece = store_piece(newer, 1, 10)
+    newer.delete_marker(completion_marker(piece))
+    content = bytes(100)
+    overwrite(newer, piece, MAGIC + crc32(content).to_bytes(4, "little") + content)
+    assert (chosen(CLUSTER_ID), chosen("newer")) == (CLUSTER_ID, "newer")
 
 
 def test_the_origin_names_the_oldest_ancestor():
