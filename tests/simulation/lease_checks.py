@@ -2,8 +2,7 @@
 
 1. No query could be stale. If a page of a host has a valid lease, it marks the tables of every entry that any host has
    applied and this one has not. That includes every acknowledged write. It holds only if the clocks are right.
-2. Commits resume. A leader that keeps running and reaches a majority does not wait for holders for long, whatever they
-   and their clocks do. One that is cut off holds up nobody, because the others replace it.
+2. Commits resume. A leader that keeps running does not wait for holders for long, whatever they and the clocks do.
 """
 
 from typing import Final, NamedTuple
@@ -69,8 +68,6 @@ class LeaseChecks:
             return
         stall = self._stalls.get(node.node_id)
         if stall is not None and stall.term == raft.current_term and stall.first_index > raft.commit_index:
-            if not self._reaches_majority(node):
-                stall = self._stalls[node.node_id] = stall._replace(since=now)
             seconds = now - max(stall.since, node.paused_until, node.busy_until)
             if seconds > LONGEST_STALL * raft.settings.vote_hold:
                 text = f"a majority has had entry {stall.first_index} for {seconds:.2f} s; {node.node_id} still waits"
@@ -82,7 +79,3 @@ class LeaseChecks:
         elif stall is None or stall.term != raft.current_term or stall.first_index <= raft.commit_index:
             self._stalls[node.node_id] = _Stall(raft.current_term, raft.commit_index + 1, now)
             self._simulation.count("commits that wait for a holder")
-
-    def _reaches_majority(self, node: SimulatedNode) -> bool:
-        reaches = {peer: (node.node_id, peer) not in self._simulation.network.cut for peer in node.peers}
-        return bool(majority_value(node.raft.configuration, reaches, missing=True))
