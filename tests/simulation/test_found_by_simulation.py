@@ -2,8 +2,12 @@
 
 import random
 
+import pytest
+
+from raftlog.raft.consensus import roles
 from raftlog.raft.consensus.entries import NO_OP_PAYLOAD, EntryBatch, Run
-from raftlog.raft.consensus.messages import AppendEntries, ReadIndexResponse
+from raftlog.raft.consensus.extension import Cause
+from raftlog.raft.consensus.messages import AppendEntries, ReadIndexResponse, RequestVote
 from raftlog.raft.log.storage import open_storage
 from tests.simulation.disk import SimulatedDisk
 from tests.simulation.simulation import Options, Simulation
@@ -12,6 +16,16 @@ from tests.simulation.simulation import Options, Simulation
 def no_ops(first_index, last_index, term):
     count = last_index - first_index + 1
     return EntryBatch(first_index, [Run(count, term, 1)], [NO_OP_PAYLOAD] * count)
+
+
+def leader_and_follower():
+    simulation = Simulation(Options(1, nodes=3, learners=0))
+    for node in simulation.nodes_in_order:
+        node.start()
+    while simulation.leader() is None or any(not node.raft.leader_id for node in simulation.nodes_in_order):
+        simulation._next()
+    leader = simulation.leader()
+    return leader, simulation.nodes[leader.peers[0]]
 
 
 def test_a_read_over_a_truncation_into_a_sealed_segment_continues_in_the_next_one():
@@ -38,13 +52,7 @@ def test_a_deposed_leader_that_campaigns_does_not_hold_up_its_followers_election
     n3 had stepped down in term 8, and asked for votes. n5 still took it for the leader of term 8. So n5 took every
     request for a heartbeat, refused its vote, and never campaigned.
     """
-    simulation = Simulation(Options(1, nodes=3, learners=0))
-    for node in simulation.nodes_in_order:
-        node.start()
-    while simulation.leader() is None or any(not node.raft.leader_id for node in simulation.nodes_in_order):
-        simulation._next()
-    leader = simulation.leader()
-    follower = simulation.nodes[leader.peers[0]]
+    leader, follower = leader_and_follower()
     follower.state.arrived(ReadIndexResponse(1, leader.node_id, follower.node_id, 1, 0), 1e9)
     heard_at = follower.raft.last_heard_at
     follower.state.count_arrivals()
@@ -53,3 +61,29 @@ def test_a_deposed_leader_that_campaigns_does_not_hold_up_its_followers_election
     follower.state.arrived(heartbeat, heard_at + 0.1)
     follower.state.count_arrivals()
     assert follower.raft.last_heard_at == heard_at + 0.1
+
+
+@pytest.mark.parametrize(("silence", "waits"), [(0.1, True), (3.0, False)])
+def test_a_voter_does_not_wait_for_a_pre_candidate_that_was_lost_during_its_sync(silence, waits):
+    """Seed 269422805: after all disks had stalled for 5 s, nobody campaigned for another 7.5 s."""
+    candidate, voter = leader_and_follower()
+    voter.simulation.now += 5.0
+    raft, now = voter.raft, voter.local_now()
+    voter.state.timer_due_at = now
+    roles.become_follower(raft, raft.current_term + 1, "", now)
+    raft.observe_delay(Cause.SLOW_DISK, 5.0, now)
+    request = RequestVote(
+        raft.current_term + 1,
+        candidate.node_id,
+        voter.node_id,
+        raft.log.last_index,
+        raft.log.last_term,
+        pre_vote=True,
+        leadership_transfer=False,
+        recipient_incarnation=raft.incarnation,
+    )
+    voter.state.arrived(request, now - silence)
+    replies = []
+    voter.state.handle_requests(candidate.node_id, [request], replies.append)
+    assert [reply.vote_granted for reply in replies] == [True] * waits
+    assert (raft.election_deadline > now + 5.0) == waits

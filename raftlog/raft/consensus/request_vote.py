@@ -121,12 +121,12 @@ def _decide(state: ServerState, now: float) -> None:
         roles.become_follower(state, state.current_term, "", now)
         if not pre_vote:
             retry_election_soon(state, now)
-    elif pre_vote:
+    elif not pre_vote:
+        roles.become_leader(state, now)
+    elif not candidacy.has_yielded:
         if len(state.configuration.all_voters) > 1:
             delays.record_election(state, now)
         start_election(state, now)
-    else:
-        roles.become_leader(state, now)
 
 
 def has_recorded_incarnation(state: ServerState, peer: str, incarnation: str) -> bool:
@@ -161,7 +161,7 @@ def receive_request_vote(state: ServerState, message: RequestVote, now: float) -
             timing.confirm_silence(state, now)
     if not reason:
         if message.pre_vote:
-            timing.wait_for_candidate(state, now)
+            _grant_pre_vote(state, message, now)
         else:
             _grant_vote(state, message, now)
     granted = not reason
@@ -179,6 +179,17 @@ def receive_request_vote(state: ServerState, message: RequestVote, now: float) -
             clock=own_clock(state),
         )
     )
+
+
+def _grant_pre_vote(state: ServerState, message: RequestVote, now: float) -> None:
+    """Of two pre-votes that are waiting for the same voters, the earlier one yields.
+
+    Both would be won at the moment when those voters answer, so random timeouts could not prevent a split vote. If
+    the rival has answered this server, its pre-vote is the later one. Requests that cross make neither yield.
+    """
+    if state.role is Role.PRE_CANDIDATE and message.sender in state.as_candidate.votes:
+        state.as_candidate.has_yielded = True
+    timing.wait_for_candidate(state, now)
 
 
 def _grant_vote(state: ServerState, message: RequestVote, now: float) -> None:

@@ -146,6 +146,14 @@ class LogWriter:
             return True
         return any(isinstance(message, AppendEntries) for message in messages)
 
+    def is_abandoned(self, message: PeerMessage, now: float) -> bool:
+        """Whether this request is for a pre-vote, and its sender has gone silent while it waited. Monitor: held.
+
+        A live sender asks again in every heartbeat interval. A grant would make this server wait for one that is gone.
+        """
+        is_pre_vote = isinstance(message, RequestVote) and message.pre_vote
+        return is_pre_vote and now - self.arrivals.get(message.sender, now) > self._election_timeout
+
     def take_log_work(self) -> UnstableEntries | None:
         """The next work for the log's writer. Monitor: held."""
         work, self.unwritten = self.unwritten, None

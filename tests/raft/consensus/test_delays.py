@@ -6,7 +6,7 @@ from raftlog.raft.consensus import leases, request_vote, roles, temporary_learne
 from raftlog.raft.consensus.extension import HALF_LIFE, HALVINGS, MAX_EXTENSION, Cause
 from raftlog.raft.consensus.messages import RequestVote, SyncNotice
 from raftlog.raft.consensus.state import Role
-from tests.raft.consensus.cluster import cluster_of
+from tests.raft.consensus.cluster import ConsensusCluster, cluster_of
 
 
 @pytest.fixture
@@ -60,6 +60,56 @@ def test_a_server_that_grants_a_pre_vote_lets_the_candidate_save_its_term(three,
     request_vote.receive_request_vote(raft, request, three.now)
     assert raft.replies[-1].vote_granted
     assert raft.election_deadline - three.now == pytest.approx(wait)
+
+
+def ask_for_pre_votes(cluster, node_id):
+    cluster.do(node_id, lambda raft: request_vote.start_pre_vote(raft, cluster.now, "a test"))
+
+
+@pytest.fixture
+def two_fast_of_five():
+    """Nobody leads, and only "a" and "b" are not blocked by a sync."""
+    five = ConsensusCluster(*"abcde", formed=True)
+    five.now += 1
+    five.partition("ab", "cde")
+    return five
+
+
+def answer_at_once(cluster):
+    """The syncs end. The voters answer the requests that have been waiting, before any new message arrives."""
+    cluster.heal()
+    cluster.wire += [each for each in cluster.sent if isinstance(each, RequestVote) and each.recipient in "cde"]
+    cluster.settle()
+
+
+@pytest.mark.parametrize("order", ["ab", "ba", "aba"])
+def test_of_two_pre_votes_that_wait_for_slow_voters_only_the_later_starts_an_election(two_fast_of_five, order):
+    five = two_fast_of_five
+    for node_id in order:
+        ask_for_pre_votes(five, node_id)
+        five.settle()
+    answer_at_once(five)
+    candidates = {each.sender for each in five.sent if isinstance(each, RequestVote) and not each.pre_vote}
+    assert candidates == {five.leader.node_id} == {order[-1]}
+
+
+def test_pre_votes_that_cross_do_not_both_yield(two_fast_of_five):
+    five = two_fast_of_five
+    ask_for_pre_votes(five, "a")
+    ask_for_pre_votes(five, "b")
+    five.settle()
+    answer_at_once(five)
+    assert five.leader.current_term == 2
+
+
+def test_a_server_that_has_yielded_campaigns_again_if_its_rival_is_lost(two_fast_of_five):
+    five = two_fast_of_five
+    for node_id in "ab":
+        ask_for_pre_votes(five, node_id)
+        five.settle()
+    five.crash("b")
+    answer_at_once(five)
+    assert five.campaign("a").role is Role.LEADER
 
 
 def test_a_sync_that_blocks_a_server_does_not_use_up_its_random_wait(three):
