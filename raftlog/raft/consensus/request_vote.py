@@ -123,10 +123,21 @@ def _decide(state: ServerState, now: float) -> None:
             retry_election_soon(state, now)
     elif not pre_vote:
         roles.become_leader(state, now)
-    elif not candidacy.has_yielded:
+    elif _yields(state, now):
+        reset_election_deadline(state, now)  # the rival may be unable to win
+    else:
         if len(state.configuration.all_voters) > 1:
             delays.record_election(state, now)
         start_election(state, now)
+
+
+def _yields(state: ServerState, now: float) -> bool:
+    """Whether this server leaves the election to a rival, although it has won its pre-vote.
+
+    Pre-votes that have waited for the same slow disks are won at the same moment, so random timeouts cannot prevent a
+    split vote. Only the latest one starts an election.
+    """
+    return state.as_candidate.has_later_rival and state.extension.for_slow_disks(now) > 0
 
 
 def has_recorded_incarnation(state: ServerState, peer: str, incarnation: str) -> bool:
@@ -182,14 +193,10 @@ def receive_request_vote(state: ServerState, message: RequestVote, now: float) -
 
 
 def _grant_pre_vote(state: ServerState, message: RequestVote, now: float) -> None:
-    """Of two pre-votes that are waiting for the same voters, the earlier one yields.
-
-    Both would be won at the moment when those voters answer, so random timeouts could not prevent a split vote. If
-    the rival has answered this server, its pre-vote is the later one. Requests that cross make neither yield.
-    """
     if state.role is Role.PRE_CANDIDATE and message.sender in state.as_candidate.votes:
-        state.as_candidate.has_yielded = True
-    timing.wait_for_candidate(state, now)
+        state.as_candidate.has_later_rival = True  # it answered before it asked
+    else:
+        timing.wait_for_candidate(state, now)
 
 
 def _grant_vote(state: ServerState, message: RequestVote, now: float) -> None:

@@ -75,8 +75,9 @@ def two_fast_of_five():
     return five
 
 
-def answer_at_once(cluster):
+def answer_at_once(cluster, sync=2.0):
     """The syncs end. The voters answer the requests that have been waiting, before any new message arrives."""
+    observe(cluster, [node_id for node_id in "ab" if node_id in cluster.rafts], sync)
     cluster.heal()
     cluster.wire += [each for each in cluster.sent if isinstance(each, RequestVote) and each.recipient in "cde"]
     cluster.settle()
@@ -102,13 +103,28 @@ def test_pre_votes_that_cross_do_not_both_yield(two_fast_of_five):
     assert five.leader.current_term == 2
 
 
-def test_a_server_that_has_yielded_campaigns_again_if_its_rival_is_lost(two_fast_of_five):
+def test_without_slow_disks_the_first_to_ask_wins(two_fast_of_five):
+    """Servers of higher priority ask first, and distant voters may answer only after the next server has asked."""
     five = two_fast_of_five
     for node_id in "ab":
         ask_for_pre_votes(five, node_id)
         five.settle()
+    answer_at_once(five, sync=0.0)
+    assert five.leader.node_id == "a"
+
+
+def test_a_rival_that_cannot_win_delays_the_election_by_one_timeout_at_most(two_fast_of_five):
+    five = two_fast_of_five
+    observe(five, "a", 5.0)
+    for node_id in "ab":
+        ask_for_pre_votes(five, node_id)
+        five.settle()
+    timing.wait_for_candidate(five.rafts["a"], five.now)  # for a third server
     five.crash("b")
     answer_at_once(five)
+    five.deliver_anyway(next(each for each in five.sent if isinstance(each, RequestVote) and each.sender == "b"))
+    assert five.rafts["a"].role is Role.PRE_CANDIDATE
+    assert five.rafts["a"].election_deadline <= five.now + 2 * five.settings.election_timeout
     assert five.campaign("a").role is Role.LEADER
 
 
