@@ -2,8 +2,7 @@
 
 1. No query could be stale. If a page of a host has a valid lease, it marks the tables of every entry that any host has
    applied and this one has not. That includes every acknowledged write. It holds only if the clocks are right.
-2. Commits resume. An entry that waits for holders is soon committed, by its leader or a successor, as long as that
-   leader keeps running. A leader that is cut off while its clock stands still cannot notice its successor.
+2. Commits resume. A leader that keeps running does not wait for holders for long, whatever they and the clocks do.
 """
 
 from typing import Final, NamedTuple
@@ -67,16 +66,16 @@ class LeaseChecks:
         raft, now = node.raft, self._simulation.now
         if raft.leadership is None:
             return
-        stall, committed = self._stalls.get(node.node_id), len(self._simulation.safety.committed)
-        if stall is not None and stall.term == raft.current_term and stall.first_index > committed:
+        stall = self._stalls.get(node.node_id)
+        if stall is not None and stall.term == raft.current_term and stall.first_index > raft.commit_index:
             seconds = now - max(stall.since, node.paused_until, node.busy_until)
             if seconds > LONGEST_STALL * raft.settings.vote_hold:
                 text = f"a majority has had entry {stall.first_index} for {seconds:.2f} s; {node.node_id} still waits"
                 raise Violation("commits resume", text)
         matches = {peer: each.match_index for peer, each in raft.progress.items() if not each.recovery_id}
         index = majority_value(raft.configuration, matches | {node.node_id: raft.log.stable_index}, 0)
-        if index <= committed or not raft.leadership.granted_leases:
+        if index <= raft.commit_index or not raft.leadership.granted_leases:
             self._stalls.pop(node.node_id, None)
-        elif stall is None or stall.term != raft.current_term or stall.first_index <= committed:
-            self._stalls[node.node_id] = _Stall(raft.current_term, committed + 1, now)
+        elif stall is None or stall.term != raft.current_term or stall.first_index <= raft.commit_index:
+            self._stalls[node.node_id] = _Stall(raft.current_term, raft.commit_index + 1, now)
             self._simulation.count("commits that wait for a holder")
