@@ -221,4 +221,6 @@ class Raftlog(Side):
     def close(self) -> None:
         for second in self._second_connections:
             second.close()
+        for alias in self.aliases:
+            connections[alias].close()  # run() may have replaced the one that the host knows
         self.cluster.close()

@@ -3,11 +3,12 @@
 from contextlib import nullcontext
 
 import pytest
+from django.db import connections
 
 from tests.backends.sizes import low_thresholds
 from tests.differential import beside_writers
 from tests.differential.faults import FAULTS, put_back
-from tests.differential.run import run_seed, run_steps
+from tests.differential.run import fresh, run_seed, run_steps
 from tests.differential.shrinking import Difference, shrink
 from tests.differential.steps import Step
 from tests.marks import ENGINES, exhaustive
@@ -70,6 +71,17 @@ def test_a_difference_is_found(engine, django_db_blocker):
         found = run_steps(engine, [Step("code", "note(1)"), Step("code", "note(db.startswith('stock'))")])
     assert found is not None
     assert found.words == "stock gave True\nraftlog gave False"
+
+
+@pytest.mark.parametrize("engine", ENGINES)
+def test_a_connection_that_a_step_replaced_is_closed_in_the_end(engine, django_db_blocker):
+    """A migration that breaks a foreign key stays in its atomic block, as the first step does."""
+    with django_db_blocker.unblock(), fresh(engine) as sides:
+        for code in ("transaction.atomic(db).__enter__()", "note(run('SELECT 1'))"):
+            assert sides.run(Step("code", code, host=1)) == ("", "")
+        replacement = connections[sides.raftlog.aliases[1]]
+        assert replacement.connection is not None
+    assert replacement.connection is None
 
 
 @pytest.mark.long("planted-bugs")
