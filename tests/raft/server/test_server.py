@@ -138,7 +138,9 @@ def test_a_leader_that_stops_hands_leadership_over_first():
         cluster.propose(leader, cluster.payloads(3))
         cluster.servers[leader].stop(5)
         assert cluster.leader(among=others) in others
-        assert cluster.raft(others[0]).current_term == term + 1
+        # The old leader's vote is enough for its successor, so the third node may hear of the term later.
+        cluster.wait(lambda: all(cluster.raft(other).current_term > term for other in others), "both know the term")
+        assert [cluster.raft(other).current_term for other in others] == [term + 1, term + 1]
 
 
 def test_a_payload_beyond_the_limit_is_refused_and_the_error_names_the_limit():
