@@ -29,9 +29,20 @@ def empty_tables(tmp_path, django_db_blocker):
 
 
 @pytest.mark.seeds
-@pytest.mark.parametrize("seed", [*seeds(3), *exhaustive(*seeds(37, first=3), COPY_AHEAD_OF_ARCHIVE)])
+@pytest.mark.parametrize("seed", [*seeds(3), *exhaustive(*seeds(37, first=3))])
 def test_a_restore_is_exact_and_refuses_no_covered_time(seed, tmp_path):
     simulate(seed, tmp_path)
+
+
+@pytest.mark.seeds
+@pytest.mark.long("variants")
+@pytest.mark.xfail(
+    raises=NeedlessRefusal,
+    strict=True,
+    reason="that backup looks as if log time was set back (docs/internals/storage.md)",
+)
+def test_no_covered_time_is_refused_because_a_copys_backup_is_ahead_of_the_archive(tmp_path):
+    simulate(COPY_AHEAD_OF_ARCHIVE, tmp_path)
 
 
 @pytest.mark.slow

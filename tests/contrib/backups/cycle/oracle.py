@@ -78,22 +78,12 @@ class Oracle:
     def covers(self, timeline: Timeline, time: int) -> bool:
         """Return whether a kept backup and the archive lead to an entry after `time`."""
         index = timeline.last_at(time).index
-        if index == len(timeline.entries) or self._looks_set_back(timeline, timeline.entries[index]):
+        if index == len(timeline.entries):
             return False
         return any(
             self.archived.issuperset(timeline.entries[backup.last.index : index + 1])
             for backup in self._backups
             if self._is_kept(backup, timeline) and backup.last in timeline.entries[:index]
-        )
-
-    def _looks_set_back(self, timeline: Timeline, following: Entry) -> bool:
-        """A copy's backup beyond the archive looks like the cluster's own. Its time casts doubt on this entry's."""
-        archived_until = max((entry.index for entry in self.archived.intersection(timeline.entries)), default=0)
-        return any(
-            backup.marker in self._stored_paths
-            and backup.last.index > max(archived_until, following.index - 1)
-            and backup.last.time < following.time
-            for backup in self._backups_of(timeline.cluster_id)
         )
 
     def _is_kept(self, backup: Backup, timeline: Timeline) -> bool:
