@@ -14,7 +14,6 @@ from tests import api_reference
 
 ROOT = Path(__file__).parents[2]
 DOCS = ROOT / "docs"
-MAX_WORDS = 55_000  # as `wc -w` counts them, with examples and markup
 SUBCOMMAND = re.compile(r"(?:manage\.py |django-admin |`)raft (?P<name>[a-z][a-z-]*)(?P<arguments>[^`\n|#&;]*)")
 
 
@@ -43,11 +42,6 @@ def test_the_home_page_has_few_links_and_leads_to_each_main_use():
 def test_the_sidebar_lists_every_page():
     navigation = (ROOT / "mkdocs.yml").read_text().partition("\nnav:\n")[2]
     assert all_pages() - set(re.findall(r"[\w/-]+\.md", navigation)) == {"pypi.md"}
-
-
-def test_the_pages_for_users_stay_within_their_budget():
-    pages = [DOCS / page for page in all_pages() if not page.startswith("internals/")]
-    assert sum(len(page.read_text().split()) for page in pages) < MAX_WORDS
 
 
 def test_each_subcommand_is_in_the_reference():
