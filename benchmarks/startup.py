@@ -5,7 +5,7 @@ runs its own cluster. The processes take turns, and the figures are medians. Req
 
 examples:
   python -m benchmarks.startup
-  python -m benchmarks.startup --builds .,a9864672 --rounds 15
+  python -m benchmarks.startup --builds .,b54a1191 --rounds 15
 """
 
 import compileall

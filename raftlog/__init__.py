@@ -18,8 +18,7 @@ lazy from raftlog.commands.middleware.base import CommandMiddleware
 lazy from raftlog.commands.outcome import aoutcome, outcome
 lazy from raftlog.operations.inspection.history import History, RecordedCall, history
 lazy from raftlog.operations.status.cluster_status import ClusterStatus, Member, cluster_status
-
-__version__ = "0.3.0"
+lazy from raftlog.version import __version__ as __version__
 
 __all__ = [
     "Actor",

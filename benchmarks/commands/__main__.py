@@ -30,7 +30,7 @@ from benchmarks.processes import family, family_cpu_seconds, resident_megabytes
 from benchmarks.turns import shuffled, summarize
 from benchmarks.whole_site.systems import HOSTS, System, started_systems
 
-SYSTEMS: Final = "raftlog-sqlite,raftlog-sqlite@a9864672,postgresql"  # that commit is release 0.2.0
+SYSTEMS: Final = "raftlog-sqlite,raftlog-sqlite@b54a1191,postgresql"  # that commit is release 0.3.0
 SETTINGS: Final = "benchmarks.commands.shop.settings"
 WARM_UP: Final = 0.4  # seconds before each turn
 

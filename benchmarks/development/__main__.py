@@ -14,7 +14,7 @@ steps:
 
 examples:
   python -m benchmarks.development
-  python -m benchmarks.development --builds .,stock,a9864672 --steps migrate --layouts beside --migrations 900
+  python -m benchmarks.development --builds .,stock,b54a1191 --steps migrate --layouts beside --migrations 900
 """
 
 import compileall

@@ -84,7 +84,7 @@ def show(results: dict[str, dict[str, dict[str, Any]]]) -> None:
 def main(arguments: Sequence[str] | None = None) -> None:
     parser, names = parser_for(__doc__), comma_separated(str)
     add = parser.add_argument
-    add("--builds", type=names, default=".,@a9864672", help="directories or commits (default: %(default)s)")
+    add("--builds", type=names, default=".,@b54a1191", help="directories or commits (default: %(default)s)")
     add("--workloads", type=names, default=",".join(WORKLOADS), help="default: all")
     add("--tasks", type=int, default=200, help="that share the semaphore (default: %(default)s)")
     add("--time-limit", type=float, default=20, help="seconds for those tasks (default: %(default)s)")

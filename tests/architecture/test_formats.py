@@ -109,7 +109,8 @@ def test_messages_are_read_as_they_were_sent(release):
     found = misread_types(messages.without_removed_fields(read_fixtures(release / "types.json")))
     kinds = requests.by_wire_name()
     for name, each in messages.without_removed_fields(read_fixtures(release / "requests.json")).items():
-        found[name] = requests.misreading(kinds.get(name), each)
+        if name not in messages.UNSENT_REQUESTS:
+            found[name] = requests.misreading(kinds.get(name), each)
     assert not {name: text for name, text in found.items() if text}, (
         f"{advice(release)}. To remove a field that is sent by name, see REMOVED_FIELDS in tests/formats/messages.py"
     )

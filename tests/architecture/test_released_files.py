@@ -20,7 +20,11 @@ RELEASED = {
     "tests/formats/stored/0.2.0/postgresql.zip": "5bd877215cbecd54",
     "tests/formats/stored/0.2.0/requests.json": "910db97594cbcbf8",
     "tests/formats/stored/0.2.0/sqlite.zip": "ec2db0da2cff2299",
-    "tests/formats/sent/0.2.0/types.json": "1e6db1def315fff5",
+    "tests/formats/stored/0.3.0/formats.json": "fbdbc418c7fe7954",
+    "tests/formats/stored/0.3.0/postgresql.zip": "b8cd5a927812c450",
+    "tests/formats/stored/0.3.0/sqlite.zip": "398433fabd38f975",
+    "tests/formats/sent/0.3.0/requests.json": "50dbac341a92a127",
+    "tests/formats/sent/0.3.0/types.json": "7f0ed9b85a2ca4d2",
 }
 
 

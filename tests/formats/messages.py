@@ -124,7 +124,9 @@ TYPES = {
     "_Subscription",
 }
 # The fields that the last release sends and this code ignores. That release needs a default for each of them.
-REMOVED_FIELDS = {"unencrypted_peers"}
+REMOVED_FIELDS = set()
+# The names under which the last release accepts a request, but never sends one.
+UNSENT_REQUESTS = {"digest_chunk", "digest_hashes", "digest_row", "digest_sum"}
 
 
 def without_removed_fields(value):

@@ -8,8 +8,9 @@ from pathlib import Path
 from tests import services
 
 ROOT = Path(__file__).parents[2]
-RELEASED_COMMIT = "a9864672"  # 0.2.0
-EARLIER_COMMITS = {"format 0": "8f8d0482", "format 1": "8ca889ed"}  # these are upgraded with all nodes stopped
+RELEASED_COMMIT = "b54a1191"  # 0.3.0
+# These are upgraded with all nodes stopped.
+EARLIER_COMMITS = {"format 0": "8f8d0482", "format 1": "8ca889ed", "format 2": "a9864672"}
 
 
 @dataclass(frozen=True)

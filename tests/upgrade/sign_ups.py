@@ -1,7 +1,5 @@
 """Calls with a secret, which one build makes and the other repeats."""
 
-from raftlog.apply.features import ENCRYPTED_OUTCOMES
-
 SIGN_UP = """
 from tests.upgrade.project.commands import sign_up
 print(sign_up.using(idempotency_key={name!r}).propose(name={name!r}, password="monkey"))
@@ -21,14 +19,9 @@ class SignUps:
         assert {name: host.shell(SIGN_UP.format(name=name)) for name in self.results} == self.results
 
     def add_encrypted(self, cluster, host):
-        cluster.wait_for_status(host, _can_encrypt, "the feature version has risen")
         self.add(host, "upgraded")
         files = [path for each in cluster for path in each.directory.rglob("*") if path.is_file()]
         assert [path for path in files if b"sk-upgraded-" in _content(path)] == []
-
-
-def _can_encrypt(report):
-    return all(row["feature_version"] >= ENCRYPTED_OUTCOMES for row in report["members"])
 
 
 def _content(path):

@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.processes, pytest.mark.parts, pytest.mark.long("upgrad
 
 ADD_NOTE = "from tests.upgrade.project.commands import add_note; add_note.propose(text={!r})"
 NOTES = "from tests.upgrade.project.models import Note; print(*(note.text for note in Note.objects.order_by('pk')))"
-WAYS_TO_UPGRADE = ("one at a time through each release (0.1.0 to 0.2.0 first)", "or stop all nodes")
+WAYS_TO_UPGRADE = ("one at a time through each release (0.2.0 to 0.3.0 first)", "or stop all nodes")
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ def test_the_rows_are_kept_and_every_host_writes(cluster):
     assert first.raft("check-replicas")["identical"] == ["a", "b", "c"]
 
 
-@pytest.mark.parametrize(("engine", "stored_format"), [("sqlite3", "format 1")])
+@pytest.mark.parametrize(("engine", "stored_format"), [("sqlite3", "format 1"), ("sqlite3", "format 2")])
 def test_a_host_that_is_upgraded_alone_logs_the_ways_to_upgrade_and_the_others_continue(cluster):
     a, _, c = cluster
     assert c.stop(timeout=60) == 0

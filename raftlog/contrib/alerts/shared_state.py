@@ -2,8 +2,6 @@
 
 It cannot be in the log, because a cluster without a majority writes nothing. Instead, each node keeps a copy in its
 data directory, and the nodes exchange their copies. The later of two changes wins.
-
-A node of 0.2.0 drops the fields that it does not know, so of two copies of one change, the more complete one wins.
 """
 
 import threading
@@ -24,7 +22,7 @@ FILE_NAME: Final = "alerts"
 class Flag(msgspec.Struct, frozen=True, order=True):
     changed_at: float = 0.0  # Unix time
     is_set: bool = False
-    summary: str = ""  # unused, except by 0.2.0
+    summary: str = ""  # unused, but 0.2.0 has stored it
 
 
 class MailedProblem(msgspec.Struct, frozen=True):
@@ -33,7 +31,7 @@ class MailedProblem(msgspec.Struct, frozen=True):
     changed_at: float = 0.0  # increases with each mail, whatever the clocks say
     is_set: bool = False  # until its end is mailed too
     summary: str = ""
-    sent_at: float = 0.0  # 0 if the sender ran 0.2.0
+    sent_at: float = 0.0  # 0 if 0.2.0 has stored it
     failures: dict[str, FailureGroup] = {}
     escalated_at: float = 0.0  # when further failures were last mailed, or 0
 

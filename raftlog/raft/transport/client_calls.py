@@ -58,11 +58,11 @@ def result_of[Answer](request: NodeRequest[Answer], answer: RequestAnswer) -> An
     if answer.error == NodeUnavailable.__name__:
         raise NodeUnavailable(answer.text)
     if answer.error:
-        raise RequestFailed(request.wire_name, answer.error, answer.text)
+        raise RequestFailed(request.wire_name(), answer.error, answer.text)
     try:
         return request.decode_answer(answer.result)
     except msgspec.DecodeError as error:
-        raise RequestFailed(request.wire_name, type(error).__name__, str(error)) from error
+        raise RequestFailed(request.wire_name(), type(error).__name__, str(error)) from error
 
 
 def may_be_restarting(error: BaseException) -> bool:

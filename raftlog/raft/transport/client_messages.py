@@ -31,7 +31,7 @@ class Request(msgspec.Struct, array_like=True, frozen=True, tag="r"):
 
     @classmethod
     def of(cls, request_id: int, request: NodeRequest[Any]) -> Request:
-        return cls(request_id, request.wire_name, msgspec.structs.asdict(request))
+        return cls(request_id, request.wire_name(), msgspec.structs.asdict(request))
 
 
 class Outcomes(msgspec.Struct, array_like=True, frozen=True, tag="o"):

@@ -10,7 +10,7 @@ from aiosmtpd.controller import Controller
 
 from raftlog.contrib.alerts import mailer
 from raftlog.contrib.alerts.mailer import REPORT_INTERVAL, Mailer
-from raftlog.contrib.alerts.shared_state import FILE_NAME, AlertState, Flag
+from raftlog.contrib.alerts.shared_state import FILE_NAME, Flag
 from raftlog.testing.processes import free_ports
 from tests.contrib.alerts.inbox import Inbox
 from tests.contrib.alerts.reports import NO_LEADER, cluster
@@ -189,16 +189,7 @@ def test_attempts_that_hang_for_good_do_not_pile_up_each_minute(site, hanging):
     assert len(hanging) < mailer.MAX_HUNG + 6
 
 
-def test_the_last_release_reads_the_state_and_its_shorter_copy_loses_nothing(site):
-    site.after(100, b=failed_calls(1, 5))
-    released = msgspec.json.decode((site.directory / "b" / FILE_NAME).read_bytes(), type=ReleasedState)
-    assert released.mailed["/failed_calls"].is_set
-    for node in site.mailers.values():
-        node._state.merge(msgspec.json.decode(msgspec.json.encode(released), type=AlertState))
-    assert site.after(200, b=failed_calls(1, 5)) == []
-
-
-def test_a_problem_that_the_last_release_has_mailed_is_resolved(site):
+def test_a_problem_that_0_2_0_has_mailed_is_resolved(site):
     released = ReleasedState({"c/away": Flag(site.now, True, "c is down")})
     (site.directory / "a" / FILE_NAME).write_bytes(msgspec.json.encode(released))
     site.restart("a")

@@ -62,7 +62,7 @@ frozen = rows.get()
 retry_tasks.propose()
 assert calls() == [{"seat": "12A", "price": 5, "note": "late"}]
 
-frozen.set_failed(ValueError())  # as a worker of 0.2.0 would
+frozen.set_failed(ValueError())  # as django-tasks-db's own worker would
 rows.update(finished_at=timezone.now() - timedelta(days=1))
 jobs.pay.func._raftlog_retry_policy = jobs.pay.func._raftlog_retry_policy._replace(attempts=10)
 assert retry_tasks.propose() == 0 and raft_tasks("--retry") == {"retried": 0}
@@ -83,17 +83,6 @@ retry_tasks()
 assert calls() == [{"seat": "any"}] * 2 and ScheduledCall.objects.filter(command="raftlog.retry_tasks").exists()
 retry_tasks()
 assert len(calls()) == rows.filter(status="FAILED").count() == 3
-"""
-    run(CALLS + program)
-
-
-def test_a_task_is_not_settled_beside_an_older_release_and_is_then_reported(run):
-    program = """
-from raftlog.apply import features
-features.SETTLED_TASKS = features.SUPPORTED + 1
-start(jobs.pay_once, minutes_ago=16)
-retry_tasks()
-assert not calls() and count_tasks().exhausted == {"jobs.pay_once": 1}
 """
     run(CALLS + program)
 

@@ -225,3 +225,16 @@ def test_a_node_with_a_database_of_another_vendor_is_refused_at_both_ends(monkey
     monkeypatch.setattr(module, "_about_frame", about_another)
     with pytest.raises(HandshakeRefused, match="'b' is 'postgresql', here it is 'sqlite'"):
         shake(*sides(identity("a", vendor="sqlite"), identity("b", vendor="sqlite")))
+
+
+@pytest.mark.parametrize("old_side", ["a", "b"])
+def test_a_node_of_0_2_0_is_refused_at_either_end(old_side: str) -> None:
+    ends = [identity(name, feature_version=1 if name == old_side else 2) for name in "ab"]
+    with pytest.raises(HandshakeRefused, match=f"'{old_side}' runs a release of raftlog before 0.3.0") as caught:
+        shake(*sides(*ends))
+    assert caught.value.code == WRONG_VERSION
+
+
+def test_the_connecting_side_names_both_ways_to_upgrade() -> None:
+    with pytest.raises(HandshakeRefused, match=r"one at a time through each release .* or stop all nodes"):
+        shake(*sides(identity("a", feature_version=2), identity("b", feature_version=1)))
