@@ -31,7 +31,11 @@ def clean_address(address: str) -> str:
 
 def is_loopback(address: str) -> bool:
     """Return whether only the node's own host can reach this address. Raises like parse_address()."""
-    _, host, _ = parse_address(address)
+    return is_loopback_host(parse_address(address)[1])
+
+
+def is_loopback_host(host: str) -> bool:
+    """Return whether `host` is a loopback address by its spelling, without asking DNS."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:

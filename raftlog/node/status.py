@@ -187,6 +187,7 @@ def _member(state: ConsensusState, peers: Mapping[str, Peer], node_id: str, now:
         voter=raft.configuration.is_voter(node_id),
         learner=node_id in raft.configuration.learners,
         connected=is_own or (node_id in peers and peers[node_id].connected),
+        is_silent=node_id in peers and peers[node_id].is_silent,
         last_error=peers[node_id].last_error if node_id in peers else "",
         last_contact=None if is_own or heard_at == -math.inf else round(now - heard_at, 3),
         round_trip=round(progress.round_trip, 6) if progress and progress.round_trip is not None else None,

@@ -1,9 +1,10 @@
 """Check that this host's node can run and reach its peers, without changing anything.
 
-Checks the settings, the data directory, the database with its role and pooler, and the port. The command also contacts
-every other member using this host's secret key, which reveals a wrong key, cluster name or address. A peer that is down
-is only a warning, because nodes are started one at a time. So is anything found that raftlog does not replicate, such
-as files beside the database and local caches, and a waiting scheduled call that this release cannot run.
+Checks the settings, the data directory, the database with its role and pooler, and the address and port on which the
+node listens. The command also contacts every other member using this host's secret key, which reveals a wrong key,
+cluster name or address. A peer that is down is only a warning, because nodes are started one at a time. So is anything
+found that raftlog does not replicate, such as files beside the database and local caches, and a waiting scheduled call
+that this release cannot run.
 
 With BACKUP_STORAGE, a small file is saved there, listed, read and deleted. The storage has 30 seconds for that, or
 --timeout if that is longer.
@@ -43,10 +44,12 @@ from raftlog.node.start_checks import check_start
 from raftlog.operations.ask import fetch_status, is_listening
 from raftlog.operations.certificates import server_tls
 from raftlog.operations.host_checks import FAILED, OK, PART_HOST_CHECKS, WARNING, MissingLines, Row
+from raftlog.operations.loopback import loopback_problem
 from raftlog.operations.moving import guard
 from raftlog.operations.recovery.local_state import find_local_state
 from raftlog.operations.status.migrations import describe_unapplied, unapplied_migrations
 from raftlog.operations.status.report import NodeStatus
+from raftlog.raft.server.problems import WarningCode
 
 
 def add_arguments(parser: CommandParser) -> None:
@@ -63,6 +66,7 @@ def run(options: dict[str, Any], output: Output) -> int:
         rows += key_rows(settings) + certificate_rows(settings)
         database = database_row(settings)
         rows += [directory_row(settings), database, port_row(settings)]
+        rows += loopback_rows(settings)
         rows += [("not replicated", WARNING, each) for each in find_local_state(settings)]
         if database[1] == OK:
             rows += migration_rows(settings)
@@ -158,6 +162,17 @@ def port_row(settings: Settings) -> Row:
                 return ("port", FAILED, f"{host}:{port}: {error}. Stop the process that uses the port, or change BIND.")
             return ("port", OK, f"{host}:{port}: this host's node is running")
     return ("port", OK, f"{host}:{port} is free")
+
+
+def loopback_rows(settings: Settings) -> list[Row]:
+    """Fail if other members cannot reach the node. A running node is asked, because it may have been given --bind."""
+    try:
+        warnings = fetch_status(settings, timeout=1).warnings
+    except RaftlogError, OSError:
+        problem = loopback_problem(settings, settings.members)
+    else:
+        problem = next((each.text for each in warnings if each.code == WarningCode.LISTENS_ON_LOOPBACK), "")
+    return [("address", FAILED, f"The node {problem}.")] if problem else []
 
 
 def peer_rows(settings: Settings, ask: Callable[[str], NodeStatus]) -> list[Row]:

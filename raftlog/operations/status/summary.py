@@ -182,6 +182,7 @@ def _row(
         row,
         **{name: getattr(status, name) for name in CommonStatus.__struct_fields__} | {"address": row.address},
         links={peer: each.connected for peer, each in status.members.items() if peer != node_id},
+        silent_links=[peer for peer, each in status.members.items() if each.is_silent],
         behind=max(0, leader.commit_index - status.last_applied) if leader else None,
         backlog=max(0, status.commit_index - status.last_applied),
         log_bytes=status.snapshots.compaction.log_bytes if status.snapshots else None,

@@ -61,6 +61,10 @@ class Peer:
         # clears it.
         self._has_more = False
 
+    @property
+    def is_silent(self) -> bool:
+        return self._channel.is_silent
+
     # Any thread: sending
 
     def take(self, now: float) -> DeferredCalls:

@@ -189,13 +189,16 @@ class PeerChannel(Protocol):
     The peer's thread calls connect() and receive(). One thread at a time sends.
     """
 
+    # Whether the peer has stopped answering on the last connection that was established (rule: silent connections).
+    is_silent: bool
+
     def connect(self) -> None:
         """Connect and authenticate. Blocks at most for the connect timeout. Raises TransportError, OSError."""
 
     def receive(self) -> Sequence[PeerMessage]:
         """Wait for answers. After a while without any, the result may be empty.
 
-        Raises TransportError or OSError when the connection has ended.
+        Raises TransportError or OSError when the connection has ended, or has been silent for too long.
         """
 
     def send(self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]]) -> None:

@@ -30,6 +30,7 @@ class WarningCode(StrEnum):
     DRAINED = "drained"
     SEPARATE_CLUSTER = "separate_cluster"
     CANNOT_JOIN = "cannot_join"
+    LISTENS_ON_LOOPBACK = "listens_on_loopback"
     FETCHING_SNAPSHOT = "fetching_snapshot"
     MAY_DIFFER = "may_differ"  # this host's database, or that of a peer
     UNREADABLE_ROWS = "unreadable_rows"

@@ -4,11 +4,13 @@ import os
 import socket
 import ssl
 from collections.abc import Callable
+from math import inf
 
 from raftlog.exceptions.transport import FrameRefused, HandshakeRefused, TlsFailed, TransportError
 from raftlog.raft.server.lease_page import LeasePage
 from raftlog.raft.transport.client_process import open_own_threads
 from raftlog.raft.transport.close_codes import TIMEOUT
+from raftlog.raft.transport.framing import SILENCE_TIMEOUT
 from raftlog.raft.transport.handshake import ClientHandshake, RemoteHello
 from raftlog.raft.transport.message_socket import SEND_TIMEOUT, MessageSocket
 from raftlog.raft.transport.streams import (
@@ -26,14 +28,23 @@ type ClientTls = Callable[[], ssl.SSLContext]
 
 
 class Connection[T](MessageSocket[T]):
-    """Call open() once, then send() and receive(). Any thread may call close() at any time."""
+    """Call open() once, then send() and receive(). Any thread may call close() at any time.
+
+    One thread must keep calling receive(), which ends a silent WebSocket, and with it a send() that is blocked.
+    """
 
     def __init__(
-        self, address: str, handshake: ClientHandshake[T], client_tls: ClientTls, send_timeout: float = SEND_TIMEOUT
+        self,
+        address: str,
+        handshake: ClientHandshake[T],
+        client_tls: ClientTls,
+        silence_timeout: float = SILENCE_TIMEOUT,
     ) -> None:
         """`client_tls` is only called for a wss:// address. Raises ValueError if `address` cannot be parsed."""
-        super().__init__(None, send_timeout)
         self._target = Target.parse(address)
+        # A full buffer proves nothing about a WebSocket, because a slow link frees it in large and rare steps.
+        super().__init__(None, SEND_TIMEOUT if self._target.scheme == "unix" else inf)
+        self._silence_timeout = silence_timeout
         self._url = self._target.url(handshake.path)
         self._handshake = handshake
         self._client_tls = client_tls
@@ -100,7 +111,7 @@ class Connection[T](MessageSocket[T]):
         return data
 
     def _upgrade(self, tls: TlsWire | None, deadline: float, timeout_message: str) -> None:
-        self._framing = framing = websocket.WebSocketClient(self._url, tls)
+        self._framing = framing = websocket.WebSocketClient(self._url, tls, self._silence_timeout)
         self._send_frames()  # the HTTP request
         try:
             while framing.is_connecting:

@@ -13,6 +13,10 @@ from raftlog.raft.transport.frames import MAX_FRAME_BYTES
 NO_TEXT: Final = "received a text frame, but raftlog's frames are binary"
 NOT_OPEN: Final = "the connection is not open"
 
+# A WebSocket is pinged after the first of these, and ends after the second (rule: silent connections).
+PING_AFTER: Final = 1.0  # seconds in which nothing has arrived
+SILENCE_TIMEOUT: Final = 6.0
+
 _HEADER: Final = struct.Struct(">HI")  # close code, length
 
 
@@ -26,8 +30,9 @@ def closed_by_remote(code: int, detail: str) -> TransportError:
 class Framing(Protocol):
     """What a MessageSocket needs from its framing."""
 
-    error: TransportError | None  # set by decode(): what ends the connection, after the frames that it has returned
+    error: TransportError | None  # what ends the connection, after the frames that decode() has returned
     has_output: bool  # whether the protocol itself has something to send, which encode() returns
+    silence: float  # the seconds that note_silence() has counted since the other side last answered
 
     def encode(self, *frames: bytes) -> bytes: ...
 
@@ -35,6 +40,9 @@ class Framing(Protocol):
 
     def decode(self, data: bytes) -> list[bytes]:
         """Return the frames that `data` completes."""
+
+    def note_silence(self, seconds: float) -> None:
+        """Record that a read has waited for so long in vain. This may set `has_output` or `error`."""
 
 
 class LengthPrefix:
@@ -45,6 +53,7 @@ class LengthPrefix:
 
     error: TransportError | None = None
     has_output = False
+    silence = 0.0
 
     def __init__(self) -> None:
         self._buffer = bytearray()
@@ -71,3 +80,6 @@ class LengthPrefix:
                 frames.append(bytes(buffer[_HEADER.size : end]))
                 del buffer[:end]
         return frames
+
+    def note_silence(self, seconds: float) -> None:
+        """Ignore it, because nothing lies between the ends of a Unix socket that could lose the connection."""

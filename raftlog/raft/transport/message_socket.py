@@ -18,7 +18,7 @@ from raftlog.raft.transport.handshake import ClientHandshake, RemoteHello, Serve
 from raftlog.raft.transport.streams import RECEIVE_BYTES, SLICE, SLICE_ENDED
 from raftlog.utils import clock
 
-SEND_TIMEOUT: Final = 5.0  # seconds for which the socket may accept no data
+SEND_TIMEOUT: Final = 5.0  # seconds for which a Unix socket may accept no data
 CLOSED_HERE: Final = "closed by this side"
 
 
@@ -28,6 +28,7 @@ class MessageSocket[T]:
     def __init__(self, sock: socket.socket | None, send_timeout: float) -> None:
         self._send_timeout = send_timeout
         self._send_lock = threading.Lock()  # held while frames are encoded and written, which may block
+        self._unsent = b""  # the rest of a ping or pong, which precedes the next write. The send lock protects it
         # Only the thread that opens the connection changes these three.
         self._socket = sock
         self._framing: Framing = LengthPrefix()
@@ -93,6 +94,7 @@ class MessageSocket[T]:
     def _write(self, data: bytes, flags: int = 0) -> bytes:
         """Write all of `data`. With MSG_DONTWAIT, return the part that would block. The send lock must be held."""
         assert self._socket is not None
+        data, self._unsent = self._unsent + data, b""
         waited = 0.0  # seconds since the socket last accepted data
         while data:
             try:
@@ -125,6 +127,11 @@ class MessageSocket[T]:
             self.close(error.code, str(error))
             raise
 
+    @property
+    def silence(self) -> float:
+        """The seconds for which receive() has waited since the other host last answered."""
+        return self._framing.silence
+
     def _read_before(self, deadline: float, timeout_message: str) -> list[bytes]:
         if clock.monotonic() >= deadline:
             raise HandshakeRefused(TIMEOUT, timeout_message)
@@ -136,15 +143,17 @@ class MessageSocket[T]:
         framing = self._framing
         if framing.error is not None:
             raise framing.error
-        # Answer a ping. If another thread is sending, the pong goes out with its next frame.
-        if framing.has_output and self._send_lock.acquire(blocking=False):
+        # Send a ping or a pong without blocking, because only this thread can notice a silent connection. If another
+        # thread is sending, it goes out with that thread's next frame.
+        if (framing.has_output or self._unsent) and self._send_lock.acquire(blocking=False):
             try:
-                self._write(framing.encode())
+                self._unsent = self._write(framing.encode(), socket.MSG_DONTWAIT)
             finally:
                 self._send_lock.release()
         try:
             data = self._receive_bytes(self._socket)
         except SLICE_ENDED:
+            framing.note_silence(SLICE)  # a clock would also count the time in which this process was busy or paused
             return []
         except OSError as error:
             raise TransportError(CLOSED_HERE if self._closed else f"the connection was lost ({error})") from error

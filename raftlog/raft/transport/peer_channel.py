@@ -12,10 +12,11 @@ from raftlog.exceptions.transport import FrameRefused, TransportError
 from raftlog.raft.server.ports import PeerMessage
 from raftlog.raft.transport.connection import ClientTls, Connection
 from raftlog.raft.transport.frames import PEER_CODEC, check_ends
+from raftlog.raft.transport.framing import PING_AFTER, SILENCE_TIMEOUT
 from raftlog.raft.transport.handshake import PEER, ClientHandshake, Identity, RemoteHello
-from raftlog.raft.transport.message_socket import SEND_TIMEOUT
 
 CONNECT_TIMEOUT: Final = 2.0  # seconds, for connecting and the handshake together
+SILENT_AFTER: Final = PING_AFTER + 1.5  # seconds without an answer, after which the status reports the connection
 
 
 @dataclass(eq=False)
@@ -28,7 +29,7 @@ class WebSocketPeerChannel:
     identity: Identity
     client_tls: ClientTls = ssl.create_default_context
     connect_timeout: float = CONNECT_TIMEOUT
-    send_timeout: float = SEND_TIMEOUT
+    silence_timeout: float = SILENCE_TIMEOUT
     # Called once the peer is authenticated. The peer may still refuse this node.
     on_proved: Callable[[RemoteHello], None] = lambda remote: None
     # Called with the peer's description of itself, before anything is sent to the peer.
@@ -39,6 +40,8 @@ class WebSocketPeerChannel:
     on_lost: Callable[[], None] = lambda: None
     # The newest connection, even if it was closed or its handshake failed. Changes: connect().
     _connection: Connection[PeerMessage] | None = field(default=None, init=False)
+    # Whether the last connection that was established has fallen silent. Changes: connect(), receive().
+    is_silent: bool = field(default=False, init=False)
 
     def connect(self) -> None:
         """Connect and authenticate. Raises OSError or TransportError, including HandshakeRefused."""
@@ -47,10 +50,11 @@ class WebSocketPeerChannel:
             self.identity, PEER, PEER_CODEC, recipient=self.peer_id, found_at=address, on_proved=self.on_proved
         )
         try:
-            self._connection = Connection(address, handshake, self.client_tls, self.send_timeout)
+            self._connection = Connection(address, handshake, self.client_tls, self.silence_timeout)
         except ValueError as error:
             raise TransportError(f"address of {self.peer_id}: {error}") from error
         self.on_hello(self._connection.open(self.connect_timeout))
+        self.is_silent = False
 
     def receive(self) -> Sequence[PeerMessage]:
         connection = self._newest()
@@ -63,6 +67,7 @@ class WebSocketPeerChannel:
             connection.release()
             self.on_lost()
             raise
+        self.is_silent = connection.silence >= SILENT_AFTER
         return messages
 
     def send(self, messages: Sequence[PeerMessage], urgent: Callable[[], Sequence[PeerMessage]] = tuple) -> None:

@@ -61,6 +61,8 @@ class MemoryNetwork:
 class MemoryChannel:
     """An in-memory PeerChannel. The network keeps the channel's connection, under the network's lock."""
 
+    is_silent = False
+
     def __init__(self, network: MemoryNetwork, node_id: str, peer_id: str) -> None:
         self.node_id = node_id
         self.peer_id = peer_id

@@ -25,7 +25,8 @@ from raftlog.raft.transport.handshake import Identity
 from raftlog.raft.transport.local import LocalServer
 from raftlog.raft.transport.project_loop import ProjectLoop
 from raftlog.raft.transport.service import Inbound
-from tests.raft.transport.echo_requests import Echo, EchoTimeout, Fail, GetEchoStatus, GetRefusals, ReleaseHeld
+from raftlog.utils import clock
+from tests.raft.transport.echo_requests import Echo, EchoTimeout, Fail, GetEchoStatus, GetRefusals, ReleaseHeld, Stall
 
 
 class EchoService:
@@ -145,6 +146,11 @@ class EchoService:
     @Echo.deferred_handler
     def echo(self, client: object, request: Echo, reply: Reply[list[int | None]]) -> None:
         reply(request.values)
+
+    @Stall.deferred_handler
+    def stall(self, client: object, request: Stall, reply: Reply[None]) -> None:
+        clock.sleep(request.seconds)
+        reply(None)
 
     @EchoTimeout.handler
     def echo_timeout(self, request: EchoTimeout) -> float:

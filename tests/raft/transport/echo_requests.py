@@ -29,6 +29,12 @@ class Echo(NodeRequest[list[int | None]], frozen=True, tag="echo"):
     values: list[int | None]
 
 
+class Stall(NodeRequest[None], frozen=True, tag="stall"):
+    """Block the connection's service thread, as a stalled disk does."""
+
+    seconds: float
+
+
 class EchoTimeout(NodeRequest[float], frozen=True, tag="echo_timeout"):
     timeout: float
 

@@ -202,7 +202,7 @@ def test_a_send_to_a_stopped_node_ends(start_echo_node: Callable[..., EchoNode],
 
     node = start_echo_node()
     answers = Answers()
-    channel = channel_to(node.address(), answers, send_timeout=0.5 if closed_by == "timeout" else 60.0)
+    channel = channel_to(node.address(), answers, silence_timeout=1.5 if closed_by == "timeout" else 60.0)
     channel.connect()
     node.pause()
     begun = threading.Event()
