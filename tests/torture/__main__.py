@@ -16,9 +16,10 @@ from raftlog.exceptions import RaftlogError
 from raftlog.utils import clock
 from tests.torture.options import READS, Options
 from tests.torture.run import WORKLOADS, torture, workload_of
-from tests.torture.schedule import ALL_HOST_FAULTS, BY_NAME
+from tests.torture.schedule import BY_NAME, CONNECTION_FAULTS, OUTAGE_FAULTS, SILENCE_FAULTS
 
 ON_POSTGRESQL = ("orm", "fresh-reads", "mixed", "random-commands", "scheduled")
+FAULT_GROUPS = {"silences": SILENCE_FAULTS, "outages": OUTAGE_FAULTS}
 LINE_INTERVAL = 10.0  # seconds between two lines of progress where there is no terminal
 
 EPILOG = """\
@@ -38,6 +39,9 @@ share the fault, leadership may move at most twice a minute. Filling a server's 
 
 With --all-hosts, every sixth round slows the disks of all logs, or keeps pausing all hosts, for 30 to 40 s. A write
 must be acknowledged in the last 20 s of each. Add --default-timeouts, because some workloads shorten PROPOSAL_TIMEOUT.
+
+With --workload orm, --faults also takes `silences` (proxies forget the open connections) and `outages` (of over a
+minute), or any one of them. Each comes at least once, and every host must write within 15 s of being able to connect.
 
 Network namespaces (--network netns; root on Linux) lose what is cut; proxies hold it back. No fault touches the machine
 itself: disks fill up, slow down and fail by a file system that their settings put in place (disk_faults.py).
@@ -106,12 +110,23 @@ def parser() -> argparse.ArgumentParser:
     return made
 
 
+def kinds_of(made: argparse.ArgumentParser, given: argparse.Namespace) -> tuple[str, ...]:
+    """Return the faults that --faults names. Exits if the other options do not allow them."""
+    names = given.faults.split(",") if given.faults else []
+    kinds = tuple(kind for name in names for kind in FAULT_GROUPS.get(name, (name,)))
+    if not set(kinds).isdisjoint(SILENCE_FAULTS) and given.network == "netns":
+        made.error("--faults: only proxies can silence a connection, so leave out --network netns")
+    if not set(kinds).isdisjoint(CONNECTION_FAULTS) and given.clients < given.nodes:
+        made.error(f"--faults: every host must write, so raise --clients from {given.clients} to {given.nodes}")
+    return kinds
+
+
 def main(arguments: list[str] | None = None) -> int:
     os.environ.setdefault("DJANGO_SETTINGS_MODULE", "tests.torture.torture_site.settings")
     made = parser()
     given = made.parse_args(arguments)
     if given.list_faults:
-        sys.stdout.write("".join(f"{kind.name:<20} {kind.title}\n" for kind in BY_NAME.values()))
+        sys.stdout.write("".join(f"{kind.name:<25} {kind.title}\n" for kind in BY_NAME.values()))
         return 0
     if given.list_mutations:
         sys.stdout.write("".join(f"{bug:<30} {name}\n" for name, each in WORKLOADS.items() for bug in each.mutations))
@@ -120,14 +135,15 @@ def main(arguments: list[str] | None = None) -> int:
         made.error(f"--engine postgresql needs --workload {' or '.join(ON_POSTGRESQL)}, and does not work with netns")
     if given.minutes <= 0 or not 1 <= given.nodes <= 9 or given.clients < 1 or given.threads < 1:
         made.error("--minutes, --clients and --threads must be positive, --nodes from 1 to 9")
+    kinds = kinds_of(made, given)
     options = Options(
         minutes=given.minutes,
         seed=secrets.randbelow(1 << 31) if given.seed is None else given.seed,
         nodes=given.nodes,
-        network=given.network if given.engine == "sqlite" else "proxy",
+        network=given.network if given.engine == "sqlite" and set(kinds).isdisjoint(SILENCE_FAULTS) else "proxy",
         clients=given.clients,
         threads=given.threads,
-        kinds=tuple(given.faults.split(",")) if given.faults else (),
+        kinds=kinds,
         workload=given.workload,
         engine=given.engine,
         all_hosts=given.all_hosts,
@@ -141,7 +157,7 @@ def main(arguments: list[str] | None = None) -> int:
     workload = workload_of(options)
     if options.mutation and options.mutation not in workload.mutations:
         made.error(f"--mutation: this workload has {', '.join(workload.mutations) or 'none'}; see --list-mutations")
-    if unknown := [name for name in options.kinds if name not in (*workload.kinds, *ALL_HOST_FAULTS)]:
+    if unknown := [name for name in options.kinds if name not in (*workload.kinds, *workload.optional_kinds)]:
         made.error(f"--faults: {', '.join(unknown)} not known to this workload; it has {', '.join(workload.kinds)}")
     # SIGTERM must end what was started, too: as an exception, like Ctrl-C.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(2))

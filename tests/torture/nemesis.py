@@ -23,7 +23,8 @@ from tests.torture.clients import Clients
 from tests.torture.disks import Disks
 from tests.torture.machines import Machines
 from tests.torture.network import Network
-from tests.torture.schedule import ALL_HOST_FAULTS, BY_NAME, SICK_PRIMARY_KINDS, Fault
+from tests.torture.schedule import ALL_HOST_FAULTS, BY_NAME, OUTAGE_FAULTS, SICK_PRIMARY_KINDS, Fault
+from tests.torture.silent_connections import ForgetfulNetwork
 from tests.torture.throttling import Throttling
 lazy from tests.postgresql_server import PostgresqlServer
 lazy from tests.torture.sick_primaries import SickPrimaries
@@ -38,6 +39,17 @@ TURNING: Final = {
 }
 # Faults of client processes, not of nodes.
 CLIENT_FAULTS: Final = ("kill_client", "pause_client", "pause_holder")
+# A fault whose name begins with one of these belongs to the family of that name.
+FAMILY_PREFIXES: Final = (
+    "pause",
+    "worker",
+    "clock_wrong",
+    "disk_full",
+    "disk_slow",
+    "disk_stall",
+    "fsync_fails",
+    "silent",
+)
 # By how many seconds a clock may be wrong.
 CLOCK_ERRORS: Final = (-3600.0, -600.0, 600.0, 3600.0, 10 * 365 * 86400.0)
 # How long a node may continue with an fsync that fails, while the cluster takes writes. Seconds.
@@ -142,7 +154,7 @@ class Nemesis:
             return "kill"
         if kind == "stutter":
             return "pause"
-        for family in ("pause", "worker", "clock_wrong", "disk_full", "disk_slow", "disk_stall", "fsync_fails"):
+        for family in FAMILY_PREFIXES:
             if kind.startswith(family):
                 return family
         return "cut"
@@ -158,12 +170,12 @@ class Nemesis:
             leader = leader_of(self._cluster.statuses())
             return (leader or names[0],)
         # Only followers. For older_disk, an old leader may be the only one with its last entries.
-        if kind in ("older_disk", "snapshot", "kill_follower"):
+        if kind in ("older_disk", "snapshot", "kill_follower") or kind.startswith("silent_follower"):
             leader = leader_of(self._cluster.statuses())
             return (next(name for name in names if name != leader),)
         if kind in ("kill_majority", "pause_majority"):
             return tuple(names[: self._minority + 1])
-        if kind in ("kill_all", "no_majority", *ALL_HOST_FAULTS):
+        if kind in ("kill_all", "no_majority", "outage_all", *ALL_HOST_FAULTS) or kind.startswith("silent_all"):
             return tuple(self._names)
         if kind in ("kill_minority", "split"):
             return tuple(names[: max(1, self._minority)])
@@ -262,6 +274,11 @@ class Nemesis:
     def _start_clock_wrong(self, strike: Strike, rng: random.Random) -> None:
         self._machines.set_clock(strike.victims[0], rng.choice(CLOCK_ERRORS))
 
+    def _start_silent(self, strike: Strike, rng: random.Random) -> None:
+        assert isinstance(self._network, ForgetfulNetwork)
+        requests, responses = not strike.kind.endswith("_responses"), not strike.kind.endswith("_requests")
+        self._network.silence(strike.victims, requests=requests, responses=responses)
+
     def _start_cut(self, strike: Strike, rng: random.Random) -> None:
         strike.pairs = frozenset(self._pairs(strike.kind, strike.victims))
         self._cut(extra=strike.pairs)
@@ -269,7 +286,7 @@ class Nemesis:
     def _pairs(self, kind: str, victims: tuple[str, ...]) -> Iterable[Pair]:
         first = victims[0]
         others = [name for name in self._names if name not in victims]
-        if kind == "no_majority":
+        if kind in ("no_majority", "outage_all"):
             return [(a, b) for a in self._names for b in self._names if a != b]
         if kind == "one_way":
             return [(victims[0], victims[1])] if len(victims) > 1 else []
@@ -331,6 +348,8 @@ class Nemesis:
         self.active.remove(strike)
         strike.ended_at = clock.monotonic()
         family = self._family(strike.kind)
+        if strike.kind in OUTAGE_FAULTS and isinstance(self._network, ForgetfulNetwork):
+            self._network.silence(strike.victims)  # a proxy would deliver at once, unlike TCP after its backoff
         if family == "cut":
             self._cut()
             return

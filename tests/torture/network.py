@@ -2,8 +2,8 @@
 
 - `NamespaceNetwork` has a network namespace for each node, on one bridge. Packets of a cut link are lost, as on a real
   network. It needs root on Linux. The namespaces end with this process.
-- `ProxyNetwork` has a TCP proxy for each node, in this process. It holds back the bytes of a cut link, and keeps the
-  connections open. It needs nothing.
+- `ForgetfulNetwork` has a TCP proxy for each node, in this process. It holds back the bytes of a cut link, and keeps
+  the connections open. It can also make them fall silent for good. It needs nothing.
 
 The local sockets of the nodes use neither. So clients can always reach the node of their host.
 """
@@ -17,9 +17,10 @@ import threading
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, Protocol
 
-from demo_site.room.proxy import Pair, ProxyNetwork
+from demo_site.room.proxy import Pair
 from raftlog.exceptions import RaftlogError
 from raftlog.testing.processes import free_ports
+from tests.torture.silent_connections import ForgetfulNetwork
 
 PORT: Final = 8000
 COMMAND_TIMEOUT: Final = 30.0  # seconds
@@ -35,7 +36,7 @@ class NetworkUnavailable(RaftlogError):
 
 
 class Network(Protocol):
-    """The network of a run. NamespaceNetwork and ProxyNetwork are the two kinds."""
+    """The network of a run. NamespaceNetwork and ForgetfulNetwork are the two kinds."""
 
     # "netns" or "proxy", as --network has it.
     kind: str
@@ -60,13 +61,13 @@ class Network(Protocol):
 def make_network(kind: str, node_ids: Sequence[str]) -> Network:
     """`kind`: netns, proxy, or auto (netns where it is possible). Raises NetworkUnavailable."""
     if kind == "proxy":
-        return ProxyNetwork(node_ids, free_ports(2 * len(node_ids)))
+        return ForgetfulNetwork(node_ids, free_ports(2 * len(node_ids)))
     try:
         return NamespaceNetwork(node_ids)
     except NetworkUnavailable:
         if kind == "netns":
             raise
-        return ProxyNetwork(node_ids, free_ports(2 * len(node_ids)))
+        return ForgetfulNetwork(node_ids, free_ports(2 * len(node_ids)))
 
 
 class NamespaceNetwork:

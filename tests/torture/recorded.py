@@ -5,7 +5,7 @@ from typing import ClassVar
 
 from raftlog.testing.processes import NodeProcess, ProcessCluster
 from raftlog.utils import clock
-from tests.torture import orm_verify, verify
+from tests.torture import orm_verify, silent_connections, verify
 from tests.torture.asking import NodeAddress, Work
 from tests.torture.clients import Launch
 from tests.torture.nemesis import Strike
@@ -13,7 +13,7 @@ from tests.torture.options import Options
 from tests.torture.orm_client import OrmWork
 from tests.torture.records import Records
 from tests.torture.report import Report, unavailability
-from tests.torture.schedule import COMMON
+from tests.torture.schedule import ALL_HOST_FAULTS, COMMON, CONNECTION_FAULTS
 from tests.torture.workload import Workload
 
 SHOWN = 10  # broken promises that the clients have noticed
@@ -96,6 +96,7 @@ class Orm(Recorded):
     settings = {"PROPOSAL_TIMEOUT": 3.0}
     mutations: ClassVar[tuple[str, ...]] = ("skip-certification-of-reads", "skip-certification")
     client_module = "tests.torture.orm_client"
+    optional_kinds = (*ALL_HOST_FAULTS, *CONNECTION_FAULTS)
 
     def launch(self, name: str, slot: int) -> Launch:
         node, record = self.next_node(), str(self.directory / f"{name}.jsonl")
@@ -120,7 +121,17 @@ class Orm(Recorded):
         report.conflicts, report.longest_call = judgement.conflicts, round(judgement.longest, 3)
         report.checked = judgement.checked
         report.without_effect -= judgement.conflicts
-        return [*seen, *judgement.problems, *differences]
+        return [*seen, *judgement.problems, *differences, *self._judge_reconnections(report, strikes)]
+
+    def _judge_reconnections(self, report: Report, strikes: list[Strike]) -> list[str]:
+        violations = []
+        for strike in strikes:
+            if strike.kind in CONNECTION_FAULTS:
+                hosts = list(self.cluster.nodes)
+                line, late = silent_connections.judge(str(strike), strike.ends_at, hosts, self.records.calls)
+                report.reconnections.append(line)
+                violations += late
+        return violations
 
     def compare_fingerprints(self, databases: dict[str, Path]) -> list[str]:
         return orm_verify.compare_fingerprints(databases)

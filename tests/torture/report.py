@@ -64,6 +64,7 @@ class Report(msgspec.Struct):
     figures: dict[str, int] = {}  # of the other workloads, in place of the counts of calls
     windows: list[Window] = []
     sick_primaries: list[str] = []  # what followed each of those faults
+    reconnections: list[str] = []  # what followed each silence and each long outage
     recoveries: list[float] = []  # seconds from the end of a round's faults to the next acknowledged command
     violations: list[str] = []
     counterexample_html: str = ""
@@ -136,7 +137,7 @@ class Report(msgspec.Struct):
                 f"recovery after a round of faults (nodes still starting included): "
                 f"median {middle:.2f} s, longest {ordered[-1]:.2f} s"
             )
-        return [*lines, *self.sick_primaries, ""]
+        return [*lines, *self.sick_primaries, *self.reconnections, ""]
 
     def _calls_checked(self) -> list[str]:
         if self.workload == "orm":

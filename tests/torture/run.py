@@ -26,7 +26,7 @@ from tests.torture.random_commands import RandomCommands
 from tests.torture.reads import Reads
 from tests.torture.recorded import Commands, Orm
 from tests.torture.report import Report
-from tests.torture.schedule import ALL_HOST_FAULTS, Round, Schedule
+from tests.torture.schedule import ALL_HOST_FAULTS, CONNECTION_FAULTS, Round, Schedule
 from tests.torture.scheduled import Scheduled
 from tests.torture.sick_host import SickHost
 from tests.torture.workload import Workload
@@ -191,7 +191,8 @@ class _Run:
             kinds += ALL_HOST_FAULTS
         for round in Schedule(options.seed, options.nodes, kinds, workload.fault_seconds):
             # Faults that last long are few, so each kind comes once, however short the run.
-            is_due = workload.fault_seconds and round.number <= len(options.kinds or workload.kinds)
+            are_long = workload.fault_seconds or not set(kinds).isdisjoint(CONNECTION_FAULTS)
+            is_due = are_long and round.number <= len(options.kinds or workload.kinds)
             if clock.monotonic() >= end and workload.is_finished() and not is_due:
                 return
             self._report.rounds = self._round = round.number

@@ -9,6 +9,7 @@ import math
 import random
 from collections import deque
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 
@@ -25,6 +26,7 @@ class Kind:
     at_leader: bool = False
     shortest: float = 0.3  # seconds
     longest: float = 6.0  # seconds
+    quiet_period: float = 0.0  # the least number of seconds without faults that follow it
 
 
 KINDS: Final = (
@@ -72,6 +74,28 @@ ALL_HOST_KINDS: Final = (
 )
 ALL_HOST_FAULTS: Final = tuple(kind.name for kind in ALL_HOST_KINDS)
 ALL_HOST_SPACING: Final = 6  # rounds from one of them to the next
+# Only the workload `orm` has these, with --faults. Every host must write so many seconds after it could connect again.
+WRITES_WITHIN: Final = 15.0
+_silence: Final = partial(Kind, shortest=0.0, longest=0.0, quiet_period=WRITES_WITHIN)  # it is never healed
+_outage: Final = partial(Kind, shortest=64.0, longest=70.0, quiet_period=WRITES_WITHIN)
+SILENCE_KINDS: Final = (
+    _silence("silent_follower", -2, "a follower's open connections fall silent"),
+    _silence("silent_follower_requests", -2, "the same, only from the side that has connected"),
+    _silence("silent_follower_responses", -2, "the same, only towards the side that has connected"),
+    _silence("silent_leader", -2, "the leader's open connections fall silent", at_leader=True),
+    _silence("silent_leader_requests", -2, "the same, only from the side that has connected", at_leader=True),
+    _silence("silent_leader_responses", -2, "the same, only towards the side that has connected", at_leader=True),
+    _silence("silent_all", -2, "all open connections fall silent"),
+    _silence("silent_all_requests", -2, "the same, only from the side that has connected"),
+    _silence("silent_all_responses", -2, "the same, only towards the side that has connected"),
+)
+OUTAGE_KINDS: Final = (
+    _outage("outage_leader", -2, "the leader cut off for over a minute", at_leader=True),
+    _outage("outage_all", -2, "every node cut off from every other for over a minute"),
+)
+SILENCE_FAULTS: Final = tuple(kind.name for kind in SILENCE_KINDS)
+OUTAGE_FAULTS: Final = tuple(kind.name for kind in OUTAGE_KINDS)
+CONNECTION_FAULTS: Final = SILENCE_FAULTS + OUTAGE_FAULTS
 # Only the workload `sick-host` has these.
 SICK_HOST_KINDS: Final = (
     Kind("apply_blocked", 1, "another program keeps a node from applying the log"),
@@ -115,6 +139,8 @@ BY_NAME: Final = {
     for kind in (
         *KINDS,
         *ALL_HOST_KINDS,
+        *SILENCE_KINDS,
+        *OUTAGE_KINDS,
         *SICK_HOST_KINDS,
         *LEASE_KINDS,
         *WORKER_KINDS,
@@ -199,7 +225,8 @@ class Schedule:
             if self._cost(kind) <= left:
                 left -= self._cost(kind)
                 faults.append(self._fault(kind))
-        return Round(self._number, tuple(sorted(faults, key=lambda fault: fault.starts)), rng.uniform(0.5, 2.5))
+        quiet_period = rng.uniform(0.5, 2.5) + BY_NAME[faults[0].kind].quiet_period
+        return Round(self._number, tuple(sorted(faults, key=lambda fault: fault.starts)), quiet_period)
 
     def _next_kind(self) -> str:
         if not self._deck:

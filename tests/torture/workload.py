@@ -9,6 +9,7 @@ from tests.torture.clients import Clients, Launch
 from tests.torture.nemesis import Strike
 from tests.torture.options import Options
 from tests.torture.report import Report
+from tests.torture.schedule import ALL_HOST_FAULTS
 from tests.torture.torture_site.mutations import MUTATIONS
 from tests.torture.worker_threads import ACKNOWLEDGED
 lazy from tests.postgresql_server import PostgresqlServer
@@ -23,6 +24,7 @@ class Workload(ABC):
     settings_module: ClassVar[str] = "tests.torture.torture_site.settings"
     settings: ClassVar[dict[str, Any]] = {}  # further keys of RAFTLOG
     kinds: ClassVar[tuple[str, ...]]  # the faults that its clients and checks allow for
+    optional_kinds: ClassVar[tuple[str, ...]] = ALL_HOST_FAULTS  # further ones, which strike only if they are asked for
     fault_seconds: ClassVar[float] = 0.0  # how long each fault lasts; 0 for a few seconds, at random
     mutations: ClassVar[tuple[str, ...]] = ()  # planted bugs that it must find
 
