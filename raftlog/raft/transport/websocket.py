@@ -6,7 +6,7 @@ connections).
 
 import logging
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from websockets.client import ClientProtocol
@@ -66,7 +66,8 @@ class WebSocketClient:
 
     def _send_with_pings(self, frame: bytes) -> None:
         """Send a frame as one message, in fragments if pings are due in between (RFC 6455, 5.4). Lock: held."""
-        send, start = self._protocol.send_binary, 0
+        send: Callable[[bytes, bool], None] = self._protocol.send_binary
+        start = 0
         while len(frame) - start > self._bytes_until_ping:
             end = start + self._bytes_until_ping
             send(frame[start:end], False)
