@@ -27,7 +27,7 @@ class RaftlogConfig(AppConfig):
 
     def ready(self) -> None:
         from raftlog import conf
-        from raftlog.backends import former_models
+        from raftlog.backends import former_models, migrate_keys
         from raftlog.backends.migration_records import record_with_migrations
         from raftlog.backends.offline import let_checks_read_locally
         from raftlog.checks import command_middleware, commands, packages, routing  # noqa: F401  (registers them)
@@ -52,6 +52,7 @@ class RaftlogConfig(AppConfig):
         pre_migrate.connect(track_data_migrations, sender=self)
         pre_migrate.connect(former_models.begin, sender=self)
         post_migrate.connect(former_models.end, sender=self)
+        pre_migrate.connect(migrate_keys.begin, sender=self)
         if conf.is_beside_default():
             from raftlog.client.beside_default import setup
 

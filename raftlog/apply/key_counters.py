@@ -4,7 +4,7 @@ A counter is a table's row in sqlite_sequence, or a PostgreSQL sequence. Each en
 this interface.
 
 A restore keeps the used keys in the definition of a view. Unlike the rows of a table, that is replicated by a single
-statement, which every release can apply.
+statement, which every release can apply. A second view names the new tables whose counters `migrate` has yet to raise.
 """
 
 import re
@@ -21,12 +21,15 @@ type Counters = dict[str, int]  # a counter's name -> the last key that it has i
 
 USED_KEYS_VIEW: Final = "raftlog_usedkeys"
 _VIEW_QUERY: Final = re.compile(r"SELECT '([^']*)'(?:::text)? AS used_keys\b")
+NEW_TABLES_VIEW: Final = "raftlog_newtables"
+_NEW_TABLES_QUERY: Final = re.compile(r"SELECT '([^']*)'(?:::text)? AS new_tables\b")
 
 
 class Counter(NamedTuple):
     """A counter that exists in a database."""
 
     name: str
+    table: str  # as in KeyCounters.tables()
     identity: int = 0  # tells it from a dropped one of the same name, if one statement can replace a counter
 
 
@@ -39,6 +42,17 @@ def counters_in(definitions: Iterable[str]) -> Counters:
     """Return the counters in those of these statements that have a view_query()."""
     found = filter(None, map(_VIEW_QUERY.search, definitions))
     return {name: int(key) for match in found for name, key in parse_qsl(match[1])}
+
+
+def new_tables_query(tables: set[str]) -> str:
+    """Return the query of NEW_TABLES_VIEW."""
+    return f"SELECT '{urlencode({'table': sorted(tables)}, doseq=True)}' AS new_tables"
+
+
+def new_tables_in(definitions: Iterable[str]) -> set[str]:
+    """Return the tables in those of these statements that have a new_tables_query()."""
+    found = filter(None, map(_NEW_TABLES_QUERY.search, definitions))
+    return {table for match in found for _, table in parse_qsl(match[1])}
 
 
 class KeyCounters(ABC):
@@ -73,8 +87,16 @@ class KeyCounters(ABC):
         """Return the write set for the entry after `base` that keeps these counters, and raises those that exist."""
 
     @abstractmethod
-    def read_kept(self, cursor: Any) -> Counters:
-        """Return the counters that restores have kept in the cursor's database."""
+    def view_name(self, cursor: Any, view: str) -> str:
+        """Return the qualified name of one of the two views, whether or not it exists."""
+
+    @abstractmethod
+    def view_definitions(self, cursor: Any, view: str) -> list[str]:
+        """Return the definition of one of the two views, or nothing if it does not exist."""
+
+    @abstractmethod
+    def tables(self, cursor: Any) -> set[str]:
+        """Return the tables of the cursor's database. A sequence that belongs to no table counts as one."""
 
     @abstractmethod
     def existing(self, cursor: Any) -> set[Counter]:

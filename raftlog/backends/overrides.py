@@ -13,9 +13,10 @@ from django.db.models.sql.compiler import SQLCompiler
 from django.db.transaction import TransactionManagementError
 
 from raftlog.apply.transactions.table_schema import OWN_TABLES
+from raftlog.backends.migrate_keys import is_migrating
 from raftlog.conf import current_settings
 from raftlog.django_internals.transactions import needs_rollback
-lazy from raftlog.apply.key_counters import USED_KEYS_VIEW
+lazy from raftlog.apply.key_counters import NEW_TABLES_VIEW, USED_KEYS_VIEW
 lazy from raftlog.backends.used_keys import NewCounters
 
 
@@ -24,7 +25,8 @@ class OwnTablesHidden(BaseDatabaseIntrospection):
 
     @override
     def get_table_list(self, cursor: Any) -> list[Any]:
-        return [table for table in super().get_table_list(cursor) if table.name not in (*OWN_TABLES, USED_KEYS_VIEW)]
+        hidden = (*OWN_TABLES, USED_KEYS_VIEW, NEW_TABLES_VIEW)
+        return [table for table in super().get_table_list(cursor) if table.name not in hidden]
 
 
 class ReadOnlyShell(BaseDatabaseClient):
@@ -76,7 +78,7 @@ class _LockCheckingCompiler(SQLCompiler):
 class LockingSchemaEditor(BaseDatabaseSchemaEditor):
     """Holds the cluster's write lock while the editor is open, even across transactions (rule: schema entries).
 
-    New counters are raised after each statement, because the next operation may insert rows (rule: used keys).
+    It looks for new counters after each statement, because the next operation may insert rows (rule: used keys).
     """
 
     connection: Any
@@ -89,7 +91,7 @@ class LockingSchemaEditor(BaseDatabaseSchemaEditor):
             self.connection.local_transaction.lock_schema()
         try:
             if not self.collect_sql:
-                self._new_counters = NewCounters(self.connection)
+                self._new_counters = NewCounters(self.connection, defers_new_tables=is_migrating(self.connection))
             return super().__enter__()
         except BaseException:
             self._unlock_schema()
@@ -98,8 +100,8 @@ class LockingSchemaEditor(BaseDatabaseSchemaEditor):
     @override
     def __exit__(self, *exc_info: Any) -> None:
         try:
-            if exc_info[0] is None and not needs_rollback(self.connection):
-                self._skip_used_keys()  # RunPython may have created a table with a cursor
+            if self._new_counters is not None and exc_info[0] is None and not needs_rollback(self.connection):
+                self._new_counters.finish()
         except BaseException as error:
             super().__exit__(type(error), error, error.__traceback__)
             raise
@@ -111,9 +113,6 @@ class LockingSchemaEditor(BaseDatabaseSchemaEditor):
     @override
     def execute(self, sql: Any, params: Any = ()) -> None:
         super().execute(sql, params)
-        self._skip_used_keys()
-
-    def _skip_used_keys(self) -> None:
         if self._new_counters is not None:
             self._new_counters.skip_used_keys()
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from raftlog.apply.administration import administration_of
-from raftlog.apply.key_counters import USED_KEYS_VIEW, Counter, Counters, KeyCounters, counters_in, view_query
+from raftlog.apply.key_counters import NEW_TABLES_VIEW, USED_KEYS_VIEW, Counter, Counters, KeyCounters, view_query
 from raftlog.apply.transactions.write_set import (
     HAS_STATEMENTS,
     SequencePositions,
@@ -20,7 +20,7 @@ from raftlog.apply.transactions.write_set import (
 from raftlog.backends.postgresql.snapshot.sql_dump import sequence_positions
 from raftlog.sql.files import load_sql
 
-_SQL: Final = load_sql(__name__, view=USED_KEYS_VIEW)
+_SQL: Final = load_sql(__name__, used_keys=USED_KEYS_VIEW, new_tables=NEW_TABLES_VIEW)
 # No server has this version, so hosts compare the names of the view's objects, and not their digests.
 _ANY_SERVER: Final = 0
 
@@ -28,7 +28,7 @@ _ANY_SERVER: Final = 0
 class DatabaseKeyCounters(KeyCounters):
     def read_database(self) -> Counters:
         with administration_of(self.connection).querying() as query:
-            self._keep(sql for (sql,) in query(_SQL["view_definition"]))
+            self._keep(sql for name, sql in query(_SQL["view_definitions"]) if name == USED_KEYS_VIEW)
             return dict(query(_SQL["used_sequences"]))
 
     def read_backup(self, path: Path, size: int) -> Counters:
@@ -49,20 +49,30 @@ class DatabaseKeyCounters(KeyCounters):
         Until then the sequences are those of the backup, and the caller passes no lower values.
         """
         with administration_of(self.connection).querying() as query:
-            [(view,)] = query(_SQL["view_name"])
+            [(schema,)] = query(_SQL["own_schema"])
+        view = f"{schema}.{USED_KEYS_VIEW}"
         names = (f"view {view}", f"column {view}.used_keys", f"query of {view}", f"owner and privileges of {view}")
         result = StatementResult(_ANY_SERVER, dict.fromkeys(names, b"exists"), [], [], [])
         keeping = Statement(f"CREATE OR REPLACE VIEW {view} AS {view_query(counters)}", [], result=result)
         positions = SequencePositions([(name, key, True) for name, key in counters.items()])
         return WriteSet.of_steps([keeping, positions], flags=HAS_STATEMENTS)
 
-    def read_kept(self, cursor: Any) -> Counters:
-        cursor.execute(_SQL["view_definition"])
-        return counters_in(sql for (sql,) in cursor.fetchall())
+    def view_name(self, cursor: Any, view: str) -> str:
+        cursor.execute(_SQL["own_schema"])
+        [(schema,)] = cursor.fetchall()
+        return f"{schema}.{view}"
+
+    def view_definitions(self, cursor: Any, view: str) -> list[str]:
+        cursor.execute(_SQL["view_definitions"])
+        return [sql for name, sql in cursor.fetchall() if name == view]
+
+    def tables(self, cursor: Any) -> set[str]:
+        cursor.execute(_SQL["tables"])
+        return {name for (name,) in cursor.fetchall()}
 
     def existing(self, cursor: Any) -> set[Counter]:
         cursor.execute(_SQL["sequences"])
-        return {Counter(name, oid) for name, oid in cursor.fetchall()}
+        return {Counter(name, table, oid) for name, table, oid in cursor.fetchall()}
 
     def continue_after(self, counter: Counter, key: int) -> None:
         with self.connection.cursor() as cursor:

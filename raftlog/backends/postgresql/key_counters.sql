@@ -1,6 +1,10 @@
 -- name: sequences
--- The name and OID of each ascending sequence of the project, and the same with the name that a new table would give it.
-SELECT DISTINCT format('%I.%I', n.nspname, names.name) AS name, c.oid::bigint AS oid
+-- The name, table and OID of each ascending sequence of the project, and the same with the name that a new table would
+-- give it. A sequence is always in the schema of its table.
+SELECT DISTINCT
+    format('%I.%I', n.nspname, names.name) AS name,
+    format('%I.%I', n.nspname, coalesce(t.relname, c.relname)) AS table_name,
+    c.oid::bigint AS oid
 FROM pg_sequence s
 JOIN pg_class c ON c.oid = s.seqrelid
 JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -14,6 +18,14 @@ WHERE n.nspname !~ '^(pg_|raftlog$|raftlog_replaced_)'
     AND s.seqincrement > 0
     AND NOT s.seqcycle
     AND names.name IS NOT NULL
+
+-- name: tables
+SELECT format('%I.%I', n.nspname, c.relname)
+FROM pg_class c
+JOIN pg_namespace n ON n.oid = c.relnamespace
+WHERE c.relkind IN ('r', 'p') AND n.nspname !~ '^(pg_|information_schema$|raftlog$|raftlog_replaced_)'
+UNION
+SELECT table_name FROM ({{ sequences }}) AS sequences;
 
 -- name: used_sequences
 -- The last value for each name.
@@ -29,18 +41,18 @@ FROM pg_sequence
 WHERE seqrelid = %(oid)s::oid
     AND coalesce(pg_sequence_last_value(seqrelid), seqstart - 1) < least(%(key)s, seqmax);
 
--- name: view_name
--- The view is in the schema of raftlog's tables.
-SELECT format('%I.{{ view }}', n.nspname)
+-- name: own_schema
+-- The views are in the schema of raftlog's tables.
+SELECT quote_ident(n.nspname)
 FROM pg_class c
 JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE c.relname = 'raftlog_appliedindex' AND c.relkind = 'r' AND n.nspname !~ '^raftlog_replaced_'
 ORDER BY c.oid
 LIMIT 1;
 
--- name: view_definition
--- Unlike the view's rows, this needs no privilege.
-SELECT pg_get_viewdef(c.oid)
+-- name: view_definitions
+-- Unlike the views' rows, this needs no privilege.
+SELECT c.relname::text, pg_get_viewdef(c.oid)
 FROM pg_class c
 JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE c.relname = '{{ view }}' AND c.relkind = 'v' AND n.nspname !~ '^raftlog_replaced_';
+WHERE c.relname IN ('{{ used_keys }}', '{{ new_tables }}') AND c.relkind = 'v' AND n.nspname !~ '^raftlog_replaced_';

@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from raftlog.apply.administration import Query, administration_of
-from raftlog.apply.key_counters import USED_KEYS_VIEW, Counter, Counters, KeyCounters, counters_in, view_query
+from raftlog.apply.key_counters import USED_KEYS_VIEW, Counter, Counters, KeyCounters, view_query
 from raftlog.apply.transactions.table_schema import is_replicated
 from raftlog.apply.transactions.write_set import (
     FAST_PATH,
@@ -42,8 +42,9 @@ _ADD_COUNTER: Final = (
 )
 # follow() recognizes this statement in archives by its text.
 _RAISE_COUNTER: Final = "UPDATE main.sqlite_sequence SET seq = max(seq, :key) WHERE name = :name"
-_COUNTED_TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table' AND sql LIKE '%AUTOINCREMENT%'"
-_VIEW_DEFINITION: Final = f"SELECT sql FROM sqlite_master WHERE type = 'view' AND name = '{USED_KEYS_VIEW}'"
+_TABLES: Final = "SELECT name FROM sqlite_master WHERE type = 'table'"
+_COUNTED_TABLES: Final = f"{_TABLES} AND sql LIKE '%AUTOINCREMENT%'"
+_VIEW_DEFINITION: Final = "SELECT sql FROM sqlite_master WHERE type = 'view' AND name = '{}'"
 _RENAME: Final = re.compile(r'^\s*ALTER\s+TABLE\s+"?([^"]+?)"?\s+RENAME\s+TO\b', re.IGNORECASE)
 
 
@@ -59,7 +60,7 @@ class DatabaseKeyCounters(KeyCounters):
             return self._read(query)
 
     def _read(self, query: Query) -> Counters:
-        self._keep(sql for (sql,) in query(_VIEW_DEFINITION))
+        self._keep(sql for (sql,) in query(_VIEW_DEFINITION.format(USED_KEYS_VIEW)))
         if tables := {name for (name,) in query(_COUNTED_TABLES)}:
             self.renamed |= self._tables - tables  # a dropped table looks the same
             self._tables |= tables
@@ -117,11 +118,17 @@ class DatabaseKeyCounters(KeyCounters):
         altered = [Altered(table, None, is_unchanged=True) for table in counters]
         return msgspec.structs.replace(WriteSet.of_steps(steps, flags=HAS_STATEMENTS), base=base, altered=altered)
 
-    def read_kept(self, cursor: Any) -> Counters:
-        return counters_in(sql for (sql,) in cursor.execute(_VIEW_DEFINITION).fetchall())
+    def view_name(self, cursor: Any, view: str) -> str:
+        return f"main.{view}"
+
+    def view_definitions(self, cursor: Any, view: str) -> list[str]:
+        return [sql for (sql,) in cursor.execute(_VIEW_DEFINITION.format(view)).fetchall()]
+
+    def tables(self, cursor: Any) -> set[str]:
+        return {name for (name,) in cursor.execute(_TABLES).fetchall()}
 
     def existing(self, cursor: Any) -> set[Counter]:
-        return {Counter(name) for (name,) in cursor.execute(_COUNTED_TABLES).fetchall()}
+        return {Counter(name, table=name) for (name,) in cursor.execute(_COUNTED_TABLES).fetchall()}
 
     def continue_after(self, counter: Counter, key: int) -> None:
         continue_after(self.connection.alias, counter.name, key)
