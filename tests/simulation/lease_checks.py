@@ -2,7 +2,8 @@
 
 1. No query could be stale. If a page of a host has a valid lease, it marks the tables of every entry that any host has
    applied and this one has not. That includes every acknowledged write. It holds only if the clocks are right.
-2. Commits resume. A leader that keeps running does not wait for holders for long, whatever they and the clocks do.
+2. Commits resume. A leader that keeps running does not wait for holders for long, whatever they and their clocks do.
+   The leader times their leases by its own clock, so the wait must be long by that clock too.
 """
 
 from typing import Final, NamedTuple
@@ -25,6 +26,7 @@ class _Stall(NamedTuple):
     term: int
     first_index: int
     since: float
+    local_since: float  # the same moment on the leader's clock
 
 
 class LeaseChecks:
@@ -68,7 +70,8 @@ class LeaseChecks:
             return
         stall = self._stalls.get(node.node_id)
         if stall is not None and stall.term == raft.current_term and stall.first_index > raft.commit_index:
-            seconds = now - max(stall.since, node.paused_until, node.busy_until)
+            running_for = now - max(stall.since, node.paused_until, node.busy_until)
+            seconds = min(running_for, node.local_now() - stall.local_since)
             if seconds > LONGEST_STALL * raft.settings.vote_hold:
                 text = f"a majority has had entry {stall.first_index} for {seconds:.2f} s; {node.node_id} still waits"
                 raise Violation("commits resume", text)
@@ -77,5 +80,5 @@ class LeaseChecks:
         if index <= raft.commit_index or not raft.leadership.granted_leases:
             self._stalls.pop(node.node_id, None)
         elif stall is None or stall.term != raft.current_term or stall.first_index <= raft.commit_index:
-            self._stalls[node.node_id] = _Stall(raft.current_term, raft.commit_index + 1, now)
+            self._stalls[node.node_id] = _Stall(raft.current_term, raft.commit_index + 1, now, node.local_now())
             self._simulation.count("commits that wait for a holder")

@@ -83,10 +83,7 @@ def test_fifty_temporary_learners_are_members_at_once():
 
 
 @pytest.mark.seeds
-@pytest.mark.xfail(
-    raises=AssertionError, strict=True, reason="the leader times a lease by its own clock, which runs at 5 % here"
-)
-def test_commits_resume_while_the_leaders_clock_almost_stands_still(monkeypatch):
+def test_commits_resume_by_the_leaders_own_clock_even_if_it_almost_stands_still(monkeypatch):
     def slow_down_leader(simulation, rng):
         """The leader must then wait for the lease of a follower that is cut off."""
         leader = next((node for node in simulation.nodes_in_order if node.is_up and node.raft.leadership), None)
@@ -105,9 +102,9 @@ def test_commits_resume_while_the_leaders_clock_almost_stands_still(monkeypatch)
 
     monkeypatch.setitem(OPERATIONS, "slow-leader", Operation("slow-leader", 1, slow_down_leader, "this test"))
     report = simulate(Options(0, leases=True, fault="slow-leader"))
-    if report.violation and report.invariant != "commits resume":
-        pytest.fail(report.violation)  # only the wait is expected, and never a violation of safety
     assert not report.violation
+    with mutated("lease-never-expires"):
+        assert simulate(Options(0, leases=True, fault="slow-leader")).invariant == "commits resume"
 
 
 def test_the_same_seed_gives_the_same_run_event_by_event():
